@@ -35,6 +35,7 @@ mod readme;
 mod security;
 mod system_calls;
 mod tls;
+mod unavailable_members;
 mod undo;
 mod tools;
 mod usage;

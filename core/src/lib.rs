@@ -81,7 +81,7 @@ pub use interface::{
 pub use limits::{Durations, Limit, Limits};
 pub use message::lineage::{Lineage, RecoveredVotes, Sighting, Start};
 pub use node::{
-    Node, OpenError, WatchStatus, backup,
+    Node, OpenError, Unavailability, Unavailable, WatchStatus, backup,
     histogram::{Histogram, Latencies},
 };
 pub use options::{Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Seal};

@@ -105,6 +105,7 @@ fn member_status(revision: Revision) -> MemberStatus {
     MemberStatus {
         auth: Default::default(),
         status,
+        unavailability: None,
         oldest_revision: Revision(0),
         usage: Default::default(),
         storage: Default::default(),

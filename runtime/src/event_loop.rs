@@ -605,9 +605,16 @@ impl<S: Service> EventLoop<S> {
 
 /// The status of a node, for the client side.
 pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) -> MemberStatus {
-    let (status, service) = (node.status(), node.service());
-    let (oldest_revision, usage, storage) = (service.oldest(), service.usage(), disk.storage(now));
-    MemberStatus { status, oldest_revision, usage, auth: service.auth_status(), storage, unix_ns: unix_ns() }
+    let service = node.service();
+    MemberStatus {
+        status: node.status(),
+        unavailability: node.unavailability(),
+        oldest_revision: service.oldest(),
+        usage: service.usage(),
+        auth: service.auth_status(),
+        storage: disk.storage(now),
+        unix_ns: unix_ns(),
+    }
 }
 
 /// If `output` is an answer to a client, returns the length in bytes of its payload (the service's reply or watch

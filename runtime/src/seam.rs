@@ -10,7 +10,7 @@
 
 use crate::overview::Overview;
 use iosdb_core::{
-    Caller, Input, Latencies, Output, Revision, SessionId, Span,
+    Caller, Input, Latencies, Output, Revision, SessionId, Span, Unavailability,
     message::{Certificate, Refusals, Report, Status, Storage, Usage, Utilization},
     rights::AuthStatus,
     service::Activity,
@@ -21,6 +21,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
     pub status: Status,
+    /// Set while the member cannot serve writes and linearizable reads.
+    pub unavailability: Option<Unavailability>,
     /// Changes before this revision are compacted.
     pub oldest_revision: Revision,
     pub usage: Usage,

@@ -10,6 +10,7 @@ mod archive;
 mod backup;
 mod bad_input;
 mod bench;
+mod catching_up;
 mod children;
 mod claims;
 mod conditions;

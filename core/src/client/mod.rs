@@ -255,7 +255,13 @@ impl Client {
 
     /// Sends no further attempt of a write. It completes when its open attempt ends, or else in the next step.
     pub fn abandon_write(&mut self, operation: OperationId) {
-        self.operations.abandon_write(operation);
+        self.operations.limit_retries(operation, operations::Retries::Never);
+    }
+
+    /// Ends a read or write as [`Outcome::NotDone`] instead of retrying it: when its open attempt is rejected, or else in
+    /// the next step. A write that may have been executed is not affected, and is retried until its outcome is known.
+    pub fn withdraw(&mut self, operation: OperationId) {
+        self.operations.limit_retries(operation, operations::Retries::IfOutcomeUnknown);
     }
 
     /// The latest time at which the driver must send [`ClientInput::Wake`].

@@ -30,9 +30,19 @@ pub(super) struct Operation {
     /// The last refusal.
     pub refusal: Option<Refusal>,
     deadline: Time,
-    /// Whether nobody waits for the outcome. The operation then ends as soon as it has no open attempt.
-    is_abandoned: bool,
+    retries: Retries,
     phase: Phase,
+}
+
+/// Whether an operation gets another attempt after its open attempt has failed. If not, the operation ends as soon as
+/// it has no open attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Retries {
+    UntilDeadline,
+    /// Only a write with a lost attempt is retried, in order to learn its outcome.
+    IfOutcomeUnknown,
+    /// Nobody waits for the outcome.
+    Never,
 }
 
 #[derive(Clone, Debug)]
@@ -117,7 +127,12 @@ impl Operation {
     }
 
     pub fn deadline(&self) -> Time {
-        if self.is_abandoned && !self.is_open() { Time::ZERO } else { self.deadline }
+        let may_retry = match self.retries {
+            Retries::UntilDeadline => true,
+            Retries::IfOutcomeUnknown => self.has_lost_attempt(),
+            Retries::Never => false,
+        };
+        if may_retry || self.is_open() { self.deadline } else { Time::ZERO }
     }
 
     pub fn is_read(&self) -> bool {
@@ -226,7 +241,7 @@ impl Operations {
             was_redirected,
             refusal: None,
             deadline,
-            is_abandoned: false,
+            retries: Retries::UntilDeadline,
             phase,
         };
         self.add_to_lists(tag, operation.list_keys());
@@ -271,11 +286,15 @@ impl Operations {
         }
     }
 
-    pub fn abandon_write(&mut self, id: OperationId) {
-        let is_it = |it: &Operation| matches!(it.kind, OperationKind::Write { operation, .. } if operation == id);
-        let tag = self.iter().find_map(|(tag, operation)| is_it(operation).then_some(tag));
+    /// Changes when the read or write `id` is retried, if it is still outstanding.
+    pub fn limit_retries(&mut self, id: OperationId, retries: Retries) {
+        let has_id = |operation: &Operation| match operation.kind {
+            OperationKind::Read { operation, .. } | OperationKind::Write { operation, .. } => operation == id,
+            OperationKind::SessionRequest(_) => false,
+        };
+        let tag = self.iter().find_map(|(tag, operation)| has_id(operation).then_some(tag));
         if let Some(tag) = tag {
-            self.change(tag, |operation| operation.is_abandoned = true);
+            self.change(tag, |operation| operation.retries = retries);
         }
     }
 

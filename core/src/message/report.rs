@@ -123,6 +123,8 @@ pub struct Report {
     pub lag: Option<u64>,
     /// For how long the node has lagged by more than [`Status::timeout`], after which it refuses a linearizable read.
     pub behind_for: Span,
+    /// Whether the node has a leader, but has not caught up with it since it started or was cut off.
+    pub is_catching_up: bool,
     pub usage: Usage,
     /// How members were started: this member, and every peer to which this member has connected during its current run.
     pub launches: BTreeMap<NodeId, Launch>,
@@ -159,7 +161,7 @@ pub struct Report {
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 refusal, 20 foreigners, 21 addresses, 30 is_left_out,
-    40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program,
+    40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program, 46 is_catching_up,
 });
 
 impl Report {

@@ -82,13 +82,14 @@ impl<S: Service> Node<S> {
 
     /// Counts a request that needs the leader, and sends a referral if one is due.
     pub(super) fn count_forwarded(&mut self, out: &mut Vec<Output>, connection: ConnectionId) {
+        let requests_min = if self.is_behind() { 1 } else { REFERRAL_REQUESTS };
         let Some(subscriber) = self.announcements.subscribers.get_mut(&connection) else { return };
         let leader = self.replica.member.leader();
         if subscriber.leader != leader {
             *subscriber = Subscriber { leader, ..Subscriber::default() };
         }
         subscriber.forwarded = subscriber.forwarded.saturating_add(1);
-        if subscriber.forwarded >= REFERRAL_REQUESTS && self.now >= subscriber.not_before {
+        if subscriber.forwarded >= requests_min && self.now >= subscriber.not_before {
             subscriber.pause = subscriber.pause.times(2).clamp(REFERRAL_PAUSES.0, REFERRAL_PAUSES.1);
             subscriber.not_before = self.now + subscriber.pause;
             let response = ClientResponse::Welcome { tag: ANNOUNCEMENT, node: self.config.node, leader };

@@ -8,7 +8,7 @@
 //!   bounded time. Operators (callers with the right to monitor) are exempt from that bound, so that they can diagnose
 //!   the member.
 
-use super::Node;
+use super::{Node, availability::Progress};
 use crate::{
     caller::{
         CallerRef, Principal,
@@ -38,14 +38,23 @@ pub(super) struct Lag {
 
 impl Lag {
     #[inline]
-    fn record(&mut self, now: Time, applied: Index, committed: Index, timeout: impl Fn() -> Span) {
+    fn record(&mut self, now: Time, applied: Index, committed: Index, timeout: impl Fn() -> Span) -> Progress {
         if applied >= committed {
-            return *self = Self::default();
+            *self = Self::default();
+            return Progress::InTime;
         }
-        if let Some((_, due)) = self.awaited.take_if(|(index, _)| *index <= applied) {
+        let reached = self.awaited.take_if(|(index, _)| *index <= applied);
+        if let Some((_, due)) = reached {
             self.late_since = (now > due).then(|| self.late_since.unwrap_or(due));
         }
         self.awaited.get_or_insert_with(|| (committed, now + timeout()));
+        if self.behind_for(now) > Span::ZERO {
+            Progress::Late
+        } else if reached.is_some() {
+            Progress::InTime
+        } else {
+            Progress::Pending
+        }
     }
 
     pub fn behind_for(&self, now: Time) -> Span {
@@ -60,10 +69,10 @@ impl<S: Service> Node<S> {
     }
 
     #[inline]
-    pub(super) fn record_freshness(&mut self) {
-        self.freshness.lag.record(self.now, self.applied, self.replica.member.paxos().known_commit_index(), || {
-            self.replica.member.timeout()
-        });
+    pub(super) fn record_freshness(&mut self) -> Progress {
+        let commit_index = self.replica.member.paxos().known_commit_index();
+        let progress =
+            self.freshness.lag.record(self.now, self.applied, commit_index, || self.replica.member.timeout());
         let has_leader = self.replica.member.leader().is_some();
         if has_leader && self.is_catching_up() && !self.replica.member.lacks_batches() {
             self.freshness.has_caught_up_as_learner =
@@ -71,6 +80,7 @@ impl<S: Service> Node<S> {
         }
         let is_cut_off = !has_leader && self.machine.service().auth_status().is_enabled;
         self.freshness.leaderless_since = is_cut_off.then(|| self.freshness.leaderless_since.unwrap_or(self.now));
+        progress
     }
 
     /// Whether the state of this member is recent enough to decide what `caller` may see.
@@ -102,7 +112,9 @@ mod tests {
         let mut lag = Lag::default();
         // One entry is committed in each unit of time.
         for (times, delay, expected) in [(100..200, 9, 0), (200..300, 12, 91), (300..400, 9, 0)] {
-            times.clone().for_each(|now| lag.record(Time(now), Index(now - delay), Index(now), || Span(10)));
+            for now in times.clone() {
+                lag.record(Time(now), Index(now - delay), Index(now), || Span(10));
+            }
             assert_eq!(lag.behind_for(Time(times.end)), Span(expected));
         }
     }

@@ -15,6 +15,7 @@
 //! batch while disks and peers work.
 
 mod announcements;
+mod availability;
 pub mod backup;
 mod clocks;
 mod freshness;
@@ -59,6 +60,8 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;
+use availability::Availability;
+pub use availability::{Unavailability, Unavailable};
 use freshness::Freshness;
 use long_batches::LongBatches;
 use memory::MemoryChecks;
@@ -180,6 +183,7 @@ pub struct Node<S> {
     /// The open connections, each with whether it has sent a request that is not about a watch.
     connections: BTreeMap<ConnectionId, bool>,
     announcements: Announcements,
+    availability: Availability,
     freshness: Freshness,
     rate_limits: RateLimits,
     ready_reads: ReadyReads,
@@ -288,6 +292,7 @@ impl<S: Service> Node<S> {
             opening_notes,
             connections: BTreeMap::new(),
             announcements: Announcements::default(),
+            availability: Availability::starting(now),
             freshness: Freshness::default(),
             rate_limits: RateLimits::default(),
             ready_reads: ReadyReads::default(),
@@ -582,6 +587,7 @@ impl<S: Service> Node<S> {
             kept_bytes: Utilization { used: bytes, limit: options.length_bytes },
             lag: self.lag(),
             behind_for: self.freshness.lag.behind_for(self.now),
+            is_catching_up: self.unavailable_reason() == Some(Unavailable::CatchingUp),
             usage: self.machine.service().usage(),
             launches: self.replica.member.launches(),
             quotas: self.machine.capacities().quotas(),
@@ -782,7 +788,8 @@ impl<S: Service> Node<S> {
             self.phase == Phase::Running && !self.replica.catch_up.has_stalled_transfer(),
             out,
         );
-        self.record_freshness();
+        let progress = self.record_freshness();
+        self.update_availability(out, progress);
         self.collect_reads(out);
         self.announce_members(out);
         if self.replica.retirement.is_some() {

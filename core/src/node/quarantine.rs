@@ -2,7 +2,7 @@
 //! and leave at any moment. Its journal goes on, because a mark must become durable: otherwise an old copy could
 //! restart and meet no witness (H12), and a snapshot from across a fork could replace the only copy of writes.
 
-use super::{Node, Phase};
+use super::{Node, Phase, availability::Availability};
 use crate::{
     interface::{Note, Output},
     message::Quarantine,
@@ -40,6 +40,7 @@ impl<S: Service> Node<S> {
         };
         self.phase = if is_stopping { Phase::Stopping } else { Phase::Quarantined };
         self.last_snapshot = None;
+        self.availability = Availability::starting(self.now);
         (self.quarantine, self.is_execution_deferred) = (Some((reason, Some(ticket))), false);
     }
 

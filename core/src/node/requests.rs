@@ -1,6 +1,6 @@
 //! Client requests: the node answers them, or passes them on to the replica.
 
-use super::{Node, Phase, ready_reads::RefusedRead, snapshots::BlockRequest};
+use super::{Node, Phase, Unavailable, ready_reads::RefusedRead, snapshots::BlockRequest};
 use crate::{
     batch::Command,
     caller::{
@@ -168,6 +168,9 @@ impl<S: Service> Node<S> {
         if !self.participates() {
             return Err(Refusal::NotReady);
         }
+        if self.is_too_far_behind_for(&request) {
+            return Err(self.redirection());
+        }
         let (service, caller) = (self.machine.service(), request.caller.borrowed());
         // Keep unauthenticated requests out of the log. Only the leader denies them at once.
         if let Err(denial) = service.identify(caller) {
@@ -232,7 +235,7 @@ impl<S: Service> Node<S> {
                 self.with_turn(out, |replica, turn| replica.reads.read(turn, &replica.member, read));
                 Ok(None)
             }
-            _ => Err(Refusal::NotLeader { leader: self.replica.member.leader() }),
+            _ => Err(self.redirection()),
         }
     }
 
@@ -304,6 +307,9 @@ impl<S: Service> Node<S> {
     }
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
+        if mode != ReadMode::Stale && self.is_behind() {
+            return Err(self.redirection());
+        }
         let is_ready = match mode {
             ReadMode::Stale => self.serves_reads() && !self.has_outdated_rights(read.caller.borrowed()),
             ReadMode::Leader | ReadMode::Participant => self.participates(),
@@ -384,8 +390,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
-    /// accepts only watches that tolerate stale data.
+    /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, and one
+    /// that is catching up has no new events yet. Such members accept only watches that tolerate stale data.
     fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
         let has_state =
             self.participates() && !self.replica.member.paxos().has_lost_state() && !self.origin().is_waiting();
@@ -397,8 +403,13 @@ impl<S: Service> Node<S> {
             let report = |denial| report_denial(out, caller, denial, &service.summarize(action));
             service.authorize(caller.borrowed(), action).map_err(report)
         })?;
-        let is_served = self.replica.member.leader().is_some() || self.machine.service().is_stale_watch(watch);
-        if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
+        let is_served = self.follows_log() || self.machine.service().is_stale_watch(watch);
+        if is_served { Ok(()) } else { Err(self.redirection()) }
+    }
+
+    /// Whether this member receives the cluster's new entries, although it may apply them late.
+    fn follows_log(&self) -> bool {
+        self.replica.member.leader().is_some() && self.unavailable_reason() != Some(Unavailable::CatchingUp)
     }
 
     /// Answers forwarded commands that were executed before the leader's report of their position arrived.
@@ -415,8 +426,8 @@ impl<S: Service> Node<S> {
     pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
         if self.participates() && !self.watches.is_empty() {
             let is_progressing = !self.replica.member.lacks_batches() || self.watches.has_applied_more(self.applied);
-            let (is_following_log, timeout) =
-                (self.replica.member.leader().is_some() && is_progressing, self.replica.member.timeout());
+            let is_following_log = self.follows_log() && is_progressing;
+            let timeout = self.replica.member.timeout();
             self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
             self.watches.serve(self.machine.service_mut(), &self.config.options.limits, out);
         }

@@ -396,6 +396,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         kept_bytes: Utilization { used: 9000, limit: 1 << 30 },
         lag: Some(2),
         behind_for: Span::secs(3),
+        is_catching_up: true,
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),
         quotas: [(NodeId(2), 1000)].into(),

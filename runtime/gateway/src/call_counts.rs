@@ -19,7 +19,7 @@ const WRITE_METHODS: [&str; 6] = [
     "/etcdserverpb.Lease/LeaseRevoke",
 ];
 /// These errors end a call before the cluster has answered its request.
-const UNANSWERED: [error::Kind; 2] = [error::Kind::Unanswered, error::Kind::TooManyRequests];
+const UNANSWERED: [error::Kind; 3] = [error::Kind::Unanswered, error::Kind::Rejected, error::Kind::TooManyRequests];
 
 /// Cumulative call counts for all supported methods, over both gRPC and JSON.
 #[derive(Clone, Debug)]

@@ -34,6 +34,8 @@ pub(crate) enum Kind {
     TooManyRequests,
     /// The call has ended before the cluster answered its request.
     Unanswered,
+    /// This member cannot serve the call, and the client should retry at another member.
+    Rejected,
     Other,
 }
 
@@ -46,7 +48,7 @@ impl Error {
         Self { kind: Kind::Other, code, text: Cow::Owned(text.into()), limit: None }
     }
 
-    const fn of_kind(mut self, kind: Kind) -> Self {
+    pub const fn of_kind(mut self, kind: Kind) -> Self {
         self.kind = kind;
         self
     }
@@ -113,6 +115,13 @@ pub(crate) const TOO_MANY_REQUESTS: Error =
 pub(crate) const ONLY_MONITORING: Error =
     Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
 pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").of_kind(Kind::Unanswered);
+pub(crate) const CATCHING_UP: Error =
+    Error::new(Unavailable, "this member is catching up with the leader; retry at another member")
+        .of_kind(Kind::Rejected);
+// After this error, etcd's Go client repeats the request at its next endpoint, even if the request is a write. So
+// return it only for calls that have had no effect.
+pub(crate) const NO_CONNECTION: Error =
+    Error::new(Unavailable, "there is no connection available").of_kind(Kind::Rejected);
 pub(crate) const LEADER_CHANGED: Error = Error::new(Unavailable, "etcdserver: leader changed");
 pub(crate) const NOT_LEADER: Error = Error::new(FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdserver: bad leader transferee");

@@ -4,7 +4,7 @@
 use crate::{
     browsers::HttpRules,
     call_counts::{CallCounts, StartedCall},
-    calls::{Call, CallEvent, CallOutput, Calls, Injector, Need, Traffic, credentials_of},
+    calls::{Call, CallEvent, CallFuture, CallOutput, Calls, Injector, Need, Traffic, credentials_of},
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
@@ -879,8 +879,14 @@ impl Gateway {
             error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
         } else if scope == Scope::Surplus && !is_probe() {
             error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)
+        } else if options.needs_leader && options.go_client.is_some() && self.calls.awaits_first_leader() {
+            // The error `no leader` ends a watch for good. etcd never sends it in this state, because it accepts no
+            // connection before its first leader.
+            let reject = |call: Call| -> CallFuture { Box::pin(async move { Err(call.delayed_rejection().await) }) };
+            let call = self.calls.start((caller, false), options, reject);
+            return self.attach(call, stream, started);
         } else if !self.calls.has_member_started() || (options.needs_leader && !self.calls.has_leader()) {
-            error::NO_LEADER
+            options.rejection(error::NO_LEADER)
         } else if let Some((need, serve)) = services::find(path) {
             let needs_auth_check = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
             let injection =
@@ -907,10 +913,7 @@ impl Gateway {
                 self.allow_decompression(stream, false);
                 self.begin_check(stream.connection, call);
             }
-            self.stream_by_call.insert(call, (stream, started));
-            self.call_by_stream.insert(stream, call);
-            *self.in_flight_counts.entry(stream.connection).or_default() += 1;
-            return;
+            return self.attach(call, stream, started);
         } else {
             error::UNKNOWN_METHOD
         };
@@ -994,6 +997,12 @@ impl Gateway {
                 CallOutput::Release(connection, traffic) => self.released.push((connection, traffic)),
             }
         }
+    }
+
+    fn attach(&mut self, call: CallId, stream: StreamId, started: StartedCall) {
+        self.stream_by_call.insert(call, (stream, started));
+        self.call_by_stream.insert(stream, call);
+        *self.in_flight_counts.entry(stream.connection).or_default() += 1;
     }
 
     /// Detaches a call from its stream, and counts it as ended.

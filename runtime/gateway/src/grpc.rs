@@ -34,6 +34,26 @@ pub(crate) struct CallOptions {
     pub is_stale: bool,
     /// How long the client waits; zero without a valid `grpc-timeout`.
     pub timeout: Span,
+    /// Set if the call comes from etcd's Go client, whose rules for retries the gateway relies on.
+    pub go_client: Option<GoClient>,
+}
+
+/// The version of etcd's Go client, which that client sends in the header `client-api-version`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum GoClient {
+    Before3_5,
+    V3_5,
+    Since3_6,
+}
+
+impl GoClient {
+    fn parse(header: &[u8]) -> Self {
+        match header {
+            b"3.3" | b"3.4" => Self::Before3_5,
+            b"3.5" => Self::V3_5,
+            _ => Self::Since3_6,
+        }
+    }
 }
 
 impl CallOptions {
@@ -41,7 +61,19 @@ impl CallOptions {
         let timeout = headers.get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
         let needs_leader = headers.get(leader_header).is_some_and(|value| value == "true");
         let is_stale = headers.get("ios-read").is_some_and(|value| value == "stale");
-        Self { needs_leader, is_stale, timeout: timeout.unwrap_or_default() }
+        let go_client = headers.get("client-api-version").map(|value| GoClient::parse(value.as_bytes()));
+        Self { needs_leader, is_stale, timeout: timeout.unwrap_or_default(), go_client }
+    }
+
+    /// The error that rejects a call without any effect because of `cause`. The Go client gets the one error after
+    /// which it retries at another member, unless it has asked to be told that there is no leader.
+    pub fn rejection(&self, cause: Error) -> Error {
+        let wants_cause = self.needs_leader && cause.text == error::NO_LEADER.text;
+        if self.go_client.is_some() && !wants_cause {
+            error::NO_CONNECTION
+        } else {
+            cause.of_kind(error::Kind::Rejected)
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 pub use iosdb_core::member_id;
 
 use iosdb_core::{
-    Revision,
+    Revision, Unavailability,
     message::{Role, Status, Storage, Usage},
     rights::AuthStatus,
 };
@@ -12,6 +12,8 @@ use iosdb_core::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
     pub status: Status,
+    /// Set while the member cannot serve writes and linearizable reads.
+    pub unavailability: Option<Unavailability>,
     /// The oldest available revision. Changes before it are compacted.
     pub oldest_revision: Revision,
     pub usage: Usage,

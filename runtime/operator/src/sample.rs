@@ -74,6 +74,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         kept_bytes: Utilization::default(),
         lag: Some(0),
         behind_for: Span::ZERO,
+        is_catching_up: false,
         usage: Default::default(),
         launches,
         host,

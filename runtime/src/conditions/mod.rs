@@ -285,6 +285,7 @@ fn repairing(Report { status, .. }: &Report) -> Option<String> {
 
 fn behind(report: &Report) -> Option<String> {
     match report.lag {
+        Some(_) if report.is_catching_up => Some("it is behind, and is still catching up with the leader".to_owned()),
         Some(_) => (report.behind_for > BEHIND_GRACE).then(|| {
             format!("it has been too far behind to answer reads for {}s", report.behind_for.0 / Span::secs(1).0)
         }),

@@ -606,7 +606,15 @@ impl Backlog {
 
     /// Refuses all commands, because this node does not lead or forward any more.
     pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
-        self.remove(|_| true, |queued| refuse(turn, queued.request.waiter, Refusal::NotLeader { leader }));
+        self.redirect(turn, leader, |_| true);
+    }
+
+    /// Rejects the commands that `is_selected`, and names the leader to their clients.
+    pub(super) fn redirect(&mut self, turn: &mut Turn, leader: Option<NodeId>, is_selected: impl Fn(&Request) -> bool) {
+        self.remove(
+            |queued| is_selected(&queued.request),
+            |queued| refuse(turn, queued.request.waiter, Refusal::NotLeader { leader }),
+        );
     }
 
     pub(crate) fn has_unchecked(&self) -> bool {

@@ -250,6 +250,18 @@ impl Forwards {
         self.backlog = Backlog::new(options);
     }
 
+    /// Sends the waiting clients to the leader, because this replica has fallen behind and would respond too late.
+    /// Local clients cannot move, so they keep waiting. With `keeps_urgent`, so do the clients of urgent commands.
+    #[cold]
+    pub(crate) fn redirect_clients(&mut self, turn: &mut Turn, member: &Member, keeps_urgent: bool) {
+        let leader = member.other_leader();
+        let should_move = |waiter: &Waiter, is_urgent: bool| waiter.can_change_member() && !(keeps_urgent && is_urgent);
+        self.backlog.redirect(turn, leader, |request| should_move(&request.waiter, request.is_urgent));
+        for waiter in self.remove(|command| should_move(command.waiter, command.is_urgent)) {
+            refuse(turn, waiter, Refusal::Deposed { leader });
+        }
+    }
+
     /// The result of the command at `offset` of a report, if its batch has been executed.
     fn early_result(&self, outcome: &ForwardOutcome, offset: usize, waiter: &Waiter) -> Option<CommandResult> {
         let ForwardOutcome::Proposed { index, digest, at, .. } = *outcome else { return None };

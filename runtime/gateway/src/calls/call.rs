@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     error::{self, Error},
+    grpc::CallOptions,
     ids::CallId,
     json,
     limits::{Limits, SMALL_REQUEST_BYTES},
@@ -49,6 +50,7 @@ pub(crate) const fn translating(bytes: usize) -> Work {
 pub(crate) struct Call {
     pub(super) id: CallId,
     pub(super) caller: Caller,
+    pub(super) options: CallOptions,
     /// Whether the connection may carry a password.
     pub(super) is_confidential: bool,
     /// Whether all reads are local, and writes are refused.
@@ -266,7 +268,9 @@ impl Call {
 
     /// Sends a part of a message, ignoring backpressure.
     pub fn reply_part(&self, part: ReplyPart) {
-        self.inbox.borrow_mut().unread_bytes += part.len();
+        let inbox = &mut *self.inbox.borrow_mut();
+        inbox.unread_bytes += part.len();
+        inbox.has_had_effect = true;
         let shared = &mut *self.shared.borrow_mut();
         shared.slice.work += MESSAGE_WORK + work::copying(part.len());
         shared.outputs.push(CallOutput::Message(self.id, part));

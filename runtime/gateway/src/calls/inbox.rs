@@ -118,6 +118,8 @@ pub(super) struct Inbox {
     unread_bytes_max: usize,
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
+    /// The call may have changed something, or has sent a response. Its client must then not be told to repeat it.
+    pub has_had_effect: bool,
     pub watches: BTreeSet<RequestId>,
     /// Whether the call has its own connection to the node for watches. The first watch opens that connection, and it
     /// stays open until the call ends.

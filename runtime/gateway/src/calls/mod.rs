@@ -17,6 +17,7 @@ mod injection;
 mod long_replies;
 mod requests;
 mod state;
+mod unavailable;
 
 pub(crate) use call::{Call, translating};
 pub(crate) use identity::{Need, auth_reply, credentials_of};
@@ -42,7 +43,7 @@ use crate::{
 use call::MESSAGE_WORK;
 use inbox::{Completion, Inbox};
 use iosdb_core::{
-    Caller, ConnectionId, Input, Revision, Span, Time,
+    Caller, ConnectionId, Input, Revision, Span, Time, Unavailable,
     client::{ExecutionMode, Outcome, WhyNotDone},
     fair::FairQueue,
     message::{ClientResponse, ReadMode, Refusal, RequestKey, Role},
@@ -82,6 +83,8 @@ pub(crate) struct Calls {
     /// The calls whose clients have asked, with the header `hasleader`, that they fail if the member has no leader.
     leader_required: BTreeSet<CallId>,
     leaderless_since: Option<Time>,
+    /// The start of the last period of unavailability for which the waiting calls were woken.
+    announced_unavailability: Option<Time>,
     pub compactor: Option<Compactor>,
     pub injector: Option<Injector>,
 }
@@ -96,6 +99,7 @@ impl Calls {
             memory: Rc::default(),
             leader_required: BTreeSet::new(),
             leaderless_since: None,
+            announced_unavailability: None,
             compactor: None,
             injector: None,
         }
@@ -181,6 +185,13 @@ impl Calls {
         self.shared.borrow().member.as_ref().is_some_and(|member| member.status.leader.is_some())
     }
 
+    /// Whether the member has had no leader since it started.
+    pub fn awaits_first_leader(&self) -> bool {
+        let shared = self.shared.borrow();
+        let unavailability = shared.member.as_ref().and_then(|member| member.unavailability);
+        unavailability.is_some_and(|period| period.reason == Unavailable::Starting)
+    }
+
     /// Updates the time and the member's status, and fires the timers that are due. Once the member has had no leader
     /// for [`NO_LEADER_TIMEOUT`], the streaming calls that require a leader are ended. Unary calls continue: they might
     /// have written something, and ending them with the error `no leader` would tell the client that nothing was
@@ -206,6 +217,10 @@ impl Calls {
         let due: Vec<_> = shared.timers.extract_if(..=(now, self.last_call), |_| true).collect();
         drop(shared);
         due.into_iter().for_each(|(_, call)| self.wake(call));
+        if self.announcement_due().is_some_and(|due| due <= now) {
+            self.announced_unavailability = self.unavailable_since();
+            self.wake_all();
+        }
         if has_leader {
             self.leaderless_since = None;
         } else if now.since(*self.leaderless_since.get_or_insert(now)) >= NO_LEADER_TIMEOUT {
@@ -216,13 +231,24 @@ impl Calls {
         }
     }
 
+    fn unavailable_since(&self) -> Option<Time> {
+        Some(self.shared.borrow().member.as_ref()?.unavailability?.since)
+    }
+
+    /// When to wake the calls that were already waiting when the member became unavailable. From then on, each of them
+    /// sets its own timer for its [rejection](unavailable).
+    fn announcement_due(&self) -> Option<Time> {
+        let since = self.unavailable_since()?;
+        (self.announced_unavailability != Some(since)).then_some(since + unavailable::GO_CLIENT_GRACE)
+    }
+
     pub fn deadline(&self) -> Option<Time> {
         let shared = self.shared.borrow();
         let leader_check = (!self.leader_required.is_empty()).then_some(shared.now + LEADER_CHECK_INTERVAL);
         let compaction = self.compactor.as_ref().map(Compactor::deadline);
         [shared.timers.first().map(|(time, _)| *time), leader_check, compaction, shared.sessions.deadline()]
             .into_iter()
-            .chain([shared.passwords.deadline])
+            .chain([shared.passwords.deadline, self.announcement_due()])
             .flatten()
             .min()
     }
@@ -260,6 +286,12 @@ impl Calls {
         }
     }
 
+    fn wake_all(&mut self) {
+        for call in Vec::from_iter(self.tasks.keys().copied()) {
+            self.wake(call);
+        }
+    }
+
     fn deliver_completions(&mut self) {
         while let Some((request, completion)) = self.next_completion() {
             self.complete(request, completion);
@@ -282,7 +314,7 @@ impl Calls {
     pub fn start(
         &mut self,
         (caller, is_confidential): (Caller, bool),
-        CallOptions { needs_leader, is_stale, timeout }: CallOptions,
+        options: CallOptions,
         serve: impl FnOnce(Call) -> CallFuture,
     ) -> CallId {
         self.last_call.0 += 1;
@@ -290,19 +322,20 @@ impl Calls {
         inbox.tenant = caller.borrowed().tenant();
         self.shared.borrow_mut().calls.add(inbox.tenant, 1);
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
-        let deadline = self.shared.borrow().now + timeout;
+        let deadline = self.shared.borrow().now + options.timeout;
         let future = serve(Call {
             id,
             caller,
+            options,
             deadline,
             is_confidential,
-            is_stale,
+            is_stale: options.is_stale,
             revision_max: Revision(u64::MAX),
             inbox: inbox.clone(),
             shared: self.shared.clone(),
         });
         self.tasks.insert(id, Task { future, inbox, is_ready: false, has_yielded: false });
-        self.leader_required.extend(needs_leader.then_some(id));
+        self.leader_required.extend(options.needs_leader.then_some(id));
         self.wake(id);
         id
     }
@@ -354,8 +387,14 @@ impl Calls {
         self.shared.borrow_mut().outputs.push(CallOutput::End(call, result));
     }
 
-    /// Ends all calls, because the member is stopping.
+    /// Ends all calls, because the member is stopping. Those that have had no effect are [rejected](unavailable), so
+    /// that their clients repeat them at another member.
     pub fn stop(&mut self) {
+        self.shared.borrow_mut().is_stopping = true;
+        self.wake_all();
+        let mut budget = self.shared.borrow().limits.work_per_turn as Work;
+        self.run(&mut budget);
+        self.shared.borrow_mut().is_stopping = false;
         for call in self.tasks.keys().copied().collect::<Vec<_>>() {
             self.end(call, Err(error::STOPPED));
         }
@@ -374,9 +413,13 @@ impl Calls {
         } else {
             (Recipient::Driver(id), request)
         };
+        let unavailable_since = self.unavailable_since();
         let mut shared = self.shared.borrow_mut();
         let id = shared.new_request(recipient);
-        shared.sessions.submit(now, id, request);
+        let submission = shared.sessions.submit(now, id, request);
+        if unavailable_since.is_some_and(|since| now.since(since) >= unavailable::OTHER_CLIENT_GRACE) {
+            shared.sessions.withdraw(now, id, submission);
+        }
         id
     }
 

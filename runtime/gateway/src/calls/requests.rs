@@ -9,13 +9,13 @@ use crate::{
     code::Code,
     error::{self, Error},
     ids::RequestId,
-    sessions::{DIRECT_CONNECTION, StoreRequest, empty_request, watch_connection},
+    sessions::{DIRECT_CONNECTION, StoreRequest, Submission, empty_request, watch_connection},
     status::MemberStatus,
 };
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Span, Time,
-    client::{ExecutionMode, Outcome},
+    client::{ExecutionMode, Outcome, WhyNotDone},
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode},
 };
 use std::{
@@ -109,7 +109,8 @@ impl Call {
         Ok(self.execute_or_read_locally(execution_mode, empty_request()).await?.0)
     }
 
-    /// Executes a store request and returns its outcome. An error means that the request was not sent.
+    /// Executes a store request and returns its outcome. An error means that the request was not executed, and
+    /// that the call should end.
     pub async fn submit(
         &self,
         execution_mode: ExecutionMode,
@@ -122,23 +123,24 @@ impl Call {
             _ => return Err(read_only()),
         };
         if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member(MemberStatus::is_learner) {
-            let code = if self.version().is_at_least_3_6() { Code::FailedPrecondition } else { Code::Unavailable };
-            return Err(Error { code, ..error::NOT_SUPPORTED_FOR_LEARNER });
+            return Err(self.learner_rejection().await);
         }
         let deadline = self.request_deadline();
-        let request = self.start_request(|shared, id| {
-            shared.sessions.submit(
-                shared.now,
-                id,
-                StoreRequest { execution_mode, caller: self.caller.clone(), payload, deadline, is_urgent },
-            );
-        });
+        let store_request = StoreRequest { execution_mode, caller: self.caller.clone(), payload, deadline, is_urgent };
+        let mut submission = Submission::default();
+        let request =
+            self.start_request(|shared, id| submission = shared.sessions.submit(shared.now, id, store_request));
         // A late keep-alive does no harm, and may save the lease.
         let _guard = (!is_urgent).then(|| AbandonOnDrop { call: self, request });
-        match self.completion(request).await {
-            Completion::Store(outcome) => Ok(outcome),
-            _ => Err(error::UNEXPECTED_REPLY),
+        let (Completion::Store(outcome), rejection) = self.completion_or_rejection(request, submission).await else {
+            return Err(error::UNEXPECTED_REPLY);
+        };
+        match (&outcome, rejection) {
+            (Outcome::NotDone { why: WhyNotDone::Deadline { .. } }, Some(rejection)) => return Err(rejection),
+            (Outcome::NotDone { .. }, _) => {}
+            _ => self.inbox.borrow_mut().has_had_effect |= execution_mode == ExecutionMode::Write,
         }
+        Ok(outcome)
     }
 
     /// Submits a write without waiting for its outcome. The write is not cancelled when this call ends.
@@ -178,6 +180,7 @@ impl Call {
         if self.is_stale {
             return Err(read_only());
         }
+        self.inbox.borrow_mut().has_had_effect = true;
         self.ask_node(|tag| ClientRequest::new(tag, request)).await
     }
 
@@ -226,14 +229,15 @@ impl Call {
     }
 
     pub(super) async fn completion(&self, request: RequestId) -> Completion {
-        poll_fn(|_| {
-            let inbox = &mut *self.inbox.borrow_mut();
-            let Some(index) = inbox.completions.iter().position(|(id, _)| *id == request) else { return Poll::Pending };
-            let bytes = inbox.completions[index].1.size();
-            ready!(self.poll_spend(translating(bytes)));
-            inbox.memory.remove(bytes);
-            Poll::Ready(inbox.completions.swap_remove(index).1)
-        })
-        .await
+        poll_fn(|_| self.poll_completion(request)).await
+    }
+
+    pub(super) fn poll_completion(&self, request: RequestId) -> Poll<Completion> {
+        let inbox = &mut *self.inbox.borrow_mut();
+        let Some(index) = inbox.completions.iter().position(|(id, _)| *id == request) else { return Poll::Pending };
+        let bytes = inbox.completions[index].1.size();
+        ready!(self.poll_spend(translating(bytes)));
+        inbox.memory.remove(bytes);
+        Poll::Ready(inbox.completions.swap_remove(index).1)
     }
 }

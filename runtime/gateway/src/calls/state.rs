@@ -64,6 +64,8 @@ pub(super) struct Shared {
     pub version: Version,
     /// `None` while the member is starting.
     pub member: Option<MemberStatus>,
+    /// Set while [`super::Calls::stop`] runs.
+    pub is_stopping: bool,
     pub limits: Limits,
     pub reached_limits: ReachedLimits,
     /// The number of calls of each tenant.
@@ -93,6 +95,7 @@ impl Shared {
             peer_scheme: "http",
             version: Version::default(),
             member: None,
+            is_stopping: false,
             limits,
             sessions: Sessions::new(limits, reached_limits.clone(), seed),
             reached_limits,

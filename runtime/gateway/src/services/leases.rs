@@ -26,6 +26,9 @@ use iosdb_store::{Keys, List, Operation, encode_list};
 /// granted TTL to at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
 
+/// The TTL that a keep-alive stream assumes until it has seen a shorter one.
+const UNKNOWN_TTL: Span = Span::secs(15);
+
 fn lease(id: i64) -> LeaseId {
     LeaseId(id.cast_unsigned())
 }
@@ -56,7 +59,11 @@ pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevo
 
 /// Answers keep-alives in order. All buffered keep-alives are batched into one request. An unknown lease gets a TTL of
 /// 0, not an error.
+///
+/// A member that lags still forwards keep-alives, because its client may have no other endpoint. However, if the
+/// response takes a third of the TTL, the stream ends, so that the client can renew its lease elsewhere in time.
 pub async fn keep_alive(call: &Call) -> Result<(), Error> {
+    let mut shortest_ttl = UNKNOWN_TTL;
     while let Some(first) = call.message().await {
         let mut ids = vec![decode::<LeaseKeepAliveRequest>(first)?.id];
         while !call.record_limit("refresh_batch_max", ids.len() >= call.limits().refresh_batch_max)
@@ -66,10 +73,15 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
         }
         let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
         let payload = request(Operation::Refresh { leases: List::new(&leases) });
-        let (revision, reply) = call.execute_urgently(ExecutionMode::Write, payload).await?;
+        call.allow_rejection();
+        let refresh = call.execute_urgently(ExecutionMode::Write, payload);
+        let (revision, reply) = call.give_up_if_unavailable(Span(shortest_ttl.0 / 3), refresh).await?;
         let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
         let header = call.header(revision);
         for (id, ttl) in ids.into_iter().zip(ttls.items()) {
+            if ttl > Span::ZERO {
+                shortest_ttl = shortest_ttl.min(ttl);
+            }
             call.send(&LeaseKeepAliveResponse { header, id, ttl: seconds(ttl) }).await;
         }
     }

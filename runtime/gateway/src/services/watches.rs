@@ -95,6 +95,7 @@ struct WatchStream<'c> {
 }
 
 pub async fn watch(call: &Call) -> Result<(), Error> {
+    call.wait_until_caught_up().await?;
     let mut stream = WatchStream {
         call,
         watches: BTreeMap::new(),
@@ -233,11 +234,12 @@ impl WatchStream<'_> {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
             // Returning an error ends all watches of the stream. So a failed read is retried, unless this member is a
-            // learner or the caller is denied.
+            // learner, the caller is denied, or the call is rejected before it has any watch.
             let revision = loop {
                 match self.call.current_or_local_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
                     Err(error) if error.kind == error::Kind::Learner || error.is_denial() => return Err(error),
+                    Err(error) if error.kind == error::Kind::Rejected => return Err(error),
                     Err(_) => self.call.sleep(RETRY_DELAY).await,
                 }
             };

@@ -68,6 +68,10 @@ pub(crate) struct StoreRequest {
     pub is_urgent: bool,
 }
 
+/// Names the session that has taken a request, if any, so that the request can be found without a search.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Submission(Option<usize>);
+
 /// The progress of a write.
 #[derive(Debug)]
 enum WriteStage {
@@ -125,20 +129,31 @@ impl Sessions {
     }
 
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
-    pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
+    pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) -> Submission {
         let (tenant, bytes) = (request.caller.borrowed().tenant(), request.payload.len());
         if bytes > UNCOUNTED_BYTES_MAX {
             // Small requests still pass when large ones have reached the limit.
             let extra = if bytes <= SMALL_REQUEST_BYTES { 2 * self.limits.message_bytes_max } else { 0 };
             if !self.large_bytes.has_room(tenant, self.limits.request_memory_max + extra) {
                 let why = WhyNotDone::QueueFull { limit: self.large_requests.len() };
-                return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
+                self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
+                return Submission(None);
             }
             self.large_requests.insert(id, (tenant, bytes));
             self.large_bytes.add(tenant, bytes);
         }
         let stage = (request.execution_mode == ExecutionMode::Write).then(|| WriteStage::Sent(request.clone()));
-        self.submit_to_session(now, id, request, stage);
+        self.submit_to_session(now, id, request, stage)
+    }
+
+    /// Ends a request as not done, as soon as it is known that no attempt was executed. A write that may have been
+    /// executed goes on until its outcome is known.
+    pub fn withdraw(&mut self, now: Time, id: RequestId, submission: Submission) {
+        // A write may have moved to another session for its second attempt.
+        let session_of_write = self.writes.get(&id).map(|(index, _)| *index);
+        if let Some(index) = session_of_write.or(submission.0) {
+            self.pool[index].withdraw(now, id, &mut self.outbox);
+        }
     }
 
     /// Stops retrying a write whose caller has gone. The caller may continue at another member, and a retry after an
@@ -149,7 +164,13 @@ impl Sessions {
         }
     }
 
-    fn submit_to_session(&mut self, now: Time, id: RequestId, request: StoreRequest, stage: Option<WriteStage>) {
+    fn submit_to_session(
+        &mut self,
+        now: Time,
+        id: RequestId,
+        request: StoreRequest,
+        stage: Option<WriteStage>,
+    ) -> Submission {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
         let Limits { session_requests_max, sessions_max, .. } = self.limits;
         let tenant = caller.borrowed().tenant();
@@ -157,7 +178,8 @@ impl Sessions {
             self.reached_limits.record("session_requests_max", true);
             self.reached_limits.record("sessions_max", true);
             let why = WhyNotDone::QueueFull { limit: session_requests_max * sessions_max };
-            return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
+            self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
+            return Submission(None);
         };
         // An ordinary request goes to session 1 by preference. Using a later session counts as reaching the limit.
         self.reached_limits.record("session_requests_max", !is_urgent && index > 1);
@@ -174,6 +196,7 @@ impl Sessions {
         let input =
             ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };
         self.pool[index].step(now, input, &mut self.outbox);
+        Submission(Some(index))
     }
 
     /// Picks the session for a request. An index past the end of the pool means a new session. Prefers low indexes, so

@@ -69,6 +69,11 @@ impl Session {
         self.client.abandon_write(OperationId(id.0));
     }
 
+    pub fn withdraw(&mut self, now: Time, id: RequestId, outbox: &mut Outbox) {
+        self.client.withdraw(OperationId(id.0));
+        self.step(now, ClientInput::Wake, outbox);
+    }
+
     /// The node has closed the connection.
     pub fn handle_close(&mut self, now: Time, outbox: &mut Outbox) {
         self.drop_connection();

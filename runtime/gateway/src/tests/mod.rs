@@ -15,6 +15,7 @@ mod locks;
 mod members;
 mod transactions;
 mod transport;
+mod unavailable;
 mod users;
 mod watches;
 
@@ -26,7 +27,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Span, Time, View,
+    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Span, Time, Unavailability,
+    Unavailable, View,
     journal::SnapshotMeta,
     message::{
         Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, RequestKey, Role, Status,
@@ -62,6 +64,8 @@ struct World {
     pub now: Time,
     pub leader: Option<NodeId>,
     role: Role,
+    /// While this is set, the node rejects the requests that need the leader.
+    unavailability: Option<Unavailability>,
     storage: Storage,
     roster: Roster,
     /// Whether the node accepts the next membership change and then loses it, as in a failover.
@@ -99,6 +103,7 @@ impl World {
             now: Time::ZERO + Span::secs(1),
             leader: Some(NodeId(1)),
             role: Role::Follower,
+            unavailability: None,
             storage: Storage::Writable,
             roster: members::roster(),
             loses_next_change: false,
@@ -140,6 +145,7 @@ impl World {
         };
         MemberStatus {
             status,
+            unavailability: self.unavailability,
             oldest_revision: self.store.oldest(),
             usage: self.store.usage(),
             auth: self.store.auth_status(),
@@ -207,6 +213,9 @@ impl World {
             self.store = store;
         }
         let response = match request {
+            _ if self.is_rejected_as_unavailable(&request.body) => {
+                ClientResponse::Refused { request: key, refusal: Refusal::NotLeader { leader: self.leader } }
+            }
             ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => ClientResponse::Registered {
                 tag,
                 session: SessionId { index: Index(self.applied), position: 0 },
@@ -252,6 +261,15 @@ impl World {
             other => self.administer(other),
         };
         self.gateway.node_responded(self.now, connection, response);
+    }
+
+    fn is_rejected_as_unavailable(&self, request: &Body) -> bool {
+        let Some(Unavailability { reason, .. }) = self.unavailability else { return false };
+        match request {
+            Body::Write { payload, .. } => reason != Unavailable::Lagging || !iosdb_store::is_refresh(payload),
+            Body::Register | Body::AskOffer | Body::Read { mode: ReadMode::Leader, .. } => true,
+            _ => false,
+        }
     }
 
     fn administer(&mut self, request: ClientRequest) -> ClientResponse {

@@ -206,9 +206,11 @@ impl Gateway for StoreGateway {
             self.publish_metrics();
             self.router.render_pages(&mut self.etcd, &diagnostics);
         }
-        let MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns } = status.member;
+        let MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns } = status.member;
         let follows_other_member = status.leader.is_some_and(|leader| leader != status.node);
-        self.etcd.turn(now, iosdb_gateway::MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns });
+        let member =
+            iosdb_gateway::MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns };
+        self.etcd.turn(now, member);
         self.passwords.turn(now, &mut self.etcd);
         self.router.route(now, &mut self.etcd, follows_other_member);
         self.etcd.take_inputs(inputs);

@@ -145,6 +145,7 @@ impl Fixture {
             let member = MemberStatus {
                 auth: Default::default(),
                 status: self.status.clone(),
+                unavailability: None,
                 oldest_revision: Revision(1),
                 usage: Default::default(),
                 storage: Default::default(),
@@ -172,6 +173,7 @@ impl Fixture {
             kept_bytes: Utilization::default(),
             lag: self.lag,
             behind_for: self.behind_for,
+            is_catching_up: false,
             usage: Default::default(),
             host: Host {
                 clients: connections,

@@ -171,6 +171,12 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut 
         }
         // The client retries all its pending writes.
         5 => Disconnect { client: ClientId(1) }.into(),
+        // One follower falls far behind the others, which remain a healthy quorum.
+        6 if scenario.cluster.quorum == QuorumSpec::Majority => {
+            let to = Rate(scale.rate() / draw.range(4, 10));
+            let fault_duration = Some(timeout.times(draw.range(10, 18))).into();
+            Throttle { node: Target::Follower, what: Component::Links, to, fault_duration }.into()
+        }
         _ => return,
     };
     scenario.plan.push(line_at(midway, action));

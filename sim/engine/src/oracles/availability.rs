@@ -17,7 +17,9 @@
 //!
 //! *Unavailable* means that there is no leader, no capacity or no usable disk. One more rule holds even without a
 //! healthy set: every member except a leader answers or refuses each request within the answer bound. Only a
-//! leader may wait for other members. A command may also wait behind a bulk transfer, for a bounded time.
+//! leader may wait for other members. A command may also wait behind a bulk transfer, for a bounded time. However, a
+//! member that already knows that it is far behind has no such excuse: other members could serve the client, so it
+//! must not take the command and keep the client waiting. Only renewals of leases and sessions may still wait.
 //!
 //! `docs/reference/faults.md` states these bounds and their conditions as the promise "Slow is not dead". A run checks
 //! it for quick members, and also for the slowest delays of its scenario ([`Tolerance`]).
@@ -39,6 +41,7 @@ use iosdb_core::{
         Admin, Body, ClientRequest, ClientResponse, LinkRefusal, PeerMessage, ReadMode, Refusal, RequestKey, Role,
         Status,
     },
+    service::Costs,
 };
 use std::collections::BTreeSet;
 
@@ -49,6 +52,8 @@ const TIMELY_DIVISOR: u64 = 8;
 const RESEND_MAX: u64 = 16;
 /// Bulk data excuses an unanswered command for this many steps after its client's deadline.
 const BULK_WAIT_STEPS: u64 = 32;
+/// A member is far behind if it has not applied an index this many of its timeouts after learning that it is committed.
+const FAR_BEHIND_TIMEOUTS: u64 = 3;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
 
@@ -140,6 +145,9 @@ struct MemberActivity {
     is_taking_snapshot: bool,
     /// When the running node retries an operation that found no space, on the member's own clock.
     disk_retry_at: Option<Time>,
+    /// A committed index that the member has yet to apply, and the time on its clock from which it is far behind.
+    unapplied: Option<(Index, Time)>,
+    is_far_behind: bool,
     /// Requests without an answer.
     waiting: Vec<PendingRequest>,
     /// Whether the member has served a request since the cluster was last checked.
@@ -154,7 +162,7 @@ struct PendingRequest {
     key: RequestKey,
     kind: Option<RequestKind>,
     /// True for commands, and for `AskOffer`: a member that cannot offer a session registers one.
-    may_use_log: bool,
+    may_wait_for_bulk: bool,
     since: Time,
     /// The number of requests that were waiting in the whole cluster when this one arrived.
     requests_ahead: usize,
@@ -257,7 +265,7 @@ impl Availability {
                 }
             }
             Kind::BulkMoved(id) => self.on_bulk_transfer(id, event.now),
-            Kind::Requested { id, connection, request } => self.on_request(id, connection, request, event.now),
+            Kind::Requested { id, connection, request } => self.on_request(event, id, connection, request),
             Kind::Replied { id, connection, response } => self.check_answer(event, id, connection, response)?,
             Kind::ConnectionClosed { id, connection } => self.on_close(id, connection),
             _ => {}
@@ -280,8 +288,11 @@ impl Availability {
 
     /// Called when a member's process has ended. The member's connections are then closed.
     fn on_stop(&mut self, id: NodeId, now: Time) {
-        self.members[usize::from(id.0)].waiting.clear();
-        self.members[usize::from(id.0)].is_taking_snapshot = false;
+        let activity = &mut self.members[usize::from(id.0)];
+        activity.waiting.clear();
+        activity.is_taking_snapshot = false;
+        activity.unapplied = None;
+        activity.is_far_behind = false;
         self.disturb(id, now);
     }
 
@@ -300,15 +311,46 @@ impl Availability {
     }
 
     /// Records a request that the member receives.
-    fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
+    fn on_request(&mut self, event: &Event<'_>, id: NodeId, connection: ConnectionId, request: &ClientRequest) {
         // These requests are not tracked. A watch is answered only when its keys change. An inquiry (`Inquire`) only
         // asks about the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
             let may_use_log = matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::AskOffer));
-            let waiting =
-                PendingRequest { connection, key, kind, may_use_log, since: now, requests_ahead: self.queue_length() };
+            let should_go_elsewhere = self.is_far_behind(event, id) && !is_renewal(event, id, request);
+            let waiting = PendingRequest {
+                connection,
+                key,
+                kind,
+                may_wait_for_bulk: may_use_log && !should_go_elsewhere,
+                since: event.now,
+                requests_ahead: self.queue_length(),
+            };
             self.members[usize::from(id.0)].waiting.push(waiting);
+        }
+    }
+
+    /// Whether the member was far behind at the last check, and still has not applied the index that it lacked then.
+    fn is_far_behind(&self, event: &Event<'_>, id: NodeId) -> bool {
+        let activity = &self.members[usize::from(id.0)];
+        let lacks = |index| event.cluster.node(id).is_some_and(|node| node.applied() < index);
+        activity.is_far_behind && activity.unapplied.is_some_and(|(index, _)| lacks(index))
+    }
+
+    /// Finds the members that have known of a committed index for a long time, and have not applied it.
+    fn observe_lag(&mut self, event: &Event<'_>) {
+        for member in event.members() {
+            let Some(node) = member.node else { continue };
+            let activity = &mut self.members[usize::from(member.id.0)];
+            let now = event.cluster.local_time(member.id);
+            activity.unapplied.take_if(|(index, _)| *index <= node.applied());
+            // A member that waits for a snapshot reports no lag, but knows its own commit index.
+            let committed = node.lag().map_or_else(|| node.status().commit_index, |lag| node.applied().plus(lag));
+            if activity.unapplied.is_none() && committed > node.applied() {
+                activity.unapplied = Some((committed, now + node.timeout().times(FAR_BEHIND_TIMEOUTS)));
+            }
+            let is_overdue = activity.unapplied.is_some_and(|(_, due)| now > due);
+            activity.is_far_behind = is_overdue && member.leading.is_none() && !member.paused;
         }
     }
 
@@ -590,6 +632,7 @@ impl Availability {
             running.extend(status);
         }
         self.observe_disk_retries(event, now);
+        self.observe_lag(event);
         self.observe_epochs(event, now);
         self.check_leadership(event, now, &running)?;
         self.check_unanswered_requests(event, now)
@@ -663,7 +706,7 @@ impl Availability {
                 if activity.waiting.is_empty() { own_timeout } else { activity.timeout.max(own_timeout) };
             let activity = &self.members[position];
             let checked = activity.waiting.iter().filter(|pending| !may_stay_overloaded || pending.kind.is_none());
-            let since = |pending: &PendingRequest| match pending.may_use_log {
+            let since = |pending: &PendingRequest| match pending.may_wait_for_bulk {
                 true => activity.last_transfer_at.clamp(pending.since, pending.since + bulk_wait_max),
                 false => pending.since,
             };
@@ -753,9 +796,11 @@ impl Availability {
             activity.waiting.retain(|pending| !is_answered(pending));
         }
         let refusals = &mut activity.refusals[kind as usize];
+        // A member that says that it is behind turns clients away, so that counts as an outage too.
+        let is_behind = || event.cluster.node(id).is_some_and(|node| node.unavailability().is_some());
         match response {
             ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(other) }, .. }
-                if *other != id && leader != Some(id) =>
+                if *other != id && leader != Some(id) && !is_behind() =>
             {
                 *refusals = None;
             }
@@ -824,6 +869,15 @@ pub fn has_lost_state(status: &Status) -> bool {
 pub fn is_log_full(node: &Node<AnyService>) -> bool {
     let report = node.report();
     [report.kept, report.kept_bytes].iter().any(|log| log.used >= log.limit)
+}
+
+/// Whether a request only renews or closes a session, or renews leases.
+fn is_renewal(event: &Event<'_>, id: NodeId, request: &ClientRequest) -> bool {
+    match &request.body {
+        Body::KeepAlive { .. } | Body::Close { .. } => true,
+        Body::Write { payload, .. } => event.cluster.node(id).is_some_and(|node| node.service().is_urgent(payload)),
+        _ => false,
+    }
 }
 
 /// Whether a refusal means that the cluster is unavailable.

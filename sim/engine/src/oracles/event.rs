@@ -185,7 +185,7 @@ pub enum Kind<'a> {
 
     // ---- etcd's protocol.
     /// What a gateway learns of its member. The store's history begins at `oldest`.
-    GatewayTurned { id: NodeId, has_leader: bool, is_learner: bool, oldest: Revision },
+    GatewayTurned { id: NodeId, has_leader: bool, is_learner: bool, is_available: bool, oldest: Revision },
     EtcdCalled { context: &'a etcd::Context, question: &'a etcd::Question },
     EtcdReplied { context: &'a etcd::Context, reply: &'a etcd::Reply<Bytes> },
     /// Follows a `Sample` for each call whose client runs, and on whose connection nothing is under way.

@@ -253,7 +253,10 @@ impl Cluster {
         let (node, gateway) = (self.ram.node(id).unwrap(), &mut self.gateways[usize::from(id.0)]);
         let (status, store, storage) = (node.status(), node.service(), Storage::Writable);
         let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
-        gateway.turn(now, MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns: now.0 });
+        gateway.turn(
+            now,
+            MemberStatus { status, unavailability: None, oldest_revision, usage, auth, storage, unix_ns: now.0 },
+        );
         while let Some(PasswordJob::Verify { password, hash }) = gateway.take_password_job() {
             let result = PasswordResult { hash: hash.filter(|hash| *hash == password), entropy: [id.0; 32] };
             gateway.finish_password_job(now, Some(result));

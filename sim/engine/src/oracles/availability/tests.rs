@@ -36,7 +36,7 @@ fn follow(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict
 }
 
 fn never_answer(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Verdict {
-    oracle.on_request(id, OPERATOR, &REQUEST, Time::ZERO);
+    oracle.on_request(&Event { now: Time::ZERO, ..*event }, id, OPERATOR, &REQUEST);
     oracle.check_unanswered_requests(event, event.now)
 }
 

@@ -62,6 +62,8 @@ struct Call {
     replies: usize,
     /// How many samples since the last reply have found the gateway idle.
     idle_samples: u8,
+    /// When the gateway has to reject the call, on the member's clock. Set while the member has no leader.
+    rejection_due: Option<Time>,
     /// The entries of a range's chunks. `None` after the last chunk.
     pairs: Option<Vec<KeyValue>>,
     /// The create and modification revisions of the leader that was observed last.
@@ -88,13 +90,17 @@ impl EtcdCheck {
             }
             Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
-            Kind::GatewayTurned { id, has_leader, is_learner, oldest } => {
+            Kind::GatewayTurned { id, has_leader, is_learner, is_available, oldest } => {
+                if !is_available {
+                    self.setbacks.entry(id).or_default().unavailable_at = Some(event.now);
+                }
                 if is_learner {
                     self.setbacks.entry(id).or_default().learner_at = Some(event.now);
                 }
                 if !has_leader {
                     self.leaderless_at.insert(id, event.now);
                 }
+                self.observe_leader(event, id, has_leader);
                 self.compacted = self.compacted.max(oldest.0.cast_signed());
             }
             Kind::Replied { id, connection, response: ClientResponse::Refused { refusal, .. } }
@@ -103,8 +109,16 @@ impl EtcdCheck {
                 self.on_setback(event, id, Some(refusal));
             }
             Kind::ConnectionClosed { id, connection } if is_gateway(connection) => self.on_setback(event, id, None),
-            Kind::Stops(id) => self.setbacks.entry(id).or_default().backoff_until = Time::ZERO,
-            Kind::EtcdAwaited(context) => self.check_not_idle(event, context)?,
+            Kind::Stops(id) => {
+                let setbacks = self.setbacks.entry(id).or_default();
+                setbacks.backoff_until = Time::ZERO;
+                setbacks.leaderless_since = None;
+                setbacks.unavailable_at = Some(event.now);
+            }
+            Kind::EtcdAwaited(context) => {
+                self.check_not_idle(event, context)?;
+                self.check_not_held_without_leader(event, context)?;
+            }
             Kind::EtcdWatchRequested { client, request } => {
                 let (request, requested) = (request.clone(), (event.now, executed_revision(event)));
                 let watch = watches::Watch { request, id: None, requested, is_canceled: false };
@@ -141,6 +155,7 @@ impl EtcdCheck {
             question,
             replies: 0,
             idle_samples: 0,
+            rejection_due: None,
             pairs: Some(Vec::new()),
             last_modified: (0, 0),
             remaining_bytes: None,

@@ -1,9 +1,10 @@
 //! The parts of `availability` and `wakeup` that concern a gateway. Those oracles bound the time in which a member
-//! answers its gateway. Two rules extend that to etcd's clients:
+//! answers its gateway. Three rules extend that to etcd's clients:
 //! - A gateway is not idle while it owes a reply. It is *idle* if it has no request at its member, has no reason to
 //!   back off, and nothing is under way on the call's connection. It owes most calls a reply from the start. It owes a
 //!   watch, an observer or a contender one when its member has executed the change that they await.
 //! - A gateway calls the cluster unavailable only if its member has given it a reason during the call.
+//! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
 
 use super::{Call, Context, EtcdCheck, Failure, Question, Reason, leases::queue_name};
 use crate::{
@@ -19,6 +20,11 @@ pub(super) const IDLE_SAMPLES_MAX: u8 = 5;
 /// The longest pause before a gateway opens a watch again.
 const WATCH_BACKOFF_MAX: Span = Span::secs(2);
 
+/// A member may hold calls for this long after it has lost its leader, in the hope that an election ends.
+const ELECTION_WAIT_MAX: Span = Span::secs(3);
+/// After that, it may take this long to reject a call.
+const REJECTION_DELAY_MAX: Span = Span::secs(1);
+
 /// What a member has told its gateway.
 #[derive(Default)]
 pub(super) struct Setbacks {
@@ -27,9 +33,44 @@ pub(super) struct Setbacks {
     /// On the member's clock.
     pub backoff_until: Time,
     pub learner_at: Option<Time>,
+    /// When the member last stopped, or reported that it cannot serve.
+    pub unavailable_at: Option<Time>,
+    /// Since when the gateway has seen no leader: in simulated time, and on the member's clock.
+    pub leaderless_since: Option<(Time, Time)>,
 }
 
 impl EtcdCheck {
+    pub(super) fn observe_leader(&mut self, event: &Event<'_>, id: NodeId, has_leader: bool) {
+        let leaderless_since = &mut self.setbacks.entry(id).or_default().leaderless_since;
+        if has_leader {
+            *leaderless_since = None;
+        } else if leaderless_since.is_none() {
+            *leaderless_since = Some((event.now, event.cluster.local_time(id)));
+        }
+    }
+
+    /// Checks that a member without a leader does not hold a call that it can never have forwarded.
+    pub(super) fn check_not_held_without_leader(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
+        let &Context { client, id, node, path, began_at, .. } = context;
+        let call = self.calls.get_mut(&(client, id)).expect("an awaited call has begun");
+        let leaderless_since = self.setbacks.get(&node).and_then(|setbacks| setbacks.leaderless_since);
+        let may_wait = !matches!(call.question, Question::Kv(_))
+            || limits_resources(event.scenario)
+            || event.availability().undisturbed_since(node) >= event.now;
+        let Some((_, local_since)) = leaderless_since.filter(|(since, _)| *since < began_at && !may_wait) else {
+            call.rejection_due = None;
+            return Ok(());
+        };
+        let now = event.cluster.local_time(node);
+        let due = *call.rejection_due.get_or_insert(now.max(local_since + ELECTION_WAIT_MAX) + REJECTION_DELAY_MAX);
+        if now <= due {
+            return Ok(());
+        }
+        let text =
+            format!("c{client} waits in {path}, although {node} has had no leader for {}", now.since(local_since));
+        event.violation(Oracle::Availability, text)
+    }
+
     /// `refusal` is `None` for a closed connection.
     pub(super) fn on_setback(&mut self, event: &Event<'_>, id: NodeId, refusal: Option<&Refusal>) {
         let backoff = match refusal {
@@ -48,14 +89,18 @@ impl EtcdCheck {
     pub(super) fn check_not_idle(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
         let (&Context { client, id, node, path, .. }, availability) = (context, event.availability());
         let Some(member) = event.cluster.node(node) else { return Ok(()) };
-        let is_excused = limits_resources(event.scenario)
+        let call = &self.calls[&(client, id)];
+        // A new watch stream waits until its member has caught up, or until it is rejected.
+        let is_new_watch = matches!(call.question, Question::Watch) && call.replies == 0;
+        let is_excused = is_new_watch && member.unavailability().is_some()
+            || limits_resources(event.scenario)
             || availability.undisturbed_since(node) >= event.now
             || availability.has_request_of_gateway(node)
             || self.setbacks.get(&node).is_some_and(|it| it.backoff_until >= event.cluster.local_time(node));
         if is_excused {
             return Ok(());
         }
-        let owed = self.owed(event, client, &self.calls[&(client, id)], member.service().revision().0.cast_signed());
+        let owed = self.owed(event, client, call, member.service().revision().0.cast_signed());
         let call = self.calls.get_mut(&(client, id)).expect("it was just read");
         call.idle_samples = if owed.is_some() { call.idle_samples + 1 } else { 0 };
         event.count(owed.unwrap_or(Oracle::Wakeup));
@@ -92,7 +137,10 @@ impl EtcdCheck {
             (Reason::CallEnded, Question::Watch) => false,
             (Reason::Learner, _) => setbacks.is_some_and(|it| it.learner_at >= began_at),
             _ if has_own_timers(&call.question) || setbacks.is_some_and(|it| it.at >= began_at) => true,
-            (Reason::NoLeader, _) => !self.had_leader(context),
+            // The oracle `availability` checks that a healthy member does not stay unavailable.
+            (Reason::NoLeader | Reason::RetryElsewhere, _) => {
+                !self.had_leader(context) || setbacks.is_some_and(|setbacks| setbacks.unavailable_at >= began_at)
+            }
             (Reason::TooManyRequests, _) => capacity(limits) != capacity(shipped),
             // Half of the timeout leaves room for a fast clock. The gateway also ends a call whose client pauses in the
             // middle of its request, as in seed 270103002749.

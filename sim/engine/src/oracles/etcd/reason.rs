@@ -5,6 +5,8 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
     NoLeader,
+    /// The member cannot serve, and tells the client to repeat the call at another member.
+    RetryElsewhere,
     TimedOut,
     TooManyRequests,
     Learner,
@@ -48,6 +50,8 @@ impl Reason {
     pub fn of(text: &str) -> Self {
         match text {
             "etcdserver: no leader" => Self::NoLeader,
+            "there is no connection available" => Self::RetryElsewhere,
+            _ if text.ends_with("retry at another member") => Self::RetryElsewhere,
             "etcdserver: request timed out" => Self::TimedOut,
             "etcdserver: too many requests" => Self::TooManyRequests,
             "etcdserver: rpc not supported for learner" => Self::Learner,
@@ -70,7 +74,8 @@ impl Reason {
     pub fn is_refusal(self) -> bool {
         use Reason::*;
         self.is_denial()
-            || matches!(self, NoLeader | TooManyRequests | Learner | NoSpace | TooLarge | Corrupt | UserLimit)
+            || matches!(self, NoLeader | RetryElsewhere)
+            || matches!(self, TooManyRequests | Learner | NoSpace | TooLarge | Corrupt | UserLimit)
     }
 }
 

@@ -89,7 +89,7 @@ fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
 #[test]
 fn a_failure_needs_a_cause() {
     let called = || Called::new("", &Question::KeepAlive(vec![1]));
-    for reason in [Reason::NoLeader, Reason::TooManyRequests, Reason::TimedOut] {
+    for reason in [Reason::NoLeader, Reason::RetryElsewhere, Reason::TooManyRequests, Reason::TimedOut] {
         let failure = || Err(Failure::Unknown(reason, String::new()));
         assert_eq!(called().gets(failure()), Some(Oracle::Availability));
         assert_eq!(called().gets_refusal(Refusal::OVERLOADED).gets(failure()), None);

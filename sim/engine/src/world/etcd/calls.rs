@@ -256,6 +256,8 @@ impl World {
         }
         let is_compressed = variant == 1;
         headers.extend(random_bits.is_multiple_of(4).then_some(("hasleader", "true")));
+        let is_go_client = (random_bits >> 16).is_multiple_of(2);
+        headers.extend(is_go_client.then_some(("client-api-version", "3.5")));
         headers.extend(is_compressed.then_some(("grpc-encoding", "gzip")));
         let (connection, mut stream) = self.open_grpc_call(client, method.path, &headers);
         for request in requests {

@@ -119,7 +119,8 @@ impl World {
         }
         let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
         let (has_leader, is_learner) = (member.status.leader.is_some(), member.status.role == Role::Learner);
-        self.emit(Kind::GatewayTurned { id, has_leader, is_learner, oldest: member.oldest_revision });
+        let is_available = member.unavailability.is_none();
+        self.emit(Kind::GatewayTurned { id, has_leader, is_learner, is_available, oldest: member.oldest_revision });
         self.time_out_connections(id, now);
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
         gateway.turn(now, member);
@@ -170,7 +171,8 @@ impl World {
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
         let (status, store) = (node.status(), node.service());
         let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
-        MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns: self.now().0 }
+        let unavailability = node.unavailability();
+        MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns: self.now().0 }
     }
 
     /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. A

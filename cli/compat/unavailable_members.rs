@@ -1,0 +1,131 @@
+//! Clients whose endpoints include a healthy quorum are served, whatever keeps the third member from serving.
+
+use crate::{
+    etcdctl::{etcdctl_at, output_of},
+    fixture::{Cluster, Process, assert_success, eventually, http},
+};
+use iosdb_harness::relay::{Delivery, LinkConditions, Relay};
+use std::{
+    io::{BufRead, BufReader},
+    process::Command,
+    thread,
+};
+
+/// Each client picks its first endpoint at random, so at least one of these calls almost surely reaches the member.
+const CALLS: usize = 8;
+/// Over this link, the backlog of [`write_backlog`] takes three minutes.
+const THIN_LINK: LinkConditions = LinkConditions {
+    delivery: Delivery::Pass,
+    delay: iosdb_core::Span::ZERO,
+    jitter: iosdb_core::Span::ZERO,
+    bytes_per_second: Some(20_000),
+};
+
+/// A cluster of three, in which the member `victim` is a follower.
+struct Trial {
+    cluster: Cluster,
+    relay: Relay,
+    victim: u8,
+}
+
+impl Trial {
+    fn start() -> Self {
+        let (cluster, relay) = Cluster::start_with_relay(3, "");
+        cluster.ios(&["put", "first", "write"]);
+        let victim = (cluster.leader() + 1) % 3;
+        eventually("the follower is ready", || http::get(cluster.http_address(victim), "/readyz").0 == 200);
+        Self { cluster, relay, victim }
+    }
+
+    fn set_links_of_victim(&self, conditions: LinkConditions) {
+        for other in (0..3).filter(|id| *id != self.victim) {
+            self.relay.set(other, self.victim, conditions);
+            self.relay.set(self.victim, other, conditions);
+        }
+    }
+
+    fn etcdctl(&self, members: &[u8], arguments: &[&str]) -> Command {
+        let endpoints: Vec<String> = members.iter().map(|id| self.cluster.etcd_address(*id).to_string()).collect();
+        etcdctl_at(&endpoints.join(","), arguments)
+    }
+
+    fn write_backlog(&self) {
+        let healthy = (self.victim + 1) % 3;
+        for number in 0..36 {
+            let put = self.etcdctl(&[healthy], &["put", &format!("backlog/{number}")]);
+            assert_eq!(output_of(put, &"v".repeat(100_000)), "OK\n");
+        }
+    }
+
+    fn await_unready_victim(&self) {
+        let address = self.cluster.http_address(self.victim);
+        eventually("the member runs", || self.cluster.status(self.victim).is_some());
+        eventually("the member is not ready", || http::get(address, "/readyz").0 == 503);
+    }
+
+    /// Checks that every call succeeds although the member is not ready, and that an operator can still query it.
+    fn check_clients_are_served(&self) {
+        self.await_unready_victim();
+        // With the member first among two endpoints, a client is more likely to try it.
+        let members = [self.victim, (self.victim + 1) % 3];
+        let native_endpoint = self.cluster.client_address(self.victim).to_string();
+        thread::scope(|scope| {
+            for arguments in [&["put", "k", "v"][..], &["get", "first"], &["lease", "grant", "60"]] {
+                scope.spawn(|| {
+                    for _ in 0..CALLS {
+                        assert_success(&self.etcdctl(&members, arguments).output().unwrap());
+                    }
+                });
+            }
+            for arguments in [&["put", "k", "v"][..], &["get", "first"]] {
+                // The native client learns the other members from this one.
+                let mut command = Command::new(crate::fixture::IOS);
+                assert_success(&command.args(arguments).args(["--endpoints", &native_endpoint]).output().unwrap());
+            }
+        });
+        assert_success(&self.etcdctl(&[self.victim], &["endpoint", "status"]).output().unwrap());
+        assert_eq!(http::get(self.cluster.http_address(self.victim), "/readyz").0, 503, "the member has recovered");
+    }
+
+    /// Checks that new watchers see a write that the member does not have.
+    fn check_watchers_are_served(&self) {
+        self.cluster.ios(&["put", "watched", "value"]);
+        let members = [self.victim, (self.victim + 1) % 3];
+        for _ in 0..CALLS {
+            let mut watch = Process::start(&mut self.etcdctl(&members, &["watch", "watched", "--rev", "1"]));
+            let output = BufReader::new(watch.0.stdout.take().unwrap());
+            let first_line = thread::spawn(move || output.lines().next());
+            eventually("the watcher prints the event", || first_line.is_finished());
+            assert_eq!(first_line.join().unwrap().unwrap().unwrap(), "PUT");
+        }
+    }
+}
+
+#[test]
+fn clients_avoid_a_member_that_catches_up_after_a_restart() {
+    let mut trial = Trial::start();
+    trial.cluster.kill(trial.victim);
+    trial.write_backlog();
+    trial.set_links_of_victim(THIN_LINK);
+    trial.cluster.start_member(trial.victim);
+    trial.check_clients_are_served();
+    trial.check_watchers_are_served();
+}
+
+#[test]
+fn clients_avoid_a_member_that_falls_behind() {
+    let trial = Trial::start();
+    trial.set_links_of_victim(THIN_LINK);
+    trial.write_backlog();
+    trial.check_clients_are_served();
+    trial.check_watchers_are_served();
+}
+
+#[test]
+fn clients_avoid_a_member_that_is_cut_off_but_operators_can_back_it_up() {
+    let trial = Trial::start();
+    trial.set_links_of_victim(LinkConditions { delivery: Delivery::Drop, ..LinkConditions::default() });
+    trial.check_clients_are_served();
+    let file = trial.cluster.root.path().join("survivor.db");
+    assert_success(&trial.etcdctl(&[trial.victim], &["snapshot", "save"]).arg(file).output().unwrap());
+}

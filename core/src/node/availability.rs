@@ -1,0 +1,216 @@
+//! Tracks whether this member can serve the requests that need the leader: writes and linearizable reads.
+//!
+//! A follower responds to such a request only after it has applied the log up to the request's index. So a follower
+//! that is far behind cannot respond in time, although it has a leader. If it forwarded a write anyway, the client
+//! would time out without knowing whether the write was executed. The follower therefore rejects the request before
+//! forwarding it, and names the leader. The client can then safely retry at another member.
+//!
+//! Renewals of leases and sessions are the exception while the follower is merely [lagging](Unavailable::Lagging). A
+//! late response may still keep a lease alive, and the client may be unable to reach any other member.
+//!
+//! # Why it is safe
+//! Nothing here affects what is proposed or chosen. A request that is rejected with [`Refusal::NotLeader`] has never
+//! left this member, so it is never executed. A request that was already forwarded gets [`Refusal::Deposed`], which
+//! means that its outcome is unknown. The client retries it in the same session, which executes it at most once.
+
+use super::Node;
+use crate::{
+    batch::Command,
+    interface::Output,
+    message::Refusal,
+    replica::flow::admission::Request,
+    service::Service,
+    time::{Span, Time},
+};
+use alloc::vec::Vec;
+
+/// The reason why a member cannot serve writes and linearizable reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unavailable {
+    /// The member has no leader, and has not served at any time since it started.
+    Starting,
+    /// The member has lost its leader. Either an election is in progress, or the member is cut off from a quorum.
+    NoLeader,
+    /// The member has a leader, but has not caught up since it started, was cut off, or needed a snapshot.
+    CatchingUp,
+    /// The member had caught up, but now takes longer than its timeout to apply committed entries.
+    Lagging,
+}
+
+/// A period in which a member cannot serve writes and linearizable reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Unavailability {
+    /// The current reason. It may change during the period.
+    pub reason: Unavailable,
+    /// When the period began, on the member's clock.
+    pub since: Time,
+}
+
+/// How a member's applied index compares with the commit index that the member knows of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Progress {
+    /// The member has just applied a commit index in time.
+    InTime,
+    /// Committed entries wait to be applied, but not for longer than the timeout.
+    Pending,
+    Late,
+}
+
+/// What a member knows about itself after an input.
+#[derive(Clone, Copy, Debug)]
+enum Position {
+    Leaderless,
+    Leader,
+    Follower { progress: Progress, needs_snapshot: bool },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Availability {
+    current: Option<Unavailability>,
+    has_served: bool,
+    /// Whether the member may have missed a long part of the log. It then has to show that it is up to date, instead of
+    /// being presumed up to date until it is late.
+    must_catch_up: bool,
+}
+
+impl Availability {
+    pub fn starting(now: Time) -> Self {
+        let current = Some(Unavailability { reason: Unavailable::Starting, since: now });
+        Self { current, has_served: false, must_catch_up: true }
+    }
+
+    fn reason(&self) -> Option<Unavailable> {
+        self.current.map(|period| period.reason)
+    }
+
+    #[inline]
+    fn update(&mut self, now: Time, position: Position, timeout: impl FnOnce() -> Span) {
+        if let Some(Unavailability { reason: Unavailable::NoLeader, since }) = self.current
+            && now.since(since) > timeout()
+        {
+            self.must_catch_up = true;
+        }
+        match position {
+            Position::Leader | Position::Follower { progress: Progress::InTime, .. } => self.must_catch_up = false,
+            Position::Follower { needs_snapshot: true, .. } => self.must_catch_up = true,
+            Position::Leaderless | Position::Follower { .. } => {}
+        }
+        let reason = match position {
+            Position::Leaderless if self.has_served => Unavailable::NoLeader,
+            Position::Leaderless => Unavailable::Starting,
+            Position::Follower { .. } if self.must_catch_up => Unavailable::CatchingUp,
+            Position::Follower { progress: Progress::Late, .. } => Unavailable::Lagging,
+            Position::Leader | Position::Follower { .. } => {
+                self.current = None;
+                self.has_served = true;
+                return;
+            }
+        };
+        let since = self.current.map_or(now, |period| period.since);
+        self.current = Some(Unavailability { reason, since });
+    }
+}
+
+impl<S: Service> Node<S> {
+    /// Why and since when this member cannot serve writes and linearizable reads, or `None` if it can.
+    pub fn unavailability(&self) -> Option<Unavailability> {
+        self.availability.current
+    }
+
+    pub(super) fn unavailable_reason(&self) -> Option<Unavailable> {
+        self.availability.reason()
+    }
+
+    /// Called after each input. If the member has just fallen behind, its waiting clients are sent to the leader.
+    #[inline]
+    pub(super) fn update_availability(&mut self, out: &mut Vec<Output>, progress: Progress) {
+        let member = &self.replica.member;
+        let position = if !self.participates() {
+            Position::Leaderless
+        } else if member.paxos().is_leader() {
+            Position::Leader
+        } else if member.forwards_to().is_some() {
+            Position::Follower { progress, needs_snapshot: self.replica.catch_up.lacks_state(member) }
+        } else {
+            Position::Leaderless
+        };
+        let previous_reason = self.availability.reason();
+        self.availability.update(self.now, position, || member.timeout());
+        if self.availability.reason() != previous_reason && self.is_behind() {
+            let keeps_urgent = self.availability.reason() == Some(Unavailable::Lagging);
+            self.with_turn(out, |replica, turn| replica.forwards.redirect_clients(turn, &replica.member, keeps_urgent));
+        }
+    }
+
+    /// Whether this member has a leader, but is too far behind to respond in time.
+    #[inline]
+    pub(super) fn is_behind(&self) -> bool {
+        matches!(self.availability.reason(), Some(Unavailable::CatchingUp | Unavailable::Lagging))
+    }
+
+    /// Whether this member is too far behind to forward `request`.
+    #[inline]
+    pub(super) fn is_too_far_behind_for(&self, request: &Request) -> bool {
+        if self.availability.reason() == Some(Unavailable::Lagging) {
+            let is_renewal = request.is_urgent && !matches!(request.command, Command::Register);
+            return !is_renewal;
+        }
+        self.is_behind()
+    }
+
+    /// The rejection that sends a client to the leader.
+    pub(super) fn redirection(&self) -> Refusal {
+        Refusal::NotLeader { leader: self.replica.member.leader() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Span = Span(10);
+    const IN_TIME: Position = Position::Follower { progress: Progress::InTime, needs_snapshot: false };
+    const PENDING: Position = Position::Follower { progress: Progress::Pending, needs_snapshot: false };
+    const LATE: Position = Position::Follower { progress: Progress::Late, needs_snapshot: false };
+
+    /// Runs a member that starts at time 0 through `steps`. Each step has a time, a position, and the expected reason.
+    fn check(steps: &[(u64, Position, Option<Unavailable>)]) -> Availability {
+        let mut availability = Availability::starting(Time(0));
+        for (time, position, expected) in steps {
+            availability.update(Time(*time), *position, || TIMEOUT);
+            assert_eq!(availability.reason(), *expected, "at time {time}");
+        }
+        availability
+    }
+
+    #[test]
+    fn restarted_member_is_unavailable_until_it_applies_a_commit_index_in_time() {
+        let availability = check(&[
+            (1, Position::Leaderless, Some(Unavailable::Starting)),
+            (2, PENDING, Some(Unavailable::CatchingUp)),
+            (20, LATE, Some(Unavailable::CatchingUp)),
+        ]);
+        assert_eq!(availability.current.unwrap().since, Time(0));
+        check(&[(2, PENDING, Some(Unavailable::CatchingUp)), (3, IN_TIME, None), (4, PENDING, None)]);
+    }
+
+    #[test]
+    fn member_serves_at_once_after_a_short_election_but_not_after_a_partition() {
+        let leaderless = (5, Position::Leaderless, Some(Unavailable::NoLeader));
+        check(&[(1, IN_TIME, None), leaderless, (15, PENDING, None)]);
+        check(&[(1, IN_TIME, None), leaderless, (16, PENDING, Some(Unavailable::CatchingUp))]);
+        check(&[(1, IN_TIME, None), leaderless, (16, Position::Leader, None)]);
+    }
+
+    #[test]
+    fn member_that_falls_behind_is_lagging_until_it_needs_a_snapshot() {
+        let needs_snapshot = Position::Follower { progress: Progress::Late, needs_snapshot: true };
+        check(&[
+            (1, IN_TIME, None),
+            (20, LATE, Some(Unavailable::Lagging)),
+            (30, needs_snapshot, Some(Unavailable::CatchingUp)),
+            (40, LATE, Some(Unavailable::CatchingUp)),
+            (50, IN_TIME, None),
+        ]);
+    }
+}

@@ -1,0 +1,266 @@
+//! Tests of the calls that reach a member which cannot serve them.
+
+use super::{CodeAndText, TestCall, World, bytes};
+use crate::{
+    Code,
+    messages::{
+        etcdserverpb::{
+            LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
+            PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchCreateRequest, WatchRequest,
+            WatchResponse, watch_request::RequestUnion,
+        },
+        v3lockpb::{LockRequest, LockResponse},
+    },
+};
+use iosdb_core::{
+    Span, Unavailability, Unavailable,
+    message::{ClientResponse, Refusal, Role},
+};
+use prost::Message;
+
+type Headers = &'static [(&'static str, &'static str)];
+
+const GO_CLIENT: Headers = &[("client-api-version", "3.5")];
+const OTHER_CLIENT: Headers = &[];
+const ALL_REASONS: [Unavailable; 4] =
+    [Unavailable::Starting, Unavailable::NoLeader, Unavailable::CatchingUp, Unavailable::Lagging];
+
+/// The only error after which etcd's Go client repeats a write.
+fn retry_elsewhere() -> Option<CodeAndText> {
+    Some((Code::Unavailable, "there is no connection available".to_owned()))
+}
+
+impl World {
+    fn become_unavailable(&mut self, reason: Unavailable) {
+        self.unavailability = Some(Unavailability { reason, since: self.now });
+        if matches!(reason, Unavailable::Starting | Unavailable::NoLeader) {
+            self.leader = None;
+        }
+    }
+
+    fn start(&mut self, path: &str, headers: Headers, request: &impl Message) -> TestCall {
+        let mut call = self.open(path, headers);
+        call.send(request);
+        self.run();
+        call
+    }
+
+    fn start_put(&mut self, headers: Headers) -> TestCall {
+        self.start("/etcdserverpb.KV/Put", headers, &PutRequest { key: bytes("k"), ..Default::default() })
+    }
+
+    fn start_watch(&mut self, start_revision: i64) -> TestCall {
+        let create = WatchCreateRequest { key: bytes("k"), start_revision, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        self.start("/etcdserverpb.Watch/Watch", GO_CLIENT, &request)
+    }
+
+    /// Advances the time in small steps, so that every timer fires on time.
+    fn wait_millis(&mut self, millis: u64) {
+        for _ in 0..millis / 10 {
+            self.wait(Span::millis(10));
+        }
+    }
+
+    /// The error of a call that has no further response. `None` if the call still waits.
+    fn error_of(&mut self, call: &mut TestCall) -> Option<CodeAndText> {
+        assert_eq!(call.next::<()>(self), None);
+        call.failure()
+    }
+
+    fn grant_lease(&mut self, ttl: i64) -> i64 {
+        let request = LeaseGrantRequest { ttl, id: 0 };
+        self.call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", &request).unwrap().id
+    }
+}
+
+#[test]
+fn go_client_is_sent_elsewhere_and_its_write_is_never_executed() {
+    for reason in ALL_REASONS {
+        let mut world = World::new();
+        world.become_unavailable(reason);
+        world.wait_millis(1000);
+        let mut put = world.start_put(GO_CLIENT);
+        let range = RangeRequest { key: bytes("k"), ..Default::default() };
+        let mut get = world.start("/etcdserverpb.KV/Range", GO_CLIENT, &range);
+        world.wait_millis(60);
+        assert_eq!(world.error_of(&mut put), None, "an instant rejection would use up the client's attempts");
+        world.wait_millis(20);
+        assert_eq!(world.error_of(&mut put), retry_elsewhere(), "{reason:?}");
+        assert_eq!(world.error_of(&mut get), retry_elsewhere(), "{reason:?}");
+
+        world.unavailability = None;
+        world.wait_millis(2000);
+        assert_eq!(world.range(&range).unwrap().count, 0);
+    }
+}
+
+#[test]
+fn other_clients_wait_out_an_election_and_then_learn_the_cause() {
+    let mut world = World::new();
+    world.become_unavailable(Unavailable::NoLeader);
+    let mut put = world.start_put(OTHER_CLIENT);
+    world.wait_millis(2000);
+    world.unavailability = None;
+    world.wait_millis(600);
+    assert!(put.next::<PutResponse>(&mut world).is_some());
+
+    for (reason, cause) in [(Unavailable::NoLeader, "etcdserver: no leader"), (Unavailable::Lagging, "catching up")] {
+        world.become_unavailable(reason);
+        let mut put = world.start_put(OTHER_CLIENT);
+        world.wait_millis(3010);
+        let (code, text) = world.error_of(&mut put).unwrap();
+        assert!(code == Code::Unavailable && text.contains(cause), "{text}");
+    }
+}
+
+#[test]
+fn write_that_may_have_been_executed_is_never_rejected() {
+    for (refusal, is_rejected) in
+        [(Refusal::NotLeader { leader: None }, true), (Refusal::Deposed { leader: None }, false)]
+    {
+        let mut world = World::new();
+        world.put("first", "opens the session");
+        world.stalled_requests = Some(Vec::new());
+        let mut put = world.start_put(GO_CLIENT);
+        world.become_unavailable(Unavailable::NoLeader);
+        world.wait_millis(1000);
+        assert_eq!(world.error_of(&mut put), None, "the attempt is still open");
+
+        let (connection, request) = world.stalled_requests.take().unwrap().remove(0);
+        let response = ClientResponse::Refused { request: request.key(), refusal };
+        world.gateway.node_responded(world.now, connection, response);
+        world.wait_millis(7000);
+        let timed_out = Some((Code::Unavailable, "etcdserver: request timed out".to_owned()));
+        assert_eq!(world.error_of(&mut put), if is_rejected { retry_elsewhere() } else { timed_out });
+    }
+}
+
+#[test]
+fn call_that_has_written_keeps_waiting() {
+    let mut world = World::new();
+    let mut locks = Vec::new();
+    for _ in 0..2 {
+        let lease = world.grant_lease(600);
+        locks.push(world.start("/v3lockpb.Lock/Lock", GO_CLIENT, &LockRequest { name: bytes("job"), lease }));
+    }
+    let held = locks[0].next::<LockResponse>(&mut world).unwrap();
+    // The holder leaves through another member, so the waiter has to read the queue again.
+    let deletion = iosdb_store::encode_list(&[iosdb_store::Operation::delete(&held.key)]);
+    world.execute(iosdb_core::service::Access::Write, &deletion).unwrap();
+    world.become_unavailable(Unavailable::Lagging);
+    world.wait_millis(2000);
+    assert_eq!(world.error_of(&mut locks[1]), None);
+
+    world.unavailability = None;
+    world.wait_millis(1000);
+    assert!(locks[1].next::<LockResponse>(&mut world).is_some());
+}
+
+#[test]
+fn unavailable_member_still_serves_its_status_and_serializable_reads() {
+    for reason in ALL_REASONS {
+        let mut world = World::new();
+        world.put("k", "v");
+        world.become_unavailable(reason);
+        world.wait_millis(4000);
+        let mut status = world.start("/etcdserverpb.Maintenance/Status", GO_CLIENT, &StatusRequest {});
+        assert!(status.next::<StatusResponse>(&mut world).is_some());
+        let range = RangeRequest { key: bytes("k"), serializable: true, ..Default::default() };
+        let mut get = world.start("/etcdserverpb.KV/Range", GO_CLIENT, &range);
+        assert_eq!(get.next::<RangeResponse>(&mut world).unwrap().count, 1);
+    }
+}
+
+#[test]
+fn new_watch_is_rejected_if_the_member_has_not_caught_up() {
+    for (reason, start_revision, is_served) in [
+        (Unavailable::Starting, 1, false),
+        (Unavailable::CatchingUp, 1, false),
+        (Unavailable::Lagging, 1, false),
+        (Unavailable::NoLeader, 0, true),
+    ] {
+        let mut world = World::new();
+        world.become_unavailable(reason);
+        let mut watch = world.start_watch(start_revision);
+        world.wait_millis(600);
+        assert_eq!(watch.next::<WatchResponse>(&mut world).is_some(), is_served, "{reason:?}");
+        assert_eq!(watch.failure(), if is_served { None } else { retry_elsewhere() }, "{reason:?}");
+    }
+}
+
+#[test]
+fn client_that_requires_a_leader_is_told_only_by_a_member_that_has_lost_one() {
+    let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
+    for (reason, expected) in [(Unavailable::NoLeader, no_leader), (Unavailable::Starting, retry_elsewhere())] {
+        let mut world = World::new();
+        world.become_unavailable(reason);
+        world.wait_millis(4000);
+        let headers = &[("client-api-version", "3.5"), ("hasleader", "true")];
+        let mut watch = world.start("/etcdserverpb.Watch/Watch", headers, &WatchRequest::default());
+        world.wait_millis(80);
+        assert_eq!(world.error_of(&mut watch), expected);
+    }
+}
+
+#[test]
+fn keep_alive_stream_ends_while_its_lease_can_still_be_renewed_elsewhere() {
+    let mut world = World::new();
+    let keep_alive = LeaseKeepAliveRequest { id: world.grant_lease(6) };
+    let mut stream = world.start("/etcdserverpb.Lease/LeaseKeepAlive", GO_CLIENT, &keep_alive);
+    assert!(stream.next::<LeaseKeepAliveResponse>(&mut world).is_some());
+
+    world.become_unavailable(Unavailable::Lagging);
+    world.wait_millis(1000);
+    stream.send(&keep_alive);
+    assert!(stream.next::<LeaseKeepAliveResponse>(&mut world).is_some(), "a lagging member forwards renewals");
+
+    world.stalled_requests = Some(Vec::new());
+    stream.send(&keep_alive);
+    world.run();
+    world.wait_millis(1900);
+    assert_eq!(world.error_of(&mut stream), None);
+    world.wait_millis(200);
+    assert_eq!(world.error_of(&mut stream).map(|(code, _)| code), Some(Code::Unavailable));
+}
+
+#[test]
+fn keep_alive_stream_is_rejected_after_earlier_responses() {
+    let mut world = World::new();
+    let keep_alive = LeaseKeepAliveRequest { id: world.grant_lease(60) };
+    let mut stream = world.start("/etcdserverpb.Lease/LeaseKeepAlive", GO_CLIENT, &keep_alive);
+    assert!(stream.next::<LeaseKeepAliveResponse>(&mut world).is_some());
+    world.become_unavailable(Unavailable::NoLeader);
+    stream.send(&keep_alive);
+    world.wait_millis(600);
+    assert_eq!(world.error_of(&mut stream), retry_elsewhere());
+}
+
+#[test]
+fn stopping_member_sends_waiting_writes_elsewhere() {
+    let mut world = World::new();
+    world.become_unavailable(Unavailable::NoLeader);
+    let mut put = world.start_put(GO_CLIENT);
+    world.gateway.stop(world.now);
+    assert_eq!(world.error_of(&mut put), retry_elsewhere());
+}
+
+#[test]
+fn learner_uses_the_error_code_of_the_clients_version() {
+    let not_for_learner = |code| Some((code, "etcdserver: rpc not supported for learner".to_owned()));
+    let mut world = World::new();
+    world.role = Role::Learner;
+    for (headers, code) in [
+        (&[("client-api-version", "3.5")], Code::Unavailable),
+        (&[("client-api-version", "3.6")], Code::FailedPrecondition),
+        (&[("client-api-version", "3.7")], Code::FailedPrecondition),
+    ] {
+        let mut put = world.start_put(headers);
+        assert_eq!(world.error_of(&mut put), not_for_learner(code));
+    }
+
+    world.become_unavailable(Unavailable::CatchingUp);
+    let mut put = world.start_put(&[("client-api-version", "3.4")]);
+    world.wait_millis(80);
+    assert_eq!(world.error_of(&mut put), retry_elsewhere());
+}
