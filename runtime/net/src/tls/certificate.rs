@@ -1,15 +1,17 @@
 //! What Ios needs to know of X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose some of their
 //! fields, and cannot read version 1 certificates at all.
 
+use super::conformance;
 use iosdb_core::message::{Expiry, Holder};
 use rustls::{
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm},
     server::ParsedCertificate,
 };
+use std::collections::BTreeSet;
 use x509_parser::{
     asn1_rs::{BitString, Sequence, ToDer},
-    prelude::{ASN1Time, AlgorithmIdentifier, GeneralName, X509Certificate, X509Error, X509Version},
+    prelude::{ASN1Time, AlgorithmIdentifier, GeneralName, ParsedExtension, X509Certificate, X509Error, X509Version},
 };
 
 /// The end of the year 9999, which stands for "never" in RFC 5280.
@@ -43,16 +45,29 @@ pub(super) struct Certificate {
     pub not_after: u64,
     /// The encoded `SubjectPublicKeyInfo`.
     pub key_info: Vec<u8>,
-    key_algorithm: Vec<u8>,
-    key: Vec<u8>,
+    pub key_algorithm: Vec<u8>,
+    pub key: Vec<u8>,
+    /// The identifiers of this certificate's key and of its issuer's key. They are only hints for finding the issuer.
+    pub key_id: Option<Vec<u8>>,
+    pub issuer_key_id: Option<Vec<u8>>,
     /// The part that the issuer has signed.
-    signed_part: Vec<u8>,
-    signature_algorithm: Vec<u8>,
-    signature: Vec<u8>,
+    pub signed_part: Vec<u8>,
+    pub signature_algorithm: Vec<u8>,
+    pub signature: Vec<u8>,
     /// The certificate's DNS names and IP addresses.
     pub names: Vec<HostName>,
+    /// The number of subject alternative names of all kinds.
+    pub alternative_name_count: usize,
     pub is_ca: bool,
-    pub has_name_constraints: bool,
+    /// False if the certificate has a key usage, and that lacks `keyCertSign`.
+    pub may_sign_certificates: bool,
+    /// How many intermediate certificates may follow this one in a path.
+    pub path_length_max: Option<usize>,
+    pub name_constraint_count: usize,
+    /// This and the next two fields hold the results of the functions in [`conformance`].
+    pub malformation: Option<&'static str>,
+    pub has_unknown_critical_extension: bool,
+    pub depends_on_policies: bool,
     /// The extended key usages. `None` allows all usages.
     usages: Option<Vec<Usage>>,
 }
@@ -64,6 +79,14 @@ pub(super) struct Serial {
     pub number: Vec<u8>,
     /// The encoded name of the issuer.
     issuer: Vec<u8>,
+}
+
+impl Serial {
+    /// Whether `serials` has this number for any issuer.
+    pub fn has_number_in(&self, serials: &BTreeSet<Self>) -> bool {
+        let lowest = Self { number: self.number.clone(), issuer: Vec::new() };
+        serials.range(lowest..).next().is_some_and(|serial| serial.number == self.number)
+    }
 }
 
 /// A list applies whatever its signature and dates: it comes from the operator and is trusted, and an outdated list is
@@ -125,7 +148,7 @@ impl Certificate {
             serial: Serial { number: parsed.raw_serial().to_vec(), issuer: issuer.to_vec() },
             issuer: issuer.to_vec(),
             subject: parsed.subject().as_raw().to_vec(),
-            common_name: common_name.and_then(|name| String::from_utf8(name.as_slice().to_vec()).ok()),
+            common_name: common_name.and_then(conformance::attribute_text),
             not_before: seconds(parsed.validity().not_before),
             not_after: seconds(parsed.validity().not_after),
             key_info: key_info.raw.to_vec(),
@@ -134,6 +157,10 @@ impl Certificate {
             signed_part: parsed.tbs_certificate.as_ref().to_vec(),
             signature_algorithm: algorithm_id(&parsed.signature)?,
             signature: parsed.signature_value.data.to_vec(),
+            name_constraint_count: conformance::name_constraint_count(&parsed),
+            malformation: conformance::malformation(&parsed),
+            has_unknown_critical_extension: conformance::has_unknown_critical_extension(&parsed),
+            depends_on_policies: conformance::depends_on_policies(&parsed),
             ..Self::default()
         };
         certificate.read_extensions(&parsed).ok()?;
@@ -149,15 +176,28 @@ impl Certificate {
 
     fn read_extensions(&mut self, parsed: &X509Certificate<'_>) -> Result<(), X509Error> {
         for name in parsed.subject_alternative_name()?.iter().flat_map(|names| &names.value.general_names) {
+            self.alternative_name_count += 1;
             match name {
                 GeneralName::DNSName(name) => self.names.push(HostName::Dns((*name).to_owned())),
                 GeneralName::IPAddress(address) => self.names.push(HostName::Ip(address.to_vec())),
                 _ => {}
             }
         }
-        self.is_ca = parsed.basic_constraints()?.is_some_and(|constraints| constraints.value.ca);
-        // Constraints that cannot be read still count.
-        self.has_name_constraints = !matches!(parsed.name_constraints(), Ok(None));
+        if let Some(constraints) = parsed.basic_constraints()? {
+            self.is_ca = constraints.value.ca;
+            self.path_length_max = constraints.value.path_len_constraint.map(|length| length as usize);
+        }
+        self.may_sign_certificates = true;
+        for extension in parsed.extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::KeyUsage(usage) => self.may_sign_certificates = usage.key_cert_sign(),
+                ParsedExtension::SubjectKeyIdentifier(id) => self.key_id = Some(id.0.to_vec()),
+                ParsedExtension::AuthorityKeyIdentifier(issuer) => {
+                    self.issuer_key_id = issuer.key_identifier.as_ref().map(|id| id.0.to_vec());
+                }
+                _ => {}
+            }
+        }
         self.usages = parsed.extended_key_usage()?.map(|usages| usages.value).filter(|usages| !usages.any).map(|it| {
             it.server_auth.then_some(Usage::Server).into_iter().chain(it.client_auth.then_some(Usage::Client)).collect()
         });
@@ -174,6 +214,11 @@ impl Certificate {
         self.common_name.clone()
     }
 
+    /// The common name, shortened and without control characters, for messages.
+    pub fn shown_name(&self) -> String {
+        shown_name(self.common_name.as_deref())
+    }
+
     /// Whether the certificate is valid for a host name or an IP address.
     pub fn covers(der: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
         ParsedCertificate::try_from(der).is_ok_and(|parsed| verify_server_name(&parsed, host).is_ok())
@@ -185,8 +230,7 @@ impl Certificate {
             false if self.allows(Usage::Server) && !self.names.is_empty() => Holder::Member,
             false => Holder::Client,
         };
-        let name = shown_name(self.common_name.as_deref());
-        Expiry { holder, name, not_before: self.not_before, not_after: self.not_after }
+        Expiry { holder, name: self.shown_name(), not_before: self.not_before, not_after: self.not_after }
     }
 
     pub fn is_self_issued(&self) -> bool {
@@ -223,6 +267,7 @@ impl Certificate {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::provider::provider;
     use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject};
 
     /// Made by OpenSSL: two common names, a serial number of 24 bytes, and a path length of 1000.
@@ -258,7 +303,7 @@ hKdi9Nb4KKvsrMn5gx0p9snQMYlFKMw0yJ2Ivf5MO1Dpt74ALEdGO5O6fnLaymwC
             .map(|pem| Certificate::parse(&CertificateDer::from_pem_slice(pem).unwrap()).unwrap());
         assert!(authority.is_ca && !authority.is_version_1 && old.is_version_1);
         assert_eq!(authority.common_name().unwrap(), "ca");
-        assert!(old.is_signed_by(&authority, super::super::provider().signature_verification_algorithms.all));
+        assert!(old.is_signed_by(&authority, provider().signature_verification_algorithms.all));
         let list = CertificateRevocationListDer::from_pem_slice(LIST_OF_VERSION_1).unwrap();
         assert_eq!(RevocationList::parse(&list).unwrap().serials, [authority.serial]);
         // An entry that cannot be read must not count as absent. This damages the tag of its date.
@@ -290,7 +335,7 @@ BxQ9MAUGAytlcANBALA17NKM2aVZG7wlDMKg4MIr5E93kSFQV8b7woOQXnpgC+MV
     #[test]
     fn damaged_certificate_is_refused_or_lacks_a_valid_signature() {
         let der = CertificateDer::from_pem_slice(AUTHORITY).unwrap();
-        let (authority, provider) = (Certificate::parse(&der).unwrap(), super::super::provider());
+        let (authority, provider) = (Certificate::parse(&der).unwrap(), provider());
         for position in 0..der.len() {
             let mut damaged = der.to_vec();
             damaged[position] ^= 1 << (position % 8);

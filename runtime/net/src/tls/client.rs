@@ -1,17 +1,19 @@
 //! The client's side of TLS: which servers it trusts, and its own certificate.
 
 use super::{
-    Session, TlsFileError, certificates, file_error, identity,
+    Session, TlsFileError, certificates, identity,
     provider::provider,
-    read, roots,
+    read,
+    trust::TrustStore,
+    trust_store,
     verify::{ServerVerifier, Side},
 };
 use crate::{NATIVE_ALPN, clock::Clock, names::host_of};
 use iosdb_core::{Span, Time};
 use rustls::{
     ClientConfig, ClientConnection,
-    client::{Resumption, WebPkiServerVerifier},
-    pki_types::ServerName,
+    client::Resumption,
+    pki_types::{CertificateDer, ServerName},
 };
 use std::{
     fmt, io,
@@ -94,21 +96,26 @@ pub fn client_config(
     certificate_and_key: Option<(&Path, &Path)>,
     alpn: &[u8],
 ) -> Result<ClientConfig, TlsFileError> {
+    let mut config = config_without_certificate(trust_store(authority, &read(authority)?)?);
+    if let Some((certificate, key)) = certificate_and_key {
+        let chain = certificates(certificate, &read(certificate)?)?;
+        config.client_auth_cert_resolver = identity((certificate, &chain), (key, &read(key)?))?;
+    }
+    config.alpn_protocols = vec![alpn.to_vec()];
+    Ok(config)
+}
+
+/// The configuration of an HTTPS client that trusts the certificates in `bundle`, except those that cannot be parsed.
+pub fn web_client_config(bundle: &[CertificateDer<'_>]) -> ClientConfig {
+    config_without_certificate(TrustStore::from_bundle(bundle))
+}
+
+fn config_without_certificate(trusted: TrustStore) -> ClientConfig {
     let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().expect("`ring` supports the default TLS versions");
-    let trusted = certificates(authority, &read(authority)?)?;
-    let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
-    let standard = standard.map_err(|error| file_error(authority, error.to_string()))?;
-    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(ServerVerifier { standard, trusted }));
-    let mut config = match certificate_and_key {
-        Some((certificate, key)) => {
-            let chain = certificates(certificate, &read(certificate)?)?;
-            config.with_client_cert_resolver(identity((certificate, &chain), (key, &read(key)?))?)
-        }
-        None => config.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![alpn.to_vec()];
+    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(ServerVerifier { trusted }));
+    let mut config = config.with_no_client_auth();
     // Disable resumption, which would skip verification of the server's certificate.
     config.resumption = Resumption::disabled();
-    Ok(config)
+    config
 }

@@ -130,7 +130,7 @@ impl Certificates {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let clients = clients.current(now).filter(|client| !verifier.revoked.contains(&client.serial));
         let issuers = loaded.chain.iter().map(|it| &it.issuer).chain(clients.clone().map(|it| &it.authority));
-        let newest = |name| verifier.trusted.iter().filter(|it| &it.subject == name).max_by_key(|it| it.not_after);
+        let newest = |name| loaded.authorities.iter().filter(|it| &it.subject == name).max_by_key(|it| it.not_after);
         let authorities = std::collections::BTreeSet::from_iter(issuers).into_iter().filter_map(newest);
         let authorities = authorities.filter(|it| it.is_ca).map(Certificate::expiry).collect();
         let clients = clients.take(REPORTED_MAX).map(|client| client.expiry.clone()).collect();

@@ -2,23 +2,28 @@
 //!
 //! A [`Session`] is a state machine over bytes. [`Certificates`] holds the certificates of a member, and
 //! [`ClientTls`] holds those of a client. Both reload their files when the files change. [`verify`] checks the
-//! certificates of the other side.
+//! certificates of the other side, and [`trust`] finds the path from them to a trusted certificate.
 
 mod certificate;
 mod client;
+mod conformance;
 mod expiry;
+#[cfg(test)]
+mod hostile_tests;
 #[cfg(feature = "etcd-tls")]
 mod p521;
 mod peers;
 mod provider;
+mod records;
 mod reload;
 mod session;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod verify;
 
 pub use certificate::NO_END;
-pub use client::{ClientTls, client_config, connect};
+pub use client::{ClientTls, client_config, connect, web_client_config};
 pub use expiry::Description;
 pub use peers::{PeerRules, Plaintext};
 pub use provider::cipher_suites;
@@ -27,11 +32,11 @@ pub use session::Session;
 
 use crate::NATIVE_ALPN;
 use certificate::{Certificate, RevocationList};
-use provider::{provider, provider_without, signing_key};
+use provider::{provider_without, signing_key};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, ServerConfig,
     pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    server::NoServerSessionStorage,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use std::{
@@ -40,8 +45,9 @@ use std::{
     fs::File,
     io::Read,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
+use trust::TrustStore;
 use verify::ClientVerifier;
 
 /// Maximum size of a file in bytes: about twenty times a bundle of all public CA certificates.
@@ -80,6 +86,9 @@ pub struct TlsSettings {
     pub ca: Option<PathBuf>,
     /// Revocation lists for the certificates of the other side. A single list may also be in DER format.
     pub revoked: Option<PathBuf>,
+    /// If true, a serial number in `revoked` applies to the certificates of every issuer, as in etcd. Otherwise it
+    /// applies only to those of the list's issuer.
+    pub revokes_for_all_issuers: bool,
     /// The CA file of the other kind of port (peer or client). If set, loading fails if this file and `ca` share a CA,
     /// or if a CA in one file has issued a CA in the other.
     pub unrelated_ca: Option<PathBuf>,
@@ -144,6 +153,7 @@ struct LoadedFiles {
     dialing_chain: Option<Vec<Certificate>>,
     /// The certificates in [`TlsSettings::ca`].
     authorities: Vec<Certificate>,
+    relation: Mutex<peers::Relation>,
     /// The common names of members, which never authenticate a user.
     member_names: Vec<String>,
     ignores_common_names: bool,
@@ -196,7 +206,7 @@ impl TlsSettings {
         };
         // Disable resumption, which would accept a certificate that has expired since the first handshake.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-        let authorities = verifier.as_ref().map(|verifier| verifier.trusted.clone()).unwrap_or_default();
+        let authorities = verifier.as_ref().map(|verifier| verifier.trusted.certificates.clone()).unwrap_or_default();
         let member_names = self.member_names.clone();
         Ok(LoadedFiles {
             config: Arc::new(config),
@@ -205,6 +215,7 @@ impl TlsSettings {
             chain,
             dialing_chain,
             authorities,
+            relation: Mutex::default(),
             member_names,
             ignores_common_names: self.ignores_common_names,
         })
@@ -216,20 +227,18 @@ impl TlsSettings {
         contents: &Contents,
         dials_without_host: bool,
     ) -> Result<Arc<ClientVerifier>, TlsFileError> {
-        let trusted = certificates(ca, &contents[ca])?;
-        self.check_unrelated(&trusted, contents)?;
-        let roots = roots(ca, &trusted)?;
-        let standard = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
-        let standard = standard.build().map_err(|error| file_error(ca, error.to_string()))?;
+        let trusted = trust_store(ca, &contents[ca])?;
+        self.check_unrelated(&trusted.certificates, contents)?;
+        let subjects = trusted.certificates.iter().map(|certificate| certificate.subject.clone().into()).collect();
         let revoked = self.revoked.as_ref().map(|path| parse_revoked(path, &contents[path])).transpose()?;
         let (peers, allowed_hosts) = (self.peers.clone(), self.allowed_hosts.clone());
         let lists = revoked.iter().flatten().map(|list| list.expiry.clone()).collect();
         let revoked = revoked.into_iter().flatten().flat_map(|list| list.serials).collect();
         Ok(Arc::new(ClientVerifier {
-            standard,
-            roots,
             trusted,
+            subjects,
             revoked,
+            revokes_for_all_issuers: self.revokes_for_all_issuers,
             lists,
             peers,
             allowed_hosts,
@@ -296,12 +305,18 @@ fn identity(
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))
 }
 
-fn roots(path: &Path, authorities: &[Certificate]) -> Result<Arc<RootCertStore>, TlsFileError> {
-    let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(authority.der[..].into()).map_err(|error| file_error(path, error.to_string()))?;
+/// Parses a file of trusted certificates.
+fn trust_store(path: &Path, text: &[u8]) -> Result<TrustStore, TlsFileError> {
+    let certificates = certificates(path, text)?;
+    for certificate in &certificates {
+        if let Err(error) = webpki::anchor_from_trusted_cert(&certificate.der[..].into()) {
+            return Err(file_error(
+                path,
+                format!("has an unusable certificate {:?}: {error}", certificate.shown_name()),
+            ));
+        }
     }
-    Ok(Arc::new(roots))
+    Ok(TrustStore { certificates })
 }
 
 /// Parses the certificates in a file. Fails if there is none.

@@ -7,25 +7,26 @@
 //! [identify nobody](super::Session::identifies).
 
 use super::{
-    Certificates, Contents, TlsFileError, TlsSettings,
+    Certificates, Contents, LoadedFiles, TlsFileError, TlsSettings,
     certificate::{Certificate, Usage},
     certificates, file_error,
     provider::provider,
-    verify::ClientVerifier,
+    verify::{ClientVerifier, ServerVerifier},
 };
 use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::ParsedCertificate,
     sign::SingleCertAndKey,
 };
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, PoisonError, Weak},
+};
 
 /// The ALPN identifier of the peer protocol.
 pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
@@ -67,9 +68,8 @@ impl TlsSettings {
             None if rules.is_anonymous && self.generated.is_some() => Ok(ListeningPeer::Anyone),
             #[cfg(feature = "etcd-tls")]
             None if rules.is_anonymous => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                Ok(ListeningPeer::Public(roots))
+                let trusted = super::TrustStore::from_bundle(&rustls_native_certs::load_native_certs().certs);
+                Ok(ListeningPeer::Public(ServerVerifier { trusted }))
             }
             None => Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned())),
         }
@@ -98,9 +98,24 @@ fn are_related(first: &[Certificate], second: &[Certificate]) -> bool {
 impl Certificates {
     /// Whether both trust the same CA, or a CA of one has issued a CA of the other. `None` if either has no CA.
     pub fn shares_authority(&self, other: &Certificates) -> Option<bool> {
-        (self.needs_certificates() && other.needs_certificates())
-            .then(|| are_related(&self.loaded().authorities, &other.loaded().authorities))
+        let own_files = self.loaded();
+        let other_files = other.loaded();
+        own_files.verifier.as_ref().and(other_files.verifier.as_ref())?;
+        let mut cached = own_files.relation.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.other_files.as_ptr() != Arc::as_ptr(&other_files) {
+            cached.is_related = are_related(&own_files.authorities, &other_files.authorities);
+            cached.other_files = Arc::downgrade(&other_files);
+        }
+        Some(cached.is_related)
     }
+}
+
+/// The last result of [`Certificates::shares_authority`]. It is cached because it may verify signatures, and every
+/// request for metrics needs it.
+#[derive(Default, Debug)]
+pub(super) struct Relation {
+    other_files: Weak<LoadedFiles>,
+    is_related: bool,
 }
 
 /// The TLS configuration for outgoing peer connections.
@@ -123,7 +138,7 @@ pub(super) enum ListeningPeer {
     Member(Arc<ClientVerifier>),
     /// One for the dialed host, from an authority of the operating system.
     #[cfg_attr(not(feature = "etcd-tls"), expect(dead_code, reason = "only the flags of etcd lead here"))]
-    Public(RootCertStore),
+    Public(ServerVerifier),
     Anyone,
 }
 
@@ -133,17 +148,12 @@ impl ServerCertVerifier for ListeningPeer {
         der: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
-        _: &[u8],
+        ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self {
             Self::Member(verifier) => verifier.verify(der, intermediates, now, Usage::Server)?,
-            Self::Public(roots) => {
-                let (parsed, algorithms) =
-                    (ParsedCertificate::try_from(der)?, provider().signature_verification_algorithms);
-                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms.all)?;
-                verify_server_name(&parsed, host)?;
-            }
+            Self::Public(verifier) => return verifier.verify_server_cert(der, intermediates, host, ocsp, now),
             Self::Anyone => {}
         }
         Ok(ServerCertVerified::assertion())

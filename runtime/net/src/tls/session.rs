@@ -4,6 +4,7 @@ use super::{
     Certificates, LoadedFiles,
     certificate::{Certificate, Usage},
     expiry::ClientCertificate,
+    records::RecordCounter,
     verify::{self, Side},
 };
 use crate::{clock::unix_seconds, tls_error::TlsError};
@@ -25,6 +26,7 @@ const RECORD_BYTES: usize = 16 << 10;
 pub struct Session {
     connection: Connection,
     side: Side,
+    records: RecordCounter,
     /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
     /// The plaintext length of the data that is already encrypted and waits inside `connection`.
@@ -48,6 +50,8 @@ struct Check {
     files: Weak<LoadedFiles>,
     /// The earliest Unix time at which a certificate of the chain will expire. `None` until the handshake is complete.
     expires: Option<u64>,
+    /// The earliest Unix time at which a trusted certificate will expire. The chain may depend on that certificate.
+    trust_expires: u64,
     /// Keeps a client's certificate in the member's report.
     client: Option<Arc<ClientCertificate>>,
 }
@@ -59,6 +63,7 @@ impl Session {
         Self {
             connection,
             side,
+            records: RecordCounter::default(),
             unsent: Vec::new(),
             encrypted_bytes: 0,
             has_received_data: false,
@@ -70,16 +75,23 @@ impl Session {
 
     /// Records that the handshake is verified against `files`, the current contents of `certificates`.
     pub(super) fn with_certificate_check(self, certificates: &Certificates, files: &Arc<LoadedFiles>) -> Self {
-        let check =
-            || Check { certificates: certificates.clone(), files: Arc::downgrade(files), expires: None, client: None };
-        Self { last_check: files.verifier.is_some().then(check), ..self }
+        let last_check = files.verifier.as_ref().map(|verifier| Check {
+            certificates: certificates.clone(),
+            files: Arc::downgrade(files),
+            expires: None,
+            trust_expires: verifier.trusted.next_expiry(unix_seconds()),
+            client: None,
+        });
+        Self { last_check, ..self }
     }
 
-    /// Whether the other side's certificate has expired, or this side's TLS files have changed, since the last check.
+    /// Whether a certificate has expired, or this side's TLS files have changed, since the last check.
     /// This call is much cheaper than [`Session::check_again`].
     pub fn needs_check(&self, unix_seconds: u64) -> bool {
-        let Some(Check { certificates, files, expires: Some(expires), .. }) = &self.last_check else { return false };
-        unix_seconds > *expires || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
+        let Some(Check { certificates, files, expires: Some(expires), trust_expires, .. }) = &self.last_check else {
+            return false;
+        };
+        unix_seconds > *expires.min(trust_expires) || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
     }
 
     /// Checks the other side's certificate with the files now in use. If the check fails, the caller must end the
@@ -95,7 +107,9 @@ impl Session {
         let verifier = files.verifier.as_ref().expect("a port with a CA keeps its verifier across reloads");
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
         verifier.verify(leaf, intermediates, now, role).map_err(|error| verify::explain(&error, self.side))?;
-        (check.files, check.expires) = (Arc::downgrade(&files), Some(next_expiry(&parse_chain(chain), unix_seconds)));
+        check.files = Arc::downgrade(&files);
+        check.expires = Some(next_expiry(&parse_chain(chain), unix_seconds));
+        check.trust_expires = verifier.trusted.next_expiry(unix_seconds);
         Ok(())
     }
 
@@ -156,11 +170,14 @@ impl Session {
     /// returns a TLS alert for the other side.
     pub fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), TlsError> {
         self.has_received_data = true;
-        while !bytes.is_empty() {
+        while !bytes.is_empty() && !self.records.is_over_limit() {
+            let unread = bytes;
+            let length = self.connection.read_tls(&mut bytes).map_err(|error| TlsError::Other(error.to_string()))?;
             // `rustls` reads nothing after the other side has closed the session.
-            if self.connection.read_tls(&mut bytes).map_err(|error| TlsError::Other(error.to_string()))? == 0 {
+            if length == 0 {
                 return Ok(());
             }
+            self.records.count_records(&unread[..length]);
             self.connection.process_new_packets().map_err(|error| self.record_failure(&error))?;
             if let Some(Check { expires: expires @ None, certificates, client, .. }) = &mut self.last_check
                 && !self.connection.is_handshaking()
@@ -172,12 +189,19 @@ impl Session {
                     *client = clients.record(&chain, unix_seconds());
                 }
             }
+            // The reader returns the plaintext of one record at a time.
             let mut reader = self.connection.reader();
             while let Ok(plain @ [_, ..]) = reader.fill_buf() {
                 let length = plain.len();
                 consume(plain);
                 reader.consume(length);
+                self.records.count_record_with_data();
             }
+        }
+        if self.records.is_over_limit() {
+            let why = "the other side has sent too many TLS records without data, such as key updates";
+            self.failure = Some(why.to_owned());
+            return Err(TlsError::Other(why.to_owned()));
         }
         Ok(())
     }
@@ -252,13 +276,12 @@ fn next_expiry(chain: &[Certificate], from: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::provider::provider;
     use rustls::ClientConfig;
 
     #[test]
     fn failed_handshake_is_reported_once() {
-        let builder = ClientConfig::builder_with_provider(super::super::provider())
-            .with_safe_default_protocol_versions()
-            .unwrap();
+        let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
         let config = builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
         let mut session = Session::new(super::super::connect(config.into(), "h:1").unwrap().into(), Side::Client);
         let has_reported = [(); 2].map(|()| {

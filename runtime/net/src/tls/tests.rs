@@ -1,6 +1,6 @@
 //! Tests of TLS sessions, error messages, and the renewal of certificates.
 
-use super::{reload::Reloader, *};
+use super::{provider::provider, reload::Reloader, *};
 use crate::{Listener, Pipe};
 use iosdb_core::{Time, wire::Encoded};
 use mio::{Events, Poll, Token};
@@ -8,7 +8,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
-use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, pki_types::ServerName};
 use std::{fs, io::Write, time::Duration};
 
 /// A certificate authority, and the files of a certificate issued by it. Server and client both use that certificate.

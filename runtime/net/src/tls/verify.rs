@@ -1,40 +1,39 @@
-//! Verifies the certificate of the other side. `rustls` does most of the work. This module also accepts two
-//! kinds of certificate that etcd accepts but `rustls` rejects:
-//! - A certificate that is itself among the trusted ones, such as a self-signed one. There is no chain to check.
-//! - An X.509 version 1 client certificate that a trusted authority has signed directly. It has no extensions, so
-//!   its signature and its dates are all there is to check.
+//! Verifies the certificate of the other side. [`TrustStore`] decides whether its chain is trusted. This module adds
+//! the rules of each kind of connection, such as host names and revocation, and explains failures.
 
 use super::{
     HOW_TO_ISSUE, PeerRules, SERVER_NAME_OPTION,
     certificate::{Certificate, Serial, Usage, date},
     provider::provider,
+    trust::{Chain, TrustStore},
 };
 use crate::TlsError;
 use iosdb_core::message::Expiry;
 use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, OtherError,
-    RootCertStore, SignatureScheme,
+    SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+        verify_server_name,
     },
-    crypto::verify_tls13_signature_with_raw_key,
+    crypto::{verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         ParsedCertificate,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
-/// Verifies client certificates. It wraps the standard verifier of `rustls`, and keeps a list of the trusted
-/// certificates for this module's own checks.
+/// Verifies the certificates of clients, and those of peers at both ends of a link.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    pub standard: Arc<dyn ClientCertVerifier>,
-    pub roots: Arc<RootCertStore>,
-    pub trusted: Vec<Certificate>,
+    pub trusted: TrustStore,
+    /// The subjects of the trusted certificates. They help a client to choose among its certificates.
+    pub subjects: Vec<DistinguishedName>,
     pub revoked: BTreeSet<Serial>,
+    /// Whether the serial numbers in `revoked` apply regardless of their issuer, as in etcd.
+    pub revokes_for_all_issuers: bool,
     /// The dates of the revocation lists.
     pub lists: Vec<Expiry>,
     /// Present only if the other side must be a member.
@@ -44,11 +43,10 @@ pub(super) struct ClientVerifier {
     pub dials_without_host: bool,
 }
 
-/// Like [`ClientVerifier`], for servers.
+/// Verifies that a server has a trusted certificate for the dialed host.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    pub standard: Arc<dyn ServerCertVerifier>,
-    pub trusted: Vec<Certificate>,
+    pub trusted: TrustStore,
 }
 
 /// Why a certificate is refused, in words. `Debug` prints the bare text, because `rustls` formats errors with `Debug`.
@@ -63,34 +61,12 @@ impl fmt::Debug for CertificateRefusal {
 }
 
 /// Refuses a certificate. `why` completes a sentence that begins with "the certificate".
-fn refuse<T>(why: impl fmt::Display) -> Result<T, Error> {
+pub(super) fn refuse<T>(why: impl fmt::Display) -> Result<T, Error> {
     Err(CertificateError::Other(OtherError(Arc::new(CertificateRefusal(format!("the certificate {why}"))))).into())
 }
 
 fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
     Certificate::parse(der).ok_or(CertificateError::BadEncoding.into())
-}
-
-/// Checks the validity period and the extended key usage. Neither depends on the issuer.
-fn check_dates_and_usage(certificate: &Certificate, usage: Usage, now: UnixTime) -> Result<(), Error> {
-    // These errors have an alert of their own, from which the other side learns the reason.
-    let [not_before, not_after] =
-        [certificate.not_before, certificate.not_after].map(|it| UnixTime::since_unix_epoch(Duration::from_secs(it)));
-    if now < not_before {
-        return Err(CertificateError::NotValidYetContext { time: now, not_before }.into());
-    }
-    if now > not_after {
-        return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
-    }
-    if !certificate.allows(usage) {
-        let name = if usage == Usage::Client { "clientAuth" } else { "serverAuth" };
-        return refuse(format_args!("lacks the extended key usage {name}. {HOW_TO_ISSUE}"));
-    }
-    Ok(())
-}
-
-fn is_among(trusted: &[Certificate], certificate: &Certificate) -> bool {
-    trusted.iter().any(|trusted| trusted.der == certificate.der)
 }
 
 impl ClientVerifier {
@@ -102,29 +78,16 @@ impl ClientVerifier {
         now: UnixTime,
         role: Usage,
     ) -> Result<(), Error> {
-        let certificate = parse(der)?;
-        let has_two_certificates = self.peers.as_ref().is_some_and(|rules| rules.dialing_pair.is_some());
-        let usage = if has_two_certificates { role } else { Usage::Client };
-        check_dates_and_usage(&certificate, usage, now)?;
+        let chain = Chain::parse(der, intermediates)?;
+        // A member with a single certificate uses it in both roles.
+        let has_both_roles = self.peers.as_ref().is_some_and(|rules| rules.dialing_pair.is_none());
+        let usages: &[Usage] = if has_both_roles { &[Usage::Client, Usage::Server] } else { &[role] };
         if let Some(rules) = &self.peers {
-            self.check_peer(rules, &certificate, role)?;
-            check_dates_and_usage(&certificate, if has_two_certificates { role } else { Usage::Server }, now)?;
+            self.check_peer(rules, &chain.leaf, role)?;
         }
+        let trusted = self.trusted.verify(&chain, usages, now)?;
         self.check_allowed_hosts(der)?;
-        self.check_revocation(&Vec::from_iter([der].into_iter().chain(intermediates)))?;
-        if is_among(&self.trusted, &certificate) {
-            Ok(())
-        } else if certificate.is_version_1 {
-            self.verify_version_1(&certificate)
-        } else if certificate.is_ca {
-            refuse(format_args!("belongs to an authority (CA:true), and is not itself a trusted one. {HOW_TO_ISSUE}"))
-        } else if usage == Usage::Server {
-            let (parsed, algorithms) =
-                (ParsedCertificate::try_from(der)?, provider().signature_verification_algorithms);
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)
-        } else {
-            self.standard.verify_client_cert(der, intermediates, now).map(drop)
-        }
+        self.check_revocation(&chain, trusted)
     }
 
     /// Whether the certificate of a peer with this `role` counts for every host.
@@ -138,7 +101,7 @@ impl ClientVerifier {
         if certificate.names.is_empty() && !self.ignores_hosts_of(certificate, role) {
             refuse("names no host, so it cannot belong to a member")
         } else if !rules.names.is_empty() && !rules.names.contains(&name) {
-            refuse(format_args!("has the common name {name:?}, which is not in peer_names"))
+            refuse(format_args!("has the common name {:?}, which is not in peer_names", certificate.shown_name()))
         } else {
             Ok(())
         }
@@ -152,36 +115,24 @@ impl ClientVerifier {
         refuse(format_args!("is valid for none of the allowed hosts: {}", self.allowed_hosts.join(", ")))
     }
 
-    fn check_revocation(&self, chain: &[&CertificateDer<'_>]) -> Result<(), Error> {
-        // An intermediate certificate that cannot be parsed might be a revoked one, so it is refused too.
-        for der in chain.iter().filter(|_| !self.revoked.is_empty()) {
-            if self.revoked.contains(&parse(der)?.serial) {
-                return Err(CertificateError::Revoked.into());
-            }
+    /// `trusted` is the certificate at which the path of `chain` ends.
+    fn check_revocation(&self, chain: &Chain, trusted: &Certificate) -> Result<(), Error> {
+        let is_revoked = |certificate: &Certificate| match self.revokes_for_all_issuers {
+            true => certificate.serial.has_number_in(&self.revoked),
+            false => self.revoked.contains(&certificate.serial),
+        };
+        // The other side need not send an intermediate authority that is among the trusted certificates.
+        let is_trusted_revoked = !trusted.is_self_issued() && self.revoked.contains(&trusted.serial);
+        if is_trusted_revoked || chain.certificates().any(is_revoked) {
+            return Err(CertificateError::Revoked.into());
         }
         Ok(())
-    }
-
-    fn verify_version_1(&self, certificate: &Certificate) -> Result<(), Error> {
-        let algorithms = provider().signature_verification_algorithms.all;
-        // Only `rustls` can check name constraints, so an issuer that has them is not accepted here.
-        let may_sign = |issuer: &&Certificate| {
-            (issuer.is_ca || (issuer.is_version_1 && issuer.is_self_issued())) && !issuer.has_name_constraints
-        };
-        if self.trusted.iter().filter(may_sign).any(|issuer| certificate.is_signed_by(issuer, algorithms)) {
-            return Ok(());
-        }
-        refuse(format_args!(
-            "has X.509 version 1, so it must be signed directly by an authority in client_ca. That authority must \
-             have no name constraints, and the signature must not use SHA-1. The certificate has no such signature. \
-             {HOW_TO_ISSUE}"
-        ))
     }
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.standard.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -201,7 +152,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         let certificate = parse(der)?;
         if !certificate.is_version_1 {
-            return self.standard.verify_tls12_signature(message, der, signed);
+            return verify_tls12_signature(message, der, signed, &provider().signature_verification_algorithms);
         }
         let schemes = provider().signature_verification_algorithms.mapping.iter();
         let algorithms = schemes.filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, algorithms)| *algorithms);
@@ -222,7 +173,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.standard.supported_verify_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -232,20 +183,18 @@ impl ServerCertVerifier for ServerVerifier {
         der: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = parse(der)?;
-        check_dates_and_usage(&certificate, Usage::Server, now)?;
-        if certificate.is_version_1 {
-            refuse(format_args!("has X.509 version 1, and so it has no host name. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"))
-        } else if is_among(&self.trusted, &certificate) {
-            verify_server_name(&ParsedCertificate::try_from(der)?, name).map(|()| ServerCertVerified::assertion())
-        } else if certificate.is_ca {
-            refuse("belongs to an authority (CA:true). To trust this certificate, pass its file to --cacert")
-        } else {
-            self.standard.verify_server_cert(der, intermediates, name, ocsp, now)
+        let chain = Chain::parse(der, intermediates)?;
+        if chain.leaf.is_version_1 {
+            return refuse(format_args!(
+                "has X.509 version 1, and so it has no host name. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"
+            ));
         }
+        self.trusted.verify(&chain, &[Usage::Server], now)?;
+        verify_server_name(&ParsedCertificate::try_from(der)?, name)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -254,7 +203,7 @@ impl ServerCertVerifier for ServerVerifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.standard.verify_tls12_signature(message, der, signed)
+        verify_tls12_signature(message, der, signed, &provider().signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -263,11 +212,11 @@ impl ServerCertVerifier for ServerVerifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.standard.verify_tls13_signature(message, der, signed)
+        verify_tls13_signature(message, der, signed, &provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.standard.supported_verify_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

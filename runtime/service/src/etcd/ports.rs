@@ -174,6 +174,7 @@ impl Flags {
         Ok(TlsSettings {
             ca,
             revoked: self.given("client-crl-file").map(PathBuf::from),
+            revokes_for_all_issuers: true,
             allowed_hosts: self.strings("client-cert-allowed-hostname"),
             ignores_common_names: !self.is_on("client-cert-auth"),
             ..self.own_certificate("", generate)?
@@ -200,6 +201,7 @@ impl Flags {
         Ok(TlsSettings {
             ca,
             revoked: self.given("peer-crl-file").map(PathBuf::from),
+            revokes_for_all_issuers: true,
             allowed_hosts: self.strings("peer-cert-allowed-hostname"),
             peers: Some(rules),
             ..own
