@@ -5,6 +5,7 @@ mod credentials;
 mod host;
 mod network;
 mod settings;
+mod tls;
 
 use crate::error::{Mistake, S3Mistake};
 use client::{Client, Signed};

@@ -1,11 +1,20 @@
 //! HTTP clients, with the certificate authorities and the proxy of this machine.
 
+use super::tls::TlsConnector;
 use crate::error::S3Mistake;
+use iosdb_net::tls::web_client_config;
+use rustls::{
+    ClientConfig,
+    pki_types::{CertificateDer, pem::PemObject},
+};
 use std::{fs, io, sync::Arc, time::Duration};
 use ureq::{
     Agent, Proxy,
     http::Uri,
-    tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem},
+    unversioned::{
+        resolver::DefaultResolver,
+        transport::{ConnectProxyConnector, Connector, TcpConnector},
+    },
 };
 
 /// A request fails after this long without progress.
@@ -24,7 +33,8 @@ pub enum Route {
 
 #[derive(Clone, Debug)]
 pub struct Network {
-    roots: Arc<Vec<Certificate<'static>>>,
+    tls: Arc<ClientConfig>,
+    has_roots: bool,
     /// The file of the roots; `None` for those of the operating system.
     bundle: Option<String>,
     /// For `http` and for `https`.
@@ -35,18 +45,15 @@ impl Network {
     pub fn new(bundle: Option<String>, proxies: [Option<String>; 2]) -> Result<Self, S3Mistake> {
         let roots = match &bundle {
             Some(path) => read_bundle(path).map_err(|error| S3Mistake::Bundle { path: path.clone(), error })?,
-            None => {
-                let roots = rustls_native_certs::load_native_certs().certs;
-                roots.iter().map(|root| Certificate::from_der(root).to_owned()).collect()
-            }
+            None => rustls_native_certs::load_native_certs().certs,
         };
-        Ok(Self { roots: Arc::new(roots), bundle, proxies })
+        Ok(Self { tls: Arc::new(web_client_config(&roots)), has_roots: !roots.is_empty(), bundle, proxies })
     }
 
     /// A client for the server of `uri`.
     pub fn agent(&self, uri: &Uri, route: Route) -> Result<Agent, S3Mistake> {
         let is_tls = uri.scheme_str() == Some("https");
-        if is_tls && self.roots.is_empty() {
+        if is_tls && !self.has_roots {
             return Err(S3Mistake::NoAuthorities);
         }
         // The role of a profile may start from the role of the machine, whose addresses these are.
@@ -56,26 +63,24 @@ impl Network {
             route != Route::Remote || is_metadata || Proxy::try_from_env().is_some_and(|it| it.is_no_proxy(uri));
         let proxy = self.proxies[usize::from(is_tls)].as_deref().filter(|_| !is_direct);
         let proxy = proxy.map(Proxy::new).transpose().map_err(|_| S3Mistake::Proxy)?;
-        #[expect(deprecated, reason = "the provider with post-quantum algorithms takes far longer to compile")]
-        let tls = TlsConfig::builder()
-            .root_certs(RootCerts::Specific(self.roots.clone()))
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let timeout = Some(if route == Route::Instance { METADATA_TIMEOUT } else { TIMEOUT });
         let config = Agent::config_builder()
-            .tls_config(tls.build())
             .proxy(proxy)
             .http_status_as_error(false)
             .max_redirects(0)
             .timeout_connect(timeout)
             .timeout_per_read(timeout)
             .timeout_per_write(timeout);
-        Ok(config.build().into())
+        let connector =
+            ().chain(ConnectProxyConnector::default())
+                .chain(TcpConnector::default())
+                .chain(TlsConnector(self.tls.clone()));
+        Ok(Agent::with_parts(config.build(), connector, DefaultResolver::default()))
     }
 
     /// The error, with advice if the certificate of the server is the cause.
     pub fn describe(&self, error: &ureq::Error) -> String {
         let tls = match error {
-            ureq::Error::Rustls(error) => Some(error),
             ureq::Error::Io(error) => error.get_ref().and_then(|error| error.downcast_ref()),
             _ => None,
         };
@@ -88,12 +93,8 @@ impl Network {
     }
 }
 
-fn read_bundle(path: &str) -> io::Result<Vec<Certificate<'static>>> {
-    let mut roots = Vec::new();
-    for item in parse_pem(&fs::read(path)?) {
-        if let PemItem::Certificate(root) = item.map_err(io::Error::other)? {
-            roots.push(root);
-        }
-    }
+fn read_bundle(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let text = fs::read(path)?;
+    let roots = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
     if roots.is_empty() { Err(io::Error::other("the file holds no certificate in PEM")) } else { Ok(roots) }
 }
