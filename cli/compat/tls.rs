@@ -2,10 +2,12 @@
 //! certificate, and what it logs.
 
 use crate::{
-    fixture::{Cluster, IOS, assert_success, eventually, http::get, shell},
+    fixture::{Cluster, IOS, assert_success, connect, eventually, http::get, shell},
     tools::tool,
 };
-use std::{fs, process::Command};
+use iosdb_net::tls::client_config;
+use rustix::process::Signal;
+use std::{fs, io::Read, process::Command, sync::Arc};
 
 const P256: &str = "ecparam -name prime256v1 -genkey";
 const P521: &str = "ecparam -name secp521r1 -genkey";
@@ -172,4 +174,40 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
     member.run("cp renewed.crt own.crt; cp renewed.key own.key");
     eventually("the renewed certificate is used", || days_left() == 60.0);
     assert_eq!(member.accepts_client("good"), [true; 2]);
+}
+
+#[test]
+fn expensive_handshakes_are_spread_over_many_iterations_of_the_event_loop() {
+    const HANDSHAKES: u64 = 32;
+    let mut member = Member::prepare();
+    member.issue("p521", "ca", P521, 30, "");
+    let root = member.0.root.path().to_owned();
+    member.0.edit_config(|config| {
+        config
+            + "[tls]\ncertificate = 'p521.crt'\nkey = 'p521.key'\nclients = 'prefer'\n\
+               peer_certificate = 'p521.crt'\npeer_key = 'p521.key'\npeer_ca = 'ca.crt'\n"
+    });
+    member.0.launch(0, "", &["--log", "info,steps=trace"]);
+    member.0.leader();
+    let mut client = client_config(&root.join("ca.crt"), None, b"").unwrap();
+    client.alpn_protocols.clear();
+    let client = Arc::new(client);
+    for address in [member.0.client_address(0), member.0.peer_address(0)] {
+        // The member finds all handshakes waiting when it continues.
+        member.0.signal(0, Signal::STOP);
+        let earlier_lines = member.0.log(0).lines().count();
+        let mut sockets: Vec<_> = (0..HANDSHAKES).map(|_| connect(address)).collect();
+        for socket in &mut sockets {
+            iosdb_net::tls::connect(client.clone(), &address.to_string()).unwrap().write_tls(socket).unwrap();
+        }
+        member.0.signal(0, Signal::CONT);
+        for socket in &mut sockets {
+            socket.read_exact(&mut [0]).unwrap();
+        }
+        let cpu_time =
+            |line: &str| serde_json::from_str::<serde_json::Value>(line).ok()?["fields"]["processor_us"].as_u64();
+        let steps: Vec<u64> = member.0.log(0).lines().skip(earlier_lines).filter_map(cpu_time).collect();
+        let per_handshake = steps.iter().sum::<u64>() / HANDSHAKES;
+        assert!(steps.iter().max().unwrap() < &(3 * per_handshake), "{address}: {steps:?}");
+    }
 }

@@ -2,14 +2,14 @@
 
 use super::Clients;
 use iosdb_core::{ConnectionId, Input, Span, Time};
-use iosdb_net::clock::unix_seconds;
+use iosdb_net::clock::{CpuBudget, unix_seconds};
 use std::collections::VecDeque;
 
 /// Interval between scans of the whole connection table for certificates that need rechecking.
 const SCAN_INTERVAL: Span = Span::secs(1);
-/// Maximum number of checks in one loop iteration. The limit keeps an iteration short: after a certificate reload, all
-/// TLS connections need a check, and each check verifies a signature.
-const CHECKS_PER_ITERATION: usize = 16;
+/// No further check begins in a loop iteration once the checks have taken this much CPU time. The limit keeps an
+/// iteration short: after a certificate reload, all TLS connections need a check, and each check verifies a chain.
+const CPU_TIME_PER_ITERATION: Span = Span::millis(2);
 
 #[derive(Default)]
 pub(super) struct CertificateChecks {
@@ -44,7 +44,8 @@ impl Clients {
                 checks.to_recheck.extend(tls.needs_check(unix_seconds).then_some(id));
             }
         }
-        for id in checks.to_recheck.split_off(checks.to_recheck.len().saturating_sub(CHECKS_PER_ITERATION)) {
+        let mut cpu_budget = CpuBudget::new(CPU_TIME_PER_ITERATION);
+        while let Some(id) = self.certificate_checks.to_recheck.pop_if(|_| cpu_budget.begin_step()) {
             let Some(connection) = self.table.get_mut(id) else { continue };
             let Some(Err(why)) = connection.pipe.tls().map(|tls| tls.check_again(unix_seconds)) else { continue };
             if let Some(suppressed) = self.handshake_log.record(now) {

@@ -13,7 +13,7 @@ use crate::{
     source::Source,
 };
 use iosdb_core::{Caller, ConnectionId, Input, Time, wire::FrameError};
-use iosdb_net::{PipeError, ReadBuffer, StreamError};
+use iosdb_net::{PipeError, ReadBuffer, StreamError, clock::CpuBudget};
 use mio::Registry;
 use std::collections::VecDeque;
 
@@ -57,7 +57,8 @@ impl Clients {
         let first_request = inputs.len();
         self.read_round_robin(now, inputs);
         let mut budget = strangers::BYTES_PER_TURN;
-        while let Some(id) = self.strangers.readable.pop_front_if(|_| budget > 0) {
+        let mut cpu_budget = CpuBudget::new(strangers::CPU_TIME_PER_ITERATION);
+        while let Some(id) = self.strangers.readable.pop_front_if(|_| budget > 0 && cpu_budget.begin_step()) {
             if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);
             }

@@ -36,13 +36,14 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Addresses, Input, NodeId, NodeSet, Options, Reservation, Roster, Span, Start, Time,
+    fair::{FairQueue, Tenant},
     lifecycle::Route,
     message::{Hello, PeerMessage, SurveyMessage},
     wire::{Encoder, FrameError, Kind},
 };
 use iosdb_net::{
     Listener, LogLimiter, Pipe, PipeError, ReadBuffer, Slab, StreamError,
-    clock::unix_seconds,
+    clock::{CpuBudget, unix_seconds},
     enqueue_once,
     names::{Address, Resolver},
 };
@@ -59,8 +60,11 @@ use std::{
 /// Maximum number of accepted connections without a Hello. When another arrives, the host with the most such
 /// connections loses its oldest one. So a flood from one host cannot interrupt the handshake of a member.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
-/// How many of those are read in one loop iteration. Each read may cost a signature of TLS.
-const UNIDENTIFIED_PER_TURN: usize = 16;
+/// No further one of those is read in a loop iteration once their reads have taken this much CPU time. Each read may be
+/// a step of a TLS handshake, which takes up to 15 ms.
+const UNIDENTIFIED_CPU_TIME_PER_ITERATION: Span = Span::millis(2);
+/// The weight of one such read in a [`FairQueue`]. It uses up a whole turn of its host.
+const UNIDENTIFIED_READ_WEIGHT: usize = 4 << 10;
 /// Maximum number of links to non-members. A limit is needed because every sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
 /// The time from the TCP handshake to the Hello, or to the end of the TLS handshake. Both take one round trip.
@@ -93,6 +97,9 @@ pub(crate) struct Peers {
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or an expired deadline. Each is listed once, and may have been closed.
     ready: Vec<u64>,
+    /// Unidentified connections move here from `ready`, and wait to be read. Their hosts take turns, so that a flood
+    /// from one host does not delay the handshake of a member.
+    ready_unidentified: FairQueue<u64>,
     /// Connections with unsent data. Each is listed once, and may have been closed.
     unsent: Vec<u64>,
     /// A lower bound on all deadlines. The bound is recomputed once that time has passed.
@@ -132,7 +139,7 @@ struct Socket {
     is_admitted: Option<bool>,
     /// The latest Hello from the other end.
     hello: Option<Box<Hello>>,
-    /// Whether the connection is listed in `Peers::ready`.
+    /// Whether the connection is listed in `Peers::ready` or `Peers::ready_unidentified`.
     is_ready: bool,
     /// Whether the connection is listed in `Peers::unsent`.
     has_unsent: bool,
@@ -190,6 +197,7 @@ impl Peers {
             https: NodeSet::EMPTY,
             sockets: Slab::default(),
             ready: Vec::new(),
+            ready_unidentified: FairQueue::default(),
             unsent: Vec::new(),
             next_deadline: Time::ZERO,
             links: BTreeMap::new(),
@@ -370,7 +378,7 @@ impl Peers {
 
     /// Whether [`Peers::connect_and_receive`] has work to do even without an event.
     pub(crate) fn is_ready(&self) -> bool {
-        !self.ready.is_empty()
+        !self.ready.is_empty() || !self.ready_unidentified.is_empty()
     }
 
     /// The time at which [`Peers::connect_and_receive`] must be called even without an event.
@@ -395,19 +403,21 @@ impl Peers {
         }
         self.dial_resolved(now, registry);
         let mut ready = std::mem::take(&mut self.ready);
-        let mut unidentified = 0;
-        ready.retain(|number| {
-            if let Some(Socket { state: LinkState::Unidentified { .. }, .. }) = self.sockets.get(*number) {
-                unidentified += 1;
-                if unidentified > UNIDENTIFIED_PER_TURN {
-                    return true;
+        for number in ready.drain(..) {
+            match self.sockets.get(number) {
+                Some(Socket { state: LinkState::Unidentified { .. }, remote, .. }) => {
+                    let host = Tenant::of_address(remote.ip());
+                    self.ready_unidentified.push_back(host, UNIDENTIFIED_READ_WEIGHT, number);
                 }
+                _ => self.advance(now, number, read_buffer, inputs),
             }
-            self.advance(now, *number, read_buffer, inputs);
-            false
-        });
+        }
         ready.append(&mut self.ready);
         self.ready = ready;
+        let mut cpu_budget = CpuBudget::new(UNIDENTIFIED_CPU_TIME_PER_ITERATION);
+        while let Some(number) = self.ready_unidentified.pop_front_if(|_| cpu_budget.begin_step()) {
+            self.advance(now, number, read_buffer, inputs);
+        }
         self.exchange_hints(now, registry);
     }
 
