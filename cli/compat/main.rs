@@ -13,6 +13,7 @@ mod fixture;
 
 #[cfg(feature = "backup-extras")]
 mod archive;
+mod chains;
 mod client_port;
 mod console;
 mod differential;

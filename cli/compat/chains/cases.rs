@@ -1,0 +1,242 @@
+//! The chains, and the trusted certificates that they need. All cases share one file of trusted certificates, in which
+//! each has its own authority.
+
+use super::der::*;
+
+pub struct Case {
+    pub name: String,
+    /// The leaf comes first.
+    pub chain: Vec<Certificate>,
+}
+
+#[derive(Default)]
+pub struct Cases {
+    pub cases: Vec<Case>,
+    pub trusted: Vec<Certificate>,
+    pub revocation_list: Vec<u8>,
+}
+
+impl Cases {
+    pub fn all() -> Self {
+        let mut all = Self::default();
+        all.add_shapes();
+        all.add_issuers();
+        all.add_paths();
+        all.add_leaves();
+        all.add_common_names();
+        all.add_trusted_leaves();
+        all.add_algorithms();
+        all.add_revoked();
+        all
+    }
+
+    pub fn trust(&mut self, template: Template) -> Certificate {
+        let certificate = template.self_signed();
+        self.trusted.push(certificate.clone());
+        certificate
+    }
+
+    fn add(&mut self, name: &str, chain: &[&Certificate]) {
+        self.cases.push(Case { name: name.to_owned(), chain: chain.iter().copied().cloned().collect() });
+    }
+
+    /// Adds a case in which each certificate of `path` signs the next. The first is trusted, and the others are sent.
+    fn add_path<const LENGTH: usize>(&mut self, name: &str, path: [Template; LENGTH]) {
+        let mut issuer = self.trust(path[0].clone());
+        let mut chain = Vec::new();
+        for template in path.into_iter().skip(1) {
+            issuer = template.signed_by(&issuer);
+            chain.insert(0, issuer.clone());
+        }
+        self.cases.push(Case { name: name.to_owned(), chain });
+    }
+
+    fn add_shapes(&mut self) {
+        self.add_path("ordinary: signed by the root", [authority(), leaf()]);
+        let six_intermediates: [_; 8] = std::array::from_fn(|index| if index == 7 { leaf() } else { authority() });
+        self.add_path("ordinary: six intermediates", six_intermediates);
+        let seven_intermediates: [_; 9] = std::array::from_fn(|index| if index == 8 { leaf() } else { authority() });
+        self.add_path("seven intermediates", seven_intermediates);
+
+        let root = self.trust(authority());
+        let upper = authority().signed_by(&root);
+        let lower = authority().signed_by(&upper);
+        let holder = leaf().signed_by(&lower);
+        self.add("ordinary: unordered, with the root and duplicates", &[&holder, &root, &upper, &lower, &upper]);
+        self.add("an intermediate is missing", &[&holder, &lower]);
+        let siblings: Vec<_> = (0..30).map(|_| authority().signed_by(&root)).collect();
+        let chain: Vec<_> = [&holder].into_iter().chain(&siblings).chain([&lower, &upper]).collect();
+        self.add("ordinary: 30 unneeded intermediates", &chain);
+        let garbage = Certificate { der: sequence(&[]), ..root.clone() };
+        self.add("an unneeded certificate is garbage", &[&holder, &lower, &upper, &garbage]);
+
+        let new_root = authority().self_signed();
+        let cross_signed = new_root.template.clone().signed_by(&root);
+        let expired = new_root.template.clone().expired().signed_by(&root);
+        let holder = leaf().signed_by(&new_root);
+        self.add("ordinary: cross-signed root", &[&holder, &new_root, &cross_signed]);
+        self.add("ordinary: cross-signed twice, once expired", &[&holder, &expired, &cross_signed]);
+        self.add("untrusted root", &[&holder, &new_root]);
+
+        let template = authority();
+        self.trust(template.clone().expired());
+        let renewed = self.trust(template);
+        self.add("ordinary: root is trusted twice, once expired", &[&leaf().signed_by(&renewed)]);
+        let namesakes: Vec<_> = (0..20).map(|_| self.trust(authority().named("namesake"))).collect();
+        self.add("ordinary: 20 roots have one name", &[&leaf().signed_by(&namesakes[19])]);
+        let impostor = authority().named("namesake").self_signed();
+        self.add("untrusted root with a trusted name", &[&leaf().signed_by(&impostor), &impostor]);
+        let maze: Vec<_> = (0..40).map(|_| authority().named("namesake").signed_by(&impostor)).collect();
+        let holder = leaf().signed_by(&impostor);
+        self.add("40 untrusted intermediates with one name", &Vec::from_iter([&holder].into_iter().chain(&maze)));
+    }
+
+    /// Each kind of issuer is tried as a trusted root, and as an intermediate certificate.
+    fn add_issuers(&mut self) {
+        let digital_signature = encode(BIT_STRING, [7, 0x80]);
+        let other_name = encode(OTHER_NAME, [encode(OBJECT_ID, UNKNOWN_ID), encode(0xa0, encode(NULL, []))].concat());
+        let issuers: [(&str, &dyn Fn() -> Template); 16] = [
+            ("has CA:false", &|| blank().critical(BASIC_CONSTRAINTS, sequence(&[]))),
+            ("has no basicConstraints", &blank),
+            ("has version 1", &|| blank().version(1)),
+            ("has expired", &|| authority().expired()),
+            ("is not valid yet", &|| authority().not_yet_valid()),
+            ("lacks keyCertSign", &|| authority().critical(KEY_USAGE, digital_signature.clone())),
+            ("allows only serverAuth", &|| authority().usages(&[SERVER_AUTH])),
+            ("allows only clientAuth", &|| authority().usages(&[CLIENT_AUTH])),
+            ("allows any usage", &|| authority().usages(&[ANY_USAGE])),
+            ("has an unknown critical extension", &|| authority().critical(UNKNOWN_ID, encode(NULL, []))),
+            ("has an unknown extension", &|| authority().extension(UNKNOWN_ID, encode(NULL, []))),
+            ("permits the leaf's name", &|| constrained(PERMITTED, encode(DNS_NAME, "example"))),
+            ("permits only another name", &|| constrained(PERMITTED, encode(DNS_NAME, "other"))),
+            ("excludes the leaf's address", &|| {
+                constrained(EXCLUDED, encode(IP_ADDRESS, [127, 0, 0, 0, 255, 0, 0, 0]))
+            }),
+            ("constrains an unknown kind of name", &|| constrained(EXCLUDED, other_name.clone())),
+            ("requires a policy", &|| authority().extension(POLICY_CONSTRAINTS, sequence(&[encode(0x80, [0])]))),
+        ];
+        for (name, issuer) in issuers {
+            self.add_path(&format!("root {name}"), [issuer(), leaf()]);
+            self.add_path(&format!("intermediate {name}"), [authority(), issuer(), leaf()]);
+        }
+        self.add_path("intermediate has version 2", [authority(), blank().version(2), leaf()]);
+    }
+
+    fn add_paths(&mut self) {
+        self.add_path("root with path length 0, no intermediate", [authority().path_length(0), leaf()]);
+        self.add_path("root with path length 0, one intermediate", [authority().path_length(0), authority(), leaf()]);
+        let path = [authority(), authority().path_length(0), authority(), leaf()];
+        self.add_path("intermediate with path length 0, and another", path);
+        let path = [authority().named("rollover").path_length(0), authority().named("rollover"), leaf()];
+        self.add_path("root with path length 0, and its new key", path);
+
+        let untrusted_root = authority().self_signed();
+        let intermediate = authority().signed_by(&untrusted_root);
+        let version_1 = blank().version(1).signed_by(&untrusted_root);
+        self.trusted.extend([intermediate.clone(), version_1.clone()]);
+        self.add("ordinary: only the intermediate is trusted", &[&leaf().signed_by(&intermediate)]);
+        self.add("signed by a trusted version 1 leaf", &[&leaf().signed_by(&version_1)]);
+    }
+
+    fn add_leaves(&mut self) {
+        let many_names: Vec<_> = (0..1000).map(|number| encode(DNS_NAME, format!("host-{number}.example"))).collect();
+        let other_host = sequence(&[encode(DNS_NAME, "other.example"), encode(IP_ADDRESS, [127, 0, 0, 1])]);
+        let key_id = encode(OCTET_STRING, [1]);
+        for (name, template) in [
+            ("has expired", leaf().expired()),
+            ("is not valid yet", leaf().not_yet_valid()),
+            ("allows only serverAuth", leaf().usages(&[SERVER_AUTH])),
+            ("allows only clientAuth", leaf().usages(&[CLIENT_AUTH])),
+            ("allows only an unknown usage", leaf().usages(&[UNKNOWN_ID])),
+            ("allows any usage", leaf().usages(&[ANY_USAGE])),
+            ("has CA:true", leaf().path_length(0)),
+            ("has version 1, and so no host", leaf().version(1)),
+            ("has version 2, and so no host", leaf().version(2)),
+            ("is not for the allowed host", leaf().extension(ALTERNATIVE_NAMES, other_host)),
+            ("has 1000 names", leaf().alternative_names(&many_names)),
+            ("has a name beyond ASCII", leaf().alternative_names(&[encode(DNS_NAME, "é.example")])),
+            ("has an IP address of 5 bytes", leaf().alternative_names(&[encode(IP_ADDRESS, [1; 5])])),
+            ("has an unknown critical extension", leaf().critical(UNKNOWN_ID, encode(NULL, []))),
+            ("has an unknown extension of 30 KB", leaf().extension(UNKNOWN_ID, encode(OCTET_STRING, [0; 30_000]))),
+            ("has an extension twice", leaf().append(UNKNOWN_ID, Vec::new()).append(UNKNOWN_ID, Vec::new())),
+            ("has a malformed keyUsage", leaf().extension(KEY_USAGE, encode(NULL, []))),
+            ("has a critical key identifier", leaf().critical(SUBJECT_KEY_ID, key_id)),
+            ("has a negative serial number", leaf().serial(&[0x80, 1])),
+            ("has a padded serial number", leaf().serial(&[0, 1])),
+        ] {
+            self.add_path(&format!("leaf {name}"), [authority(), template]);
+        }
+    }
+
+    /// Only the peer port restricts common names.
+    fn add_common_names(&mut self) {
+        let allowed = encode(UTF8_STRING, ALLOWED_NAME);
+        let other = encode(UTF8_STRING, "other");
+        let allowed_in_utf16: Vec<u8> = ALLOWED_NAME.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for (name, common_names) in [
+            ("is missing", vec![]),
+            ("is empty", vec![encode(UTF8_STRING, "")]),
+            ("is the allowed one, then another", vec![allowed.clone(), other.clone()]),
+            ("is another, then the allowed one", vec![other, allowed]),
+            ("is the allowed one, a NUL and more", vec![encode(UTF8_STRING, format!("{ALLOWED_NAME}\0x"))]),
+            ("is the allowed one in capitals", vec![encode(UTF8_STRING, ALLOWED_NAME.to_uppercase())]),
+            ("is the allowed one in UTF-16", vec![encode(BMP_STRING, allowed_in_utf16)]),
+            ("is UTF-16 with the allowed one's bytes", vec![encode(BMP_STRING, ALLOWED_NAME)]),
+            ("is not a string", vec![encode(OCTET_STRING, ALLOWED_NAME)]),
+            ("is invalid UTF-8", vec![encode(UTF8_STRING, [0xff])]),
+            ("is an invalid PrintableString", vec![encode(PRINTABLE_STRING, "a_b")]),
+        ] {
+            self.add_path(&format!("common name {name}"), [authority(), leaf().common_names(&common_names)]);
+        }
+    }
+
+    fn add_trusted_leaves(&mut self) {
+        for (name, template) in [
+            ("as itself", leaf()),
+            ("has CA:true", leaf().path_length(0)),
+            ("has expired", leaf().expired()),
+            ("allows only serverAuth", leaf().usages(&[SERVER_AUTH])),
+            ("has an unknown critical extension", leaf().critical(UNKNOWN_ID, encode(NULL, []))),
+            ("has another common name", leaf().named("other")),
+        ] {
+            let certificate = self.trust(template);
+            self.add(&format!("trusted leaf {name}"), &[&certificate]);
+        }
+        let eve = self.trust(leaf().named("eve"));
+        self.add("trusted leaf signs another, and is sent along", &[&leaf().signed_by(&eve), &eve]);
+        let promoted = eve.template.clone().path_length(1).self_signed();
+        self.add("trusted leaf signs itself as CA, then another", &[&leaf().signed_by(&eve), &promoted]);
+        self.add("trusted leaf signs itself a new name", &[&eve.template.clone().named(ALLOWED_NAME).signed_by(&eve)]);
+    }
+
+    fn add_algorithms(&mut self) {
+        self.add_path("ordinary: root with P-521", [authority().key(Key::p521()), leaf()]);
+        self.add_path("ordinary: root with RSA 2048", [authority().key(Key::rsa(2048, 65537)), leaf()]);
+        self.add_path("root with RSA 1024", [authority().key(Key::rsa(1024, 65537)), leaf()]);
+        self.add_path("root with RSA 512", [authority().key(Key::rsa(512, 65537)), leaf()]);
+        self.add_path("root signs with SHA-1", [authority().key(Key::signing_with_sha1()), leaf()]);
+        let large_exponent = authority().key(Key::rsa(2048, (1 << 32) + 1));
+        self.add_path("intermediate with an RSA exponent of 33 bits", [authority(), large_exponent, leaf()]);
+    }
+
+    fn add_revoked(&mut self) {
+        let root = self.trust(authority());
+        let revoked = leaf().signed_by(&root);
+        self.add("revoked leaf", &[&revoked]);
+        let intermediate = authority().signed_by(&root);
+        self.add("revoked intermediate", &[&leaf().signed_by(&intermediate), &intermediate]);
+        let trusted_intermediate = authority().signed_by(&root);
+        self.trusted.push(trusted_intermediate.clone());
+        self.add("revoked intermediate is trusted, and not sent", &[&leaf().signed_by(&trusted_intermediate)]);
+        self.add_path("revoked serial number, of another issuer", [authority(), revoked.template.clone()]);
+        self.revocation_list = root.revocation_list(&[&revoked, &intermediate, &trusted_intermediate]);
+    }
+}
+
+/// The tags of the two lists in the extension `nameConstraints`.
+const PERMITTED: u8 = 0xa0;
+const EXCLUDED: u8 = 0xa1;
+
+fn constrained(list: u8, name: Vec<u8>) -> Template {
+    authority().critical(NAME_CONSTRAINTS, sequence(&[encode(list, sequence(&[name]))]))
+}
