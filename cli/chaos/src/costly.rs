@@ -3,7 +3,7 @@
 //! In each round the user builds a hostile state. She sends a batch of one of the search's worst requests, and batches
 //! of random others. The stranger sends batches of random requests. Meanwhile another user refreshes a lease.
 
-use crate::cgroup::Cgroup;
+use crate::{cgroup::Cgroup, costly_tls, steps::longest_step_us};
 use clap::Args;
 use iosdb::{
     TempDir,
@@ -25,7 +25,7 @@ use iosdb_server::raise_file_limit;
 use iosdb_store::{List, Operation, encode_list};
 use rand::{SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     fs, io,
     num::NonZeroU32,
@@ -66,6 +66,12 @@ pub struct CostlyOptions {
     /// How long to send requests
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = span)]
     length: Span,
+    /// How long to attack the TLS ports of another cluster beforehand. This needs `openssl`
+    #[arg(long = "tls-for", value_name = "TIME", default_value = "30s", value_parser = span)]
+    tls_length: Span,
+    /// Stop after the attacks on TLS, which do not need root
+    #[arg(long)]
+    only_tls: bool,
     /// Highest accepted processor time of one step
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = span)]
     step_at_most: Span,
@@ -90,9 +96,14 @@ fn ports(member: &MemberProcess) -> Ports {
 
 pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandError> {
     raise_file_limit(4096);
+    let program = options.ios.clone().map_or_else(own_path, Ok)?;
+    costly_tls::run(&program, &options.data, options.tls_length, options.step_at_most)?;
+    if options.only_tls {
+        return Ok(Exit::Ok);
+    }
     let groups = (0..3).map(|id| Cgroup::create(&format!("n{id}"), options.memory)).collect::<io::Result<Vec<_>>>();
     let groups = groups.map_err(|error| CommandError::system("create a cgroup, which needs root", error))?;
-    let (directory, program) = (TempDir::create(&options.data)?, options.ios.clone().map_or_else(own_path, Ok)?);
+    let directory = TempDir::create(&options.data)?;
     let addresses = [(); 3].map(|()| Addresses::on_host(unique_loopback_address()));
     let mut cluster = LocalCluster::prepare(&program, directory.path(), "", &addresses)?;
     start(&mut cluster, &groups)?;
@@ -142,15 +153,6 @@ fn status(root: &Sender, member: Ports) -> Option<Status> {
     let mut exchange = root.prepare(member, &Wire::Message(Admin::Status.into()), 1).ok()?;
     exchange.await_answers().ok()?;
     if let ClientResponse::Status { status, .. } = exchange.responses.pop()? { Some(*status) } else { None }
-}
-
-fn longest_step_us(member: &MemberProcess) -> Option<u64> {
-    let log = fs::read_to_string(&member.log_file).ok()?;
-    let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let (time, line) =
-        lines.filter_map(|it| Some((it["fields"]["processor_us"].as_u64()?, it))).max_by_key(|it| it.0)?;
-    tracing::info!(member = member.id, processor_us = time, at = line["timestamp"].as_str(), "longest step");
-    Some(time)
 }
 
 /// Runs both attackers. This thread refreshes the lease and watches the memory, until the time is up or a member dies.

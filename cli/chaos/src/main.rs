@@ -55,7 +55,9 @@ mod outcome;
 mod run;
 mod cgroup;
 mod costly;
+mod costly_tls;
 mod slow;
+mod steps;
 
 use arguments::ChaosOptions;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
