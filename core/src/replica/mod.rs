@@ -170,13 +170,37 @@ impl Replica {
         {
             leader.acks.entry(from).or_default().reported_commit_index = prefix.index;
         }
-        if message.take_prefix().is_some_and(|prefix| self.detect_fork(turn, from, prefix)) {
+        if let Some(prefix) = message.take_prefix()
+            && self.detect_fork(turn, from, self.member.links.linked_disk(from), prefix)
+        {
             return;
+        }
+        if !self.member.is_accepted_voter(from) && self.contradicts_leader(turn.now, &message) {
+            return turn.ignore(Ignored::Unasked);
         }
         if is_from_later_epoch(&self.member, &message) || !may_process(&self.member, from, &message) {
             return self.handle_non_voting(turn, from, &message);
         }
         self.dispatch(turn, from, message);
+    }
+
+    /// Whether `message` claims that more is committed, although this member is up to date with a working leader. From
+    /// a peer without a vote, such a claim could replace the state, or make elections wait for entries that do not
+    /// exist. If the claim is true, the leader repeats it or falls silent, so nothing is lost by ignoring it.
+    #[cold]
+    fn contradicts_leader(&self, now: Time, message: &PeerMessage) -> bool {
+        let member = &self.member;
+        let claims_more = match message {
+            PeerMessage::SnapshotOffer { meta } => meta.index > member.commit_index(),
+            PeerMessage::SnapshotAsk { above } => *above > member.commit_index(),
+            _ => is_from_later_epoch(member, message),
+        };
+        claims_more
+            && member.may_vote()
+            && member.paxos.epoch_boundary().is_none()
+            && !member.lacks_batches()
+            && !self.is_repairing()
+            && !self.election.misses_leader(member, now)
     }
 
     #[inline(always)]

@@ -335,11 +335,15 @@ impl Replica {
             if self.member.log().is_within_gap(*index, self.member.options.limits.log_gap_entries)
                 && let Err(Diverged) = self.member.paxos.fetch(turn, *index, batch)
             {
-                self.retire(Quarantine::Forked);
+                if self.member.is_accepted_voter(from) {
+                    self.retire(Quarantine::Forked);
+                }
+                break;
             }
         }
         if let Some((view, commit_index)) = leading.as_deref().copied()
             && view.node == from
+            && self.member.links.is_verified(from)
         {
             self.member.paxos.set_repair_target(view, commit_index);
         }

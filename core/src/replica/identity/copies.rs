@@ -4,8 +4,8 @@
 //! Each start draws a token, which is durable before the first `Hello`. A member is a *witness* of the other voters: it
 //! keeps a [`Sighting`] of each, from their `Hello`, `Accepted` and `Progress`. `Hello` carries the sender's tokens,
 //! the votes that it found at its start, and its sightings. The receiver first judges the sender, and believes nothing
-//! of a sender that it refuses. Then it judges itself. If it is superseded or an old copy, it *retires* its
-//! disk, or else a restart might meet no witness.
+//! of a sender that it refuses. Then it judges itself. If a voter shows that it is superseded or an old copy, it
+//! *retires* its disk, or else a restart might meet no witness.
 //!
 //! An honest disk is never accused, whatever the order or age of messages. Its starts form one chain. A sighting names
 //! one of them, and votes that were durable by then. Neither a promise nor the last index of a log shrinks without a
@@ -21,6 +21,10 @@
 //! echo proves that two processes run at once, because a dead process cannot repeat a token that was drawn after its
 //! death. Then the newcomer is turned away. Without an echo it gets the link. If it runs on the same disk, the earlier
 //! process is superseded, so this witness never counts the votes of both.
+//!
+//! A newcomer that is turned away gets the witness's `Hello` first, because it believes only a voter that it has
+//! accepted. Version 1.0.0-rc.3 sends none after a challenge. A clone that meets only such witnesses does not retire,
+//! but it gets no link, and so cannot vote, for as long as its original answers.
 
 use super::{Witness, links::reason_to_refuse};
 use crate::{
@@ -101,7 +105,8 @@ impl Witness {
     }
 
     pub(crate) fn progress_received(&mut self, turn: &mut Turn, member: &Member, from: NodeId, seen: Sighting) {
-        if seen.node != from || member.links.latest_start(from, seen.disk) != Some(seen.start) {
+        // A disk reports only its own votes. A learner under a voter's id could otherwise make that voter an old copy.
+        if seen.node != from || member.links.linked_start(from) != Some((seen.disk, seen.start)) {
             return turn.ignore(Ignored::OtherIncarnation);
         }
         self.observe(turn, member, seen);
@@ -147,6 +152,8 @@ impl Witness {
         self.copies.challenges.remove(&peer);
         self.copies.reported.1.remove(peer);
         self.forks.remove(&peer);
+        self.forked_voters.remove(peer);
+        self.rejected_copies.remove(peer);
         self.unverified_forks.remove(peer);
         // The peer may come back with a copy of its disk. If it leads, the write would delay the next promise, which
         // stores the sightings too.
@@ -180,10 +187,7 @@ impl Witness {
         if let Some(why) =
             reason_to_refuse(turn, member, peer, hello).filter(|why| !matches!(why, LinkRefusal::Taken(_)))
         {
-            // The sightings in it are the proof for which a copy retires its disk.
-            let proof = PeerMessage::Hello(self.hello(turn, member, false));
-            turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(proof)) });
-            return refuse_newcomer(turn, peer, process, why);
+            return self.refuse_newcomer(turn, member, peer, process, why);
         }
         let outranks = !member.links.is_verified(peer) && member.links.voter(peer) == Some(hello.nonce);
         let silence = self.copies.challenges.get(&peer).map_or(Span::ZERO, |(_, silence)| *silence);
@@ -210,7 +214,24 @@ impl Witness {
             return turn.ignore(Ignored::Unasked);
         };
         let why = if process.0 == nonce { LinkRefusal::Clone } else { LinkRefusal::Taken(member.paxos.epoch()) };
-        refuse_newcomer(turn, peer, process, why);
+        self.refuse_newcomer(turn, member, peer, process, why);
+    }
+
+    /// The `Hello` identifies this member as a voter, and its sightings are the proof for which an old copy retires.
+    fn refuse_newcomer(
+        &self,
+        turn: &mut Turn,
+        member: &Member,
+        peer: NodeId,
+        (nonce, start): (DiskNonce, Start),
+        why: LinkRefusal,
+    ) {
+        turn.note(Note::RefusedLink { peer, why });
+        let hello = PeerMessage::Hello(self.hello(turn, member, false));
+        let refusal = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
+        for message in [hello, refusal] {
+            turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(message)) });
+        }
     }
 }
 
@@ -220,7 +241,7 @@ impl Replica {
         // disk, in a copy of the whole cluster.
         let may_be_clone =
             self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
-        if may_be_clone || self.member.links.voter(hello.node) != Some(hello.nonce) {
+        if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
             return turn.note(Note::RefusedLink { peer: hello.node, why });
         }
         let (with_loss, lineage) =
@@ -235,12 +256,6 @@ impl Replica {
             self.member.paxos.restart_incomplete();
         }
     }
-}
-
-fn refuse_newcomer(turn: &mut Turn, peer: NodeId, (nonce, start): (DiskNonce, Start), why: LinkRefusal) {
-    turn.note(Note::RefusedLink { peer, why });
-    let refusal = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
-    turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(refusal)) });
 }
 
 fn own_start(turn: &Turn, member: &Member) -> Start {

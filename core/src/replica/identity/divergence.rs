@@ -119,6 +119,10 @@ impl Replica {
         if self.member.followed_leader != Some(from) || self.member.paxos.is_leader() {
             return turn.ignore(Ignored::OldView);
         }
+        // A reader leads only until it has handed over. The next leader repeats the comparison.
+        if !self.member.is_accepted_voter(from) {
+            return turn.ignore(Ignored::Unverified);
+        }
         match self.witness.checkpoints.at(index) {
             Some(own) if own != state_hash => self.stop_with_fault(Fault::State { index }),
             _ => turn.ignore(Ignored::Unasked),

@@ -7,8 +7,9 @@
 //! across a fork, and neither side fetches entries or a snapshot over its own writes. A prefix that ends in the
 //! compacted part of the log cannot be compared.
 //!
-//! A member goes into quarantine if the only leader that it hears is on the other side. A side with a leader goes on.
-//! The member retires its disk, because after a restart the other side may have compacted the evidence.
+//! A member goes into quarantine if the only leader that it hears is a voter on the other side. A side with a leader
+//! goes on. The member retires its disk, because after a restart the other side may have compacted the evidence. A
+//! learner or a reader with another log only loses its link.
 //!
 //! The old copy may lead the other side. A witness refuses its `Hello`, but checks its `Forked`. A refused peer may be
 //! a stray clone, so it stops a member only if an admitted voter is on the other side too, and the remaining voters
@@ -18,7 +19,7 @@
 
 use super::Witness;
 use crate::{
-    ids::{NodeId, NodeSet},
+    ids::{DiskNonce, NodeId, NodeSet},
     interface::{Ignored, Note},
     message::{PeerMessage, Prefix, Quarantine},
     quorum::QuorumSystem,
@@ -35,12 +36,27 @@ impl Witness {
 }
 
 impl Replica {
-    /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects.
+    /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects. `disk`
+    /// is the one in the peer's accepted `Hello`.
     #[inline]
-    pub(crate) fn detect_fork(&mut self, turn: &mut Turn, peer: NodeId, Prefix { index, hash }: Prefix) -> bool {
+    pub(crate) fn detect_fork(
+        &mut self,
+        turn: &mut Turn,
+        peer: NodeId,
+        disk: Option<DiskNonce>,
+        Prefix { index, hash }: Prefix,
+    ) -> bool {
         let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };
         self.witness.forks.insert(peer, Prefix { index, hash });
-        self.witness.known_forks.insert(peer);
+        // The log of a learner says nothing about a member that has the same id.
+        if let Some(disk) = disk
+            && self.member.links.voter(peer) == Some(disk)
+        {
+            self.witness.known_forks.insert(peer);
+            if self.member.is_disk_of_voter(peer, disk) {
+                self.witness.forked_voters.insert(peer);
+            }
+        }
         self.member.links.unverify(peer);
         self.witness.report_forks(turn);
         true
@@ -48,13 +64,14 @@ impl Replica {
 
     #[cold]
     pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
-        if let PeerMessage::Heartbeat { view, .. } = message
-            && (self.is_outvoted(turn)
-                || *view >= self.member.promised()
-                    && (self.member.followed_leader == Some(from)
-                        || self.election.misses_leader(&self.member, turn.now)))
-        {
-            self.retire(Quarantine::Forked);
+        if let PeerMessage::Heartbeat { view, .. } = message {
+            let has_no_other_leader =
+                self.member.followed_leader == Some(from) || self.election.misses_leader(&self.member, turn.now);
+            let is_led_by_other_side =
+                self.witness.forked_voters.contains(from) && *view >= self.member.promised() && has_no_other_leader;
+            if is_led_by_other_side || self.is_outvoted(turn) {
+                self.retire(Quarantine::Forked);
+            }
         }
         turn.ignore(Ignored::Unverified);
     }
@@ -64,7 +81,8 @@ impl Replica {
     pub(crate) fn observe_unverified(&mut self, turn: &Turn, from: NodeId, message: &PeerMessage) {
         match message {
             PeerMessage::Forked(Prefix { index, hash })
-                if self.member.log().hash_at(*index).is_some_and(|own| own != *hash) =>
+                if self.witness.rejected_copies.contains(from)
+                    && self.member.log().hash_at(*index).is_some_and(|own| own != *hash) =>
             {
                 self.witness.unverified_forks.insert(from);
                 self.witness.known_forks.insert(from);
@@ -77,9 +95,8 @@ impl Replica {
     }
 
     fn is_outvoted(&self, turn: &Turn) -> bool {
-        let admitted = self.witness.forks.keys().copied();
         self.election.misses_leader(&self.member, turn.now)
-            && prevents_election(self.member.quorums(), admitted.collect(), self.witness.unverified_forks)
+            && prevents_election(self.member.quorums(), self.witness.forked_voters, self.witness.unverified_forks)
     }
 }
 

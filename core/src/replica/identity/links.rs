@@ -367,9 +367,14 @@ impl Links {
         self.peer(peer).incarnations.get(&disk).copied()
     }
 
+    /// The disk at the other end of the link, once it is admitted.
+    pub(crate) fn linked_disk(&self, peer: NodeId) -> Option<DiskNonce> {
+        self.peer(peer).linked_disk
+    }
+
     /// The process at the other end of the link, once it is admitted.
     pub(super) fn linked_start(&self, peer: NodeId) -> Option<(DiskNonce, Start)> {
-        let disk = self.peer(peer).linked_disk?;
+        let disk = self.linked_disk(peer)?;
         Some((disk, self.latest_start(peer, disk)?))
     }
 
@@ -546,6 +551,11 @@ impl Replica {
                 self.member.links.emptied_members.insert(from);
                 self.complete_bootstrap(turn, false);
             }
+            if matches!(why, LinkRefusal::OldCopy | LinkRefusal::Incarnation)
+                && self.member.links.voter(from) == Some(hello.nonce)
+            {
+                self.witness.rejected_copies.insert(from);
+            }
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
@@ -562,7 +572,7 @@ impl Replica {
             self.member.links.unverify(from);
             return self.member.links.refusal = Some((from, LinkRefusal::Disk, turn.now));
         }
-        if self.detect_fork(turn, from, hello.prefix) {
+        if self.detect_fork(turn, from, Some(hello.nonce), hello.prefix) {
             return;
         }
         if let Some(why) = self.witness.judge_self(turn, &self.member, &hello) {
@@ -664,17 +674,19 @@ impl Replica {
         if (nonce, incarnation) != (self.member.links.nonce, self.member.incarnation) {
             return turn.ignore(Ignored::OtherIncarnation);
         }
+        // Operators act on a reported rejection. Only a learner expects one from an id that it does not know, because
+        // its list of members may be outdated.
+        if self.member.votes() && !self.member.members().contains(by) && !self.member.links.is_known(by) {
+            return turn.ignore(Ignored::Stranger);
+        }
+        let is_from_voter = self.member.is_accepted_voter(by);
+        let lacks_version = |version| self.member.links.program.as_ref().is_some_and(|own| own.version < version);
         match why {
-            LinkRefusal::Clone => self.retire(Quarantine::OldCopy),
-            LinkRefusal::Outdated(version)
-                if self.member.links.program.as_ref().is_some_and(|it| it.version < version) =>
-            {
+            LinkRefusal::Clone if is_from_voter => self.retire(Quarantine::OldCopy),
+            LinkRefusal::Outdated(version) if is_from_voter && lacks_version(version) => {
                 self.stop_with_fault(Fault::Outdated { version })
             }
-            // A peer that is not admitted may be a copy itself.
-            LinkRefusal::Incarnation if self.member.links.is_verified(by) => {
-                self.stop_with_fault(Fault::Superseded { by })
-            }
+            LinkRefusal::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { by }),
             // A refusal proves nothing, and the peer counts no vote of this process. `Hello` is repeated.
             _ => {
                 self.member.links.refusal = Some((by, why, turn.now));

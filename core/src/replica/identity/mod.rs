@@ -3,14 +3,30 @@
 //! Paxos assumes that a member is one disk that forgets nothing unnoticed. [`links`] admits only such peers, and
 //! [`Witness`] keeps the evidence against the others. The handlers may refuse a peer, put this member's own log in
 //! doubt, or stop the member.
+//!
+//! # Only a voter may stop a member
+//! A message may make its receiver retire its disk or exit only if it comes from an *accepted voter*: a member that
+//! counts in the quorums of the receiver's epoch, and whose `Hello` the receiver has accepted on this link. Anyone else
+//! may be a stray process, and one message of such a process must not cost the cluster its votes. That includes a
+//! learner, a reader, a removed member, and a peer that only claims the id of a voter.
+//!
+//! Ignoring the verdict of another peer is safe, because it has the same effect as the loss of that message. Agreement
+//! never depends on a verdict arriving: a member that has evidence against a process rejects that process itself, and
+//! counts none of its votes, whether or not the process believes it. Retiring only adds that the disk stays out after
+//! a restart. A voter sends its `Hello` before each verdict, and repeats both while the accused process keeps calling.
+//! So a verdict that was lost, or has overtaken the `Hello`, takes effect later. A verdict names the disk and the
+//! incarnation that it is meant for, so a late one cannot hit a restarted process.
 
 pub(super) mod copies;
 mod divergence;
 mod forks;
 pub(super) mod links;
+#[cfg(test)]
+mod tests;
 
+use super::member::Member;
 use crate::{
-    ids::{Index, NodeId, NodeSet},
+    ids::{DiskNonce, Index, NodeId, NodeSet},
     message::{Prefix, lineage::RecoveredVotes},
 };
 use alloc::collections::BTreeMap;
@@ -23,16 +39,40 @@ pub(crate) struct Witness {
     checkpoints: Checkpoints,
     /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
     forks: BTreeMap<NodeId, Prefix>,
-    /// The same for peers that are not admitted.
+    /// Those of `forks` that were accepted voters when the fork was found.
+    forked_voters: NodeSet,
+    /// The links on which the disk of a member was rejected as an old copy.
+    rejected_copies: NodeSet,
+    /// Those of `rejected_copies` that have shown another log.
     unverified_forks: NodeSet,
-    /// Both kinds, until the peer is admitted again. Operators need them after the link has gone.
+    /// The members with either kind, until they are admitted again. Operators need them after the link has gone.
     pub(crate) known_forks: NodeSet,
+}
+
+impl Member {
+    /// Whether `disk` counts in the quorums of this epoch, as member `id`. The disk of a reader does not.
+    fn is_disk_of_voter(&self, id: NodeId, disk: DiskNonce) -> bool {
+        self.links.voter(id) == Some(disk) && self.voters().contains(id)
+    }
+
+    /// Whether the peer on the link counts in the quorums of this epoch, and its `Hello` was accepted.
+    #[inline]
+    pub(super) fn is_accepted_voter(&self, peer: NodeId) -> bool {
+        self.links.is_verified(peer) && self.voters().contains(peer)
+    }
 }
 
 impl Witness {
     pub(super) fn new(recovered: RecoveredVotes) -> Self {
-        let (forks, unverified_forks, known_forks, checkpoints) = Default::default();
-        Self { copies: Copies::new(recovered), checkpoints, forks, unverified_forks, known_forks }
+        Self {
+            copies: Copies::new(recovered),
+            checkpoints: Checkpoints::default(),
+            forks: BTreeMap::new(),
+            forked_voters: NodeSet::EMPTY,
+            rejected_copies: NodeSet::EMPTY,
+            unverified_forks: NodeSet::EMPTY,
+            known_forks: NodeSet::EMPTY,
+        }
     }
 
     pub(super) fn has_fork_with(&self, peer: NodeId) -> bool {

@@ -1,5 +1,5 @@
 //! The part of the oracle `copies` that judges a run: a member that hears the original turns a clone away, and the
-//! clone stops. The oracle `health` checks that nobody else stops.
+//! clone stops if that member is a voter, and only then. The oracle `health` checks that nobody else stops.
 
 use super::{Event, Kind};
 use crate::oracle::{Oracle, Violation};
@@ -12,6 +12,9 @@ pub struct Clones;
 impl Clones {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        if let Kind::CloneStops { id, peer, is_voter: false } = event.kind {
+            return event.violation(Oracle::Copies, format!("{peer} has stopped a process of {id}, but is no voter"));
+        }
         let Kind::CloneGreets { id, peer, started_at, is_admitted } = event.kind else { return Ok(()) };
         let since = event.now - event.timeouts(REFUSAL_TIMEOUTS);
         let healthy = event.availability().healthy_set(since);
@@ -43,5 +46,15 @@ mod tests {
         };
         assert_eq!(check(fixture.now, false), None);
         assert_eq!([check(fixture.now, true), check(Time::ZERO, false)], [Some(Oracle::Copies); 2]);
+    }
+
+    #[test]
+    fn only_a_voter_may_stop_a_clone() {
+        let fixture = Fixture::new("");
+        let check = |is_voter| {
+            let kind = Kind::CloneStops { id: NodeId(0), peer: NodeId(1), is_voter };
+            violated(Clones.observe(&fixture.event(kind)))
+        };
+        assert_eq!([check(true), check(false)], [None, Some(Oracle::Copies)]);
     }
 }

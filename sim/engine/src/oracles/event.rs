@@ -108,6 +108,9 @@ pub enum Kind<'a> {
     DiskQueued { id: NodeId, delay: Span },
     /// A clone of the member `id` greets `peer`.
     CloneGreets { id: NodeId, peer: NodeId, started_at: Time, is_admitted: bool },
+    /// A clone of the member `id` has stopped because of a message from `peer`. `is_voter` is true if `peer` is a voter
+    /// in the clone's configuration.
+    CloneStops { id: NodeId, peer: NodeId, is_voter: bool },
     CapacityAnnounced { id: NodeId, capacity: &'a Capacity },
     StepBegins { id: NodeId, local_time: Time, input: &'a Input },
     /// A crash may yet drop any of the outputs. `unix_ns` is the time of day that the member was told.

@@ -95,6 +95,15 @@ impl World {
             && !self.network.is_blocked(id.0, peer.0)
     }
 
+    /// Whether the disk on which `peer` runs counts in the quorums of the clone's configuration.
+    fn is_voter_for(&self, clone: &LiveClone, peer: NodeId) -> bool {
+        let listed_disk = |node: &Node<AnyService>| node.roster().voters.get(&peer).map(|disk| disk.nonce);
+        let Some(node) = &self.processes[usize::from(peer.0)].node else { return false };
+        node.votes()
+            && listed_disk(node) == listed_disk(&clone.node)
+            && clone.node.configuration().quorums().voters().contains(peer)
+    }
+
     /// A clone repeats its `Hello` until it gets an answer.
     pub(in crate::world) fn greet_as_clone(&mut self, id: NodeId) {
         let clone = self.processes[usize::from(id.0)].live_clone.as_deref();
@@ -104,7 +113,11 @@ impl World {
         }
         for peer in self.scenario.cluster.members() {
             if self.would_challenge(peer, id) {
-                self.emit(Kind::CloneGreets { id, peer, started_at, is_admitted: false });
+                // The clone need not stop for anyone else.
+                let clone = self.processes[usize::from(id.0)].live_clone.as_deref();
+                if clone.is_some_and(|clone| self.is_voter_for(clone, peer)) {
+                    self.emit(Kind::CloneGreets { id, peer, started_at, is_admitted: false });
+                }
                 self.step_node(peer, Input::Newcomer(hello.clone()), None);
             }
         }
@@ -126,9 +139,12 @@ impl World {
             self.emit(Kind::CloneGreets { id, peer, started_at: clone.started_at, is_admitted: true });
             return self.describe_clone(id, format!("dies just as {peer} admits it"));
         };
-        if clone.step(now, Input::Link { peer, up: true })
+        // Each verdict arrives on a new connection, and begins with a `Hello`.
+        let is_new_connection = matches!(*refusal, PeerMessage::Hello(_));
+        if is_new_connection && clone.step(now, Input::Link { peer, up: true })
             || clone.step(now, Input::Peer { from: peer, message: *refusal })
         {
+            self.emit(Kind::CloneStops { id, peer, is_voter: self.is_voter_for(&clone, peer) });
             self.outcome.marks.insert(Mark::CloneStopped);
             self.describe_clone(id, format!("stops, because {peer} refuses it"));
         } else {
