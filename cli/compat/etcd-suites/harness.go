@@ -376,7 +376,7 @@ func (m *member) DropConnections() {
 // Maps etcd's metric names to the equivalent metrics of Ios.
 var metrics = map[string]string{
 	"etcd_debugging_mvcc_watcher_total":          "ios_etcd_watches",
-	"etcd_debugging_mvcc_db_total_size_in_bytes": "ios_state_bytes",
+	"etcd_debugging_mvcc_db_total_size_in_bytes": "etcd_mvcc_db_total_size_in_bytes",
 }
 
 // Metric reads a metric by its name in etcd.

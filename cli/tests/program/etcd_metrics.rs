@@ -141,6 +141,31 @@ fn writes_update_log_disk_and_size_metrics() {
 }
 
 #[test]
+fn sizes_are_never_zero() {
+    let assert_sizes = |cluster: &Cluster, situation: &str| {
+        let (_, _, body) = ask(cluster.etcd_address(0), "POST /v3/maintenance/status", "", b"{}");
+        let status: serde_json::Value = serde_json::from_slice(&body).unwrap();
+        // JSON leaves out a field that is 0.
+        for field in ["dbSize", "dbSizeInUse", "dbSizeQuota"] {
+            assert!(status[field].is_string(), "{situation}: {field} is 0 in {status}");
+        }
+        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
+            assert!(value(cluster, 0, name, "") > 0.0, "{situation}: {name}");
+        }
+    };
+    let mut cluster = Cluster::prepare(2, "");
+    cluster.launch(0, "", &["--init"]);
+    cluster.await_role(0, iosdb_core::message::Role::Bootstrapping);
+    assert_sizes(&cluster, "before the first election");
+    cluster.launch(1, "", &["--init"]);
+    cluster.leader();
+    assert_sizes(&cluster, "in a new cluster");
+    cluster.ios(&["put", "a", "1"]);
+    cluster.ios(&["delete", "a"]);
+    assert_sizes(&cluster, "after the last key is deleted");
+}
+
+#[test]
 fn member_failures_update_leader_and_peer_metrics() {
     // The election timeout is long, so that the test's final write reaches the leader before the leader steps down,
     // even on a busy machine.

@@ -208,6 +208,14 @@ pub struct Usage {
     pub backup: Option<LastBackup>,
 }
 
+impl Usage {
+    /// The size of the database as etcd's API and metrics report it. etcd's file is never empty, so its tools and
+    /// dashboards divide by this value, and `etcdctl endpoint status` panics on 0.
+    pub fn database_bytes(&self) -> u64 {
+        self.state.used.max(1)
+    }
+}
+
 tagged!(Usage { 1 state, 2 history, 3 keys, 4 leases, 5 alarms, 6 backup });
 
 /// The latest backup, as reported to the cluster by the program that took it.

@@ -92,10 +92,10 @@ const TABLE: &[Row] = &[
     ("etcd_server_proposals_applied_total", |it| it.report.status.applied.0, "The same as `ios_applied_index`"),
     ("etcd_server_proposals_pending", |it| it.report.status.last.0.saturating_sub(it.report.status.commit_index.0),
         "Entries at the end of this member's log that it does not know to be committed"),
-    ("etcd_mvcc_db_total_size_in_bytes", |it| it.report.usage.state.used,
-        "The same as `ios_state_bytes`: the size that the quota limits"),
-    ("etcd_mvcc_db_total_size_in_use_in_bytes", |it| it.report.usage.state.used,
-        "The same as `ios_state_bytes`, because no free space counts against the quota"),
+    ("etcd_mvcc_db_total_size_in_bytes", |it| it.report.usage.database_bytes(),
+        "The size that the quota limits: the same as `ios_state_bytes`, but at least 1"),
+    ("etcd_mvcc_db_total_size_in_use_in_bytes", |it| it.report.usage.database_bytes(),
+        "The same as the total size, because no free space counts against the quota"),
 ];
 
 /// etcd has given these gauges the names of counters.

@@ -33,20 +33,25 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
     Ok(call.with_member(|member| {
         let status = &member.status;
         let no_leader = status.leader.is_none().then(|| error::NO_LEADER.text.into_owned());
-        let state = member.usage.state;
+        let size = member.usage.database_bytes().cast_signed();
+        // A limit of 0 means that there is no quota. etcd never reports 0, so clients may divide by the value.
+        let quota = match member.usage.state.limit {
+            0 => i64::MAX,
+            limit => limit.try_into().unwrap_or(i64::MAX),
+        };
         StatusResponse {
             header: call.header(status.revision),
             version: call.version().to_string(),
-            db_size: state.used.cast_signed(),
+            db_size: size,
             leader: status.leader.map_or(0, member_id),
             raft_index: status.commit_index.0,
             raft_term: member.term(),
             raft_applied_index: status.applied.0,
             errors: no_leader.into_iter().chain(alarms::errors(member)).collect(),
-            db_size_in_use: state.used.cast_signed(),
+            db_size_in_use: size,
             is_learner: member.is_learner(),
             storage_version: call.version().cluster_version().to_string(),
-            db_size_quota: state.limit.try_into().unwrap_or(i64::MAX),
+            db_size_quota: quota,
             downgrade_info: call.version().is_at_least_3_6().then(Default::default),
         }
     }))

@@ -74,6 +74,9 @@ impl EtcdCheck {
         let reports_no_leader = status.errors.iter().any(|error| Reason::of(error) == Reason::NoLeader);
         let is_valid_leader = status.leader <= u64::from(event.scenario.cluster.nodes);
         ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", cited(&status));
+        // etcd's tools divide by these.
+        let has_sizes = (1..=status.db_size).contains(&status.db_size_in_use) && status.db_size_quota > 0;
+        ensure!(has_sizes, "the status has a size that etcd never reports: {}", cited(&status));
         Ok(())
     }
 
