@@ -43,7 +43,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The test of upgrades builds the last release.
+          # The test of upgrades builds an earlier commit.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:

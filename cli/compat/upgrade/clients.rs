@@ -1,9 +1,9 @@
-//! The clients that run throughout an upgrade. The writer uses the current version of Ios. The lock holder and the
-//! watcher use the old version.
+//! The native clients that run throughout an upgrade. Each version has a writer and a lock holder, and the old one also
+//! has a watcher. None of their requests may fail.
 
 use crate::{
     cluster::{Cluster, PASSWORD, ROOT_FILES},
-    fixture::{IOS, Process, TIMEOUT, connect, eventually, eventually_within, http},
+    fixture::{IOS, Process, TIMEOUT, assert_success, connect, eventually, eventually_within, http},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use iosdb_client::{ClientOptions, Store, Tls};
@@ -19,13 +19,71 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::{self, JoinHandle},
+    time::{Duration, Instant},
 };
 
+/// The locks are held for longer than this, so they are lost unless their refreshes work.
+const LOCK_TTL: Duration = Duration::from_secs(20);
+/// Each write of the old version starts a process, so this leaves CPU time for the members.
+const OLD_WRITER_PAUSE: Duration = Duration::from_millis(50);
+
+/// A thread that increments a counter, and checks that no increment is lost or repeated.
+struct Writer {
+    key: &'static str,
+    acknowledged: Arc<AtomicU64>,
+    is_stopping: Arc<AtomicBool>,
+    thread: JoinHandle<()>,
+}
+
+impl Writer {
+    /// `increment` gets the value that the counter must have, and panics if anything fails.
+    fn start(key: &'static str, mut increment: impl FnMut(u64) + Send + 'static) -> Self {
+        let acknowledged = Arc::<AtomicU64>::default();
+        let is_stopping = Arc::<AtomicBool>::default();
+        let thread = thread::spawn({
+            let acknowledged = acknowledged.clone();
+            let is_stopping = is_stopping.clone();
+            move || {
+                while !is_stopping.load(Ordering::Relaxed) {
+                    increment(acknowledged.load(Ordering::Relaxed));
+                    acknowledged.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        });
+        Self { key, acknowledged, is_stopping, thread }
+    }
+
+    fn writes(&self) -> u64 {
+        self.acknowledged.load(Ordering::Relaxed)
+    }
+
+    fn await_writes(&self, more: u64) {
+        let goal = self.writes() + more;
+        eventually_within(3 * TIMEOUT, "the writer makes progress", || {
+            assert!(!self.thread.is_finished(), "a write of {} has failed", self.key);
+            self.writes() >= goal
+        });
+    }
+
+    /// Checks that every member has exactly the acknowledged writes, and returns their number.
+    fn finish(self, cluster: &Cluster) -> u64 {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        assert!(self.thread.join().is_ok(), "a write of {} has failed", self.key);
+        let writes = self.acknowledged.load(Ordering::Relaxed);
+        for member in cluster.members.members() {
+            let get = format!("get {} --read stale --endpoints {}", self.key, member.client);
+            eventually("the member has every write", || cluster.ios(IOS.as_ref(), &get) == format!("{writes}\n"));
+        }
+        writes
+    }
+}
+
 pub struct Clients {
-    writes: Arc<AtomicU64>,
-    stop: Arc<AtomicBool>,
-    writer: JoinHandle<()>,
-    lock: Process,
+    new_writer: Writer,
+    old_writer: Writer,
+    /// The name of each lock, and the process that holds it.
+    locks: [(&'static str, Process); 2],
+    locked_at: Instant,
     watch: Process,
 }
 
@@ -40,43 +98,45 @@ impl Clients {
 
         let mut watch = cluster.command(old, &format!("watch --key app/count --from {} -o json", first.0));
         let watch = Process::start(watch.stdout(File::create(cluster.path("events")).unwrap()));
-        // `cat` runs until its input is closed.
-        let mut lock = cluster.command(old, "lock app/job --ttl 20s -- cat");
-        let lock = Process::start(lock.stdin(Stdio::piped()));
-        eventually("the lock is held", || cluster.ios(old, "count app/job/") == "1\n");
-
-        let (writes, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
-        let (count, is_stopped) = (writes.clone(), stop.clone());
-        let writer = thread::spawn(move || {
-            // A lost or repeated write makes the next comparison fail.
-            for n in (0u64..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
-                assert!(store.compare_and_set("app/count", n.to_string(), (n + 1).to_string()).unwrap(), "at {n}");
-                count.store(n + 1, Ordering::Relaxed);
-            }
+        let locks = [("app/old-job", old), ("app/new-job", IOS.as_ref())].map(|(name, program)| {
+            // `cat` runs until its input is closed.
+            let mut lock = cluster.command(program, &format!("lock {name} --ttl {}s -- cat", LOCK_TTL.as_secs()));
+            let holder = Process::start(lock.stdin(Stdio::piped()));
+            eventually("the lock is held", || cluster.ios(old, &format!("count {name}/")) == "1\n");
+            (name, holder)
         });
-        Self { writes, stop, writer, lock, watch }
+
+        let new_writer = Writer::start("app/count", move |count| {
+            let is_set = store.compare_and_set("app/count", count.to_string(), (count + 1).to_string()).unwrap();
+            assert!(is_set, "a write before {count} was lost or repeated");
+        });
+        let mut increment = cluster.command(old, "incr app/old-count");
+        let old_writer = Writer::start("app/old-count", move |count| {
+            let output = increment.output().unwrap();
+            assert_success(&output);
+            assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{}\n", count + 1));
+            thread::sleep(OLD_WRITER_PAUSE);
+        });
+        Self { new_writer, old_writer, locks, locked_at: Instant::now(), watch }
     }
 
     /// The number of acknowledged writes.
     pub fn writes(&self) -> u64 {
-        self.writes.load(Ordering::Relaxed)
+        self.new_writer.writes() + self.old_writer.writes()
     }
 
+    /// Waits for `more` writes of the new version, and for one of the old version.
     pub fn await_writes(&self, more: u64) {
-        let goal = self.writes() + more;
-        eventually_within(3 * TIMEOUT, "the writer makes progress", || {
-            assert!(!self.writer.is_finished(), "a write has failed");
-            self.writes() >= goal
-        });
+        self.new_writer.await_writes(more);
+        self.old_writer.await_writes(1);
     }
 
-    /// Checks that no write has failed, that the watch has seen each write once and in order, and that the lock was
+    /// Checks that no write has failed, that the watch has seen each write once and in order, and that the locks were
     /// held all the time.
     pub fn finish(mut self, cluster: &Cluster) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.writer.join().unwrap();
-        let writes = self.writes.load(Ordering::Relaxed);
-        assert_eq!(cluster.ios(IOS.as_ref(), "get app/count"), format!("{writes}\n"));
+        thread::sleep((LOCK_TTL + Duration::from_secs(2)).saturating_sub(self.locked_at.elapsed()));
+        let old_writes = self.old_writer.finish(cluster);
+        let writes = self.new_writer.finish(cluster);
 
         let events = || fs::read_to_string(cluster.path("events")).unwrap();
         eventually("the watch has caught up", || events().matches('\n').count() as u64 > writes);
@@ -86,11 +146,32 @@ impl Clients {
         }
         assert_eq!(self.watch.0.try_wait().unwrap(), None, "the watch has ended");
 
-        assert_eq!(cluster.try_ios(IOS.as_ref(), "lock app/job --try -- true").0, 9);
-        drop(self.lock.0.stdin.take());
-        assert_eq!(self.lock.end().0, Some(0), "the lock was lost");
-        eprintln!("{writes} writes, none lost or repeated");
+        for (name, mut holder) in self.locks {
+            assert_eq!(cluster.try_ios(IOS.as_ref(), &format!("lock {name} --try -- true")).0, 9, "{name} is free");
+            drop(holder.0.stdin.take());
+            assert_eq!(holder.end().0, Some(0), "{name} was lost");
+        }
+        eprintln!("{writes} writes of the new client and {old_writes} of the old one, none failed, lost or repeated");
     }
+}
+
+/// Lets the clients of both versions grant, refresh and revoke leases, and pass a lock on. Also waits until a lease
+/// expires. Members that executed any of this differently would get different states, and one of them would stop.
+pub fn use_leases_and_locks(cluster: &Cluster, programs: [&Path; 2]) {
+    for (owner, other) in [(programs[0], programs[1]), (programs[1], programs[0])] {
+        // This lease expires during the next steps. On a busy machine, that may be before its refresh.
+        let expiring = cluster.ios(owner, "lease grant 2s");
+        cluster.try_ios(owner, &format!("lease refresh {expiring}"));
+
+        let lease = cluster.ios(owner, "lease grant 1h");
+        cluster.ios(owner, &format!("put app/leased value --lease {lease}"));
+        cluster.ios(other, &format!("lease refresh {lease}"));
+        cluster.ios(other, &format!("lease revoke {lease}"));
+        assert_eq!(cluster.try_ios(owner, "exists app/leased").0, 3, "the key has outlived its lease");
+        cluster.ios(owner, "lock app/turn --try -- true");
+    }
+    cluster.ios(programs[0], "put app/expiring value --ttl 1s");
+    eventually("the lease expires", || cluster.try_ios(programs[1], "exists app/expiring").0 == 3);
 }
 
 /// Sends member `id` the etcd transaction that Kubernetes uses to update an object. The member translates the

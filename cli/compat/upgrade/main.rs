@@ -1,6 +1,5 @@
-//! A rolling upgrade of a real cluster, from the program of the last release to the current one.
-//! `cli/compat/upgrade/run` builds the old program, and passes its path in `OLD_IOS`. Before the first release the
-//! path is empty.
+//! A rolling upgrade of a real cluster, from the binary with the frozen formats to the current one, and its rollback.
+//! `cli/compat/upgrade/run` builds the old binary, and passes its path in `OLD_IOS`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
 
@@ -11,15 +10,20 @@ mod fixture;
 mod clients;
 mod cluster;
 
-use clients::{Clients, send_etcd_transaction};
+use clients::{Clients, send_etcd_transaction, use_leases_and_locks};
 use cluster::Cluster;
 use fixture::IOS;
 use iosdb_core::NEWEST_LEVEL;
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 fn old_program() -> PathBuf {
     let path = std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/compat/upgrade/run");
-    if path.is_empty() { IOS.into() } else { path.into() }
+    let old_binary = fs::read(&path).unwrap_or_else(|error| panic!("cannot read OLD_IOS={path:?}: {error}"));
+    assert!(old_binary != fs::read(IOS).unwrap(), "OLD_IOS is the current binary, so the test would prove nothing");
+    path.into()
 }
 
 /// Starts three members of the old program, with TLS and the user `app`. Raises the cluster's level, which limits the
@@ -58,6 +62,7 @@ fn rotate_leadership(cluster: &Cluster, clients: &Clients, old: &Path) {
         let (code, text) = cluster.try_ios(program, &format!("transfer --to {leader}"));
         assert!(code == 0 || text.contains("leads already"), "{text}");
         (0..3).for_each(|id| send_etcd_transaction(cluster, id));
+        use_leases_and_locks(cluster, [old, IOS.as_ref()]);
         clients.await_writes(20);
     }
 }
@@ -71,14 +76,16 @@ fn assert_rights(cluster: &Cluster) {
 }
 
 #[test]
-fn a_rolling_upgrade_loses_nothing() {
+fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
     let (old, new) = (&old_program(), Path::new(IOS));
     let mut cluster = start_old_cluster(old);
     let clients = Clients::start(&cluster, old);
-    // The first member is downgraded once. A downgrade must work as long as the cluster's level has not been raised.
-    for (id, program) in [(0, new), (0, old), (0, new), (1, new), (2, new)] {
-        replace_program(&mut cluster, &clients, id, program);
-        rotate_leadership(&cluster, &clients, old);
+    // A rollback must work until the cluster version is raised, even after all members have run the new binary.
+    for program in [new, old, new] {
+        for id in 0..3 {
+            replace_program(&mut cluster, &clients, id, program);
+            rotate_leadership(&cluster, &clients, old);
+        }
     }
     assert_eq!(cluster.ios(new, "cluster upgrade"), format!("the cluster has level {NEWEST_LEVEL}\n"));
     rotate_leadership(&cluster, &clients, old);
