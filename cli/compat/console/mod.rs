@@ -110,6 +110,9 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     cluster.signal(third, Signal::STOP);
     browser.expect(".banner", "has no leader");
     browser.expect(".findings", "there is no leader, and 1 of 3 members answer");
+    browser.wait("!document.querySelector('.findings').innerText.includes('--accept-loss')");
+    browser.click(".findings > :last-child summary", "Last resort");
+    browser.expect(".last-resorts[open] .command", "--accept-loss");
     browser.click("nav a", "Keys");
     browser.expect("[data-stale] .node", "color");
     cluster.signal(third, Signal::CONT);

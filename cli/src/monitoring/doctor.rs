@@ -6,6 +6,7 @@ use crate::{
     process::output::line,
 };
 use iosdb_operator::{
+    diagnosis::last_resorts_section,
     doctor::{check, summary, to_json},
     health::ClusterHealth,
     survival::Situation,
@@ -23,6 +24,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
             findings.iter().map(|finding| finding.paragraph(&members)).try_for_each(line)?;
             let notes = Situation::of(&members).map(|situation| situation.notes()).unwrap_or_default();
             notes.iter().try_for_each(|note| line(format_args!("note     {note}; see `ios quorum`")))?;
+            last_resorts_section(&findings, &members).into_iter().try_for_each(line)?;
             line(summary(&findings, &members, &commit))?;
         }
     }

@@ -7,7 +7,8 @@ use crate::{
 };
 use iosdb_core::{Index, Place, message::Report};
 use iosdb_operator::{
-    diagnosis::{Finding, diagnose, merge_shared},
+    diagnosis::{Finding, diagnose, last_resorts_section, merge_shared},
+    doctor::last_resorts_to_json,
     members::{PolledMember, ask_all, is_embedded, place, statuses},
 };
 use serde_json::{Value, json};
@@ -98,6 +99,9 @@ impl StatusReport<'_> {
         }
         let mut text = columns(&heading, &rows);
         self.problems().for_each(|finding| text += &format!("\n{}\n", finding.paragraph(self.members)));
+        if let Some(last_resorts) = last_resorts_section(&Vec::from_iter(self.problems()), self.members) {
+            text += &format!("\n{last_resorts}\n");
+        }
         text
     }
 
@@ -163,6 +167,7 @@ impl StatusReport<'_> {
             value["problem"] = problem.map(|finding| finding.description.as_str()).into();
             value["next_step"] = problem.map(|finding| finding.next_step.as_str()).into();
             value["commands"] = problem.map(|finding| finding.commands.as_slice()).unwrap_or_default().into();
+            value["last_resorts"] = last_resorts_to_json(problem.map(Finding::last_resorts).unwrap_or_default());
             value
         };
         Value::from_iter(self.members.iter().enumerate().map(member_to_json))
@@ -223,7 +228,10 @@ mod tests {
             n2    127.0.0.1:8082  ?         ?     ?       ?          ?        ?    ?
 
             error    n2 at 127.0.0.1:8082: it does not answer (refused)
-                     start its program again, with `restart` (if its data is lost, let an empty directory take its place: start it with `join`)
+                     start its program again, with `restart`
+
+            LAST RESORT, only if the steps above cannot help. This can lose data.
+                     n2 at 127.0.0.1:8082: if its data is lost, let an empty directory take its place: start it with `join`
         "#]]
             .assert_eq(&StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT));
     }

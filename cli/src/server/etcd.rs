@@ -32,8 +32,9 @@ use signal_hook::consts::SIGINT;
 use std::{env, ffi::OsString, io, path::Path};
 
 const REPLACEMENT_ADVICE: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
-    `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing. If their \
-    quorum is lost for good, start the member with the newest data once with --force-new-cluster";
+    `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing.\n\
+    Last resort, which can lose acknowledged writes: if their quorum is lost for good, start the member with the \
+    newest data once with --force-new-cluster";
 
 /// The flags, if this process was started as `etcd` or `ios etcd`.
 pub fn arguments() -> Option<Vec<OsString>> {
@@ -167,7 +168,8 @@ impl Program for EtcdProgram<'_> {
         Ok(match Joiner::Address(own.clone()).find_place(&rosters) {
             Ok((id, roster)) => Ok((id, roster.clone())),
             Err(why @ NoPlace::AlreadyMember(id)) => Err(format!(
-                "{why}. If that is lost, run: etcdctl member remove {:x} && {add}",
+                "{why}. Start this member with its old data directory. Only if that is lost, run \
+                 `etcdctl member remove {:x}`, and then `{add}`",
                 iosdb_server::member_id(id)
             )),
             Err(why @ NoPlace::NotReserved) => Err(format!("{why}. Announce it first: {add}")),

@@ -76,7 +76,7 @@ pub fn occupied_advice(error: &ServerError, global: &Global, data: &Path) -> Opt
         let (stop, empty) = (package::STOP, move_aside(package::DATA));
         format!(
             "\nOnly to give up that cluster, stop all its members. Then move the data aside:\n  \
-             {stop} && {empty} && {}",
+             {stop}\n  {empty}\n  {}",
             own_command()
         )
     })

@@ -397,7 +397,8 @@ fn a_displaced_member_resumes_or_joins() {
     hosts.call(1, "cluster/member/remove", r#"{"ID": 1}"#);
     drop((hosts.start(0, &[0], ""), hosts.await_quarantine(0)));
     let add = format!("member add m0 --peer-urls={}", hosts.peer_url(0));
-    assert!(quoted_command(&hosts.log(0), "member remove 1").ends_with(&add));
+    assert!(quoted_command(&hosts.log(0), "member remove").ends_with("member remove 1"));
+    assert!(quoted_command(&hosts.log(0), "member add").ends_with(&add));
     let _joined = hosts.add(1, 0);
     assert_eq!(hosts.writes(0), 1);
 }

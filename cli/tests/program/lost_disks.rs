@@ -81,7 +81,7 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
         let mut serve = cluster.command(&["serve", "--id", &lost.to_string()]);
         let printed = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
         let command = printed.split_once("can take its place:\n").unwrap_or_else(|| panic!("{printed}")).1.trim();
-        assert!(command.ends_with(" --replace"), "{printed}");
+        assert!(command.ends_with(" --replace") && !command.contains("&&"), "{printed}");
         command.to_owned()
     };
     assert!(advice().starts_with(IOS));

@@ -62,11 +62,13 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let mut finding = String::new();
     eventually("the doctor notices that a quorum is lost", || {
         let printed = cluster.command(&["doctor", "--timeout", "1s"]).output().unwrap().stdout;
-        finding = String::from_utf8(printed).unwrap().split("error    ").nth(1).unwrap_or_default().to_owned();
+        finding = String::from_utf8(printed).unwrap();
         finding.contains("the data of n0,n1 is gone")
     });
-    let takeover = PAGE.split(" && ").find(|part| part.starts_with("ios recover takeover")).unwrap();
-    assert!(commands(&finding)[0].contains(&for_member(2, takeover)), "the advice differs from the page: {finding}");
+    let takeover = PAGE.lines().find(|line| line.starts_with("$ ios recover takeover")).unwrap();
+    let takeover = for_member(2, takeover.trim_start_matches("$ "));
+    let is_advised = commands(&finding).iter().any(|command| command.ends_with(&takeover));
+    assert!(is_advised, "the advice differs from the page: {finding}");
     // `takeover.rs` follows that advice. This test takes the page's other way.
     cluster.kill(2);
     let [seal_command, build_command] = &[seal, build].map(|line| format!("{IOS} {}", for_member(2, line)));

@@ -239,7 +239,7 @@ fn readers_take_over_from_a_lost_zone() {
     eventually("the readers miss the leader", || {
         (3..6).all(|id| cluster.status(id).is_some_and(|it| it.leader.is_none()))
     });
-    expect(&cluster, "doctor --timeout 2s", 6, "--accept-loss --dead n0,n1,n2 ");
+    expect(&cluster, "doctor --timeout 2s", 6, "--accept-loss --dead n0,n1,n2\n");
     cluster.kill(3);
     expect(&cluster, "recover takeover n3 --accept-loss --dead wets", 2, "the zones are east, west");
     expect(&cluster, "recover takeover n3 --accept-loss --dead east", 4, "--dead n0,n1,n2");

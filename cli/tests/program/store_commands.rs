@@ -248,8 +248,8 @@ fn a_full_store_refuses_growth_and_serves_everything_else() {
     let value = "v".repeat(60_000);
     check(&cluster, &["put", "a", &value, "--lease", &lease], "OK\n", 0);
     check(&cluster, &["put", "b", &value], "OK\n", 0);
-    let full = "ios: not done: the store is full: it holds more than 100000 bytes; delete keys, or see \
-                `ios doctor`\n";
+    let full = "ios: not done: the store is full: it holds more than 100000 bytes; \
+                `ios doctor` says what to do\n";
     for growing_write in [&["put", "c", "1"][..], &["incr", "n"], &["txn", "if version(c) = 0 then put c 1"]] {
         check(&cluster, growing_write, full, 4);
     }

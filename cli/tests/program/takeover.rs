@@ -44,7 +44,8 @@ pub fn quoted_command<'a>(log: &'a str, part: &str) -> &'a str {
     log.rsplit('`').skip(1).step_by(2).find(|text| text.contains(part)).unwrap_or_else(|| panic!("{part}: {log}"))
 }
 
-/// Waits for the finding with these words, about a member or the cluster, and returns its commands.
+/// Waits for the finding with these words, about a member or the cluster, and returns the commands of its first last
+/// resort.
 fn advice(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
     let mut found = None;
     eventually(words, || {
@@ -54,7 +55,7 @@ fn advice(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
         found = findings.into_iter().find(|it| it["node"] == Value::from(id) && it["what"].to_string().contains(words));
         found.is_some()
     });
-    serde_json::from_value::<Vec<String>>(found.unwrap()["commands"].take()).unwrap().join("\n")
+    serde_json::from_value::<Vec<String>>(found.unwrap()["last_resorts"][0]["commands"].take()).unwrap().join("\n")
 }
 
 fn await_value(cluster: &Cluster, id: u8, value: &str) {
@@ -175,6 +176,23 @@ fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
     }
     cluster.start_member(0);
     (0..2).for_each(|id| await_value(&cluster, id, "1"));
+}
+
+#[test]
+fn in_an_outage_the_doctor_lists_the_takeover_last_and_on_a_line_of_its_own() {
+    let mut cluster = start();
+    (0..2).for_each(|id| cluster.kill(id));
+    let mut printed = String::new();
+    eventually("the doctor notices the outage", || {
+        let output = cluster.command(&["doctor", "--timeout", "1s"]).output().unwrap();
+        printed = String::from_utf8(output.stdout).unwrap();
+        printed.contains("let n2 take over")
+    });
+    let (safe_steps, last_resorts) = printed.split_once("LAST RESORT").unwrap_or_else(|| panic!("{printed}"));
+    assert!(safe_steps.contains(" serve --id 0 ") && safe_steps.contains(" serve --id 1 "), "{printed}");
+    assert!(!safe_steps.contains("takeover") && !last_resorts.contains("error    "), "{printed}");
+    let takeover = last_resorts.lines().find(|line| line.contains("--accept-loss")).unwrap();
+    assert!(!takeover.contains("kill") && !takeover.contains(['&', ';']), "{printed}");
 }
 
 #[test]

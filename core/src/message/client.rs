@@ -546,7 +546,7 @@ impl fmt::Display for Refusal {
                  `ios doctor` says what to do",
             ),
             Refusal::Full { limit } => {
-                write!(f, "the store is full: it holds more than {limit} bytes; delete keys, or see `ios doctor`")
+                write!(f, "the store is full: it holds more than {limit} bytes; `ios doctor` says what to do")
             }
             Refusal::Alarm(kind) => {
                 write!(f, "an operator has raised the alarm {kind}; `ios cluster disarm` clears it")

@@ -249,7 +249,7 @@ pub enum ExecutionError {
     #[error(fmt = time_too_old)]
     TimeTooOld(UnixTime),
     /// The request would take the state far above the cluster's quota. Contains that quota in bytes.
-    #[error("the store is full: it would hold more than {0} bytes; delete keys, or see `ios doctor`")]
+    #[error("the store is full: it would hold more than {0} bytes; `ios doctor` says what to do")]
     Full(u64),
     /// The cluster's clocks were set, so the requested time is ambiguous. Contains the lowest and the highest revision
     /// that it may mean.

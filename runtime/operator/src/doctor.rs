@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Finding, MEMBER_DOWN, diagnose, format_span, merge_shared},
+    diagnosis::{Finding, LastResort, MEMBER_DOWN, advice::Advice, diagnose, format_span, merge_shared},
     health::{ClusterHealth, NoCommit, why_no_leader},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
@@ -40,35 +40,6 @@ fn all_findings(
     commit: &Result<Span, NoCommit>,
     quorum_loss: Option<Finding>,
 ) -> Vec<Finding> {
-    let may_be_stopped = |member: &PolledMember| {
-        member.answer.is_err()
-            && !member.waits_without_data()
-            && !member.has_wrong_port()
-            && member.access_error().is_none()
-    };
-    let no_commit_finding = |why: &NoCommit| Finding {
-        name: match leader(members) {
-            Some(_) => COMMITS_STALLED.name,
-            None if statuses(members).next().is_none() => MEMBER_DOWN,
-            None => NO_LEADER.name,
-        },
-        member: None,
-        is_current: true,
-        description: why.to_string(),
-        next_step: if members.iter().any(may_be_stopped) {
-            let last_resort = takeover(members)
-                .filter(|_| leader(members).is_none())
-                .map_or("see `ios recover --help`".to_owned(), |advice| {
-                    advice.commands.iter().fold(advice.text, |text, command| format!("{text}: `{command}`"))
-                });
-            format!(
-                "start the stopped members below until a quorum runs; only if too many are lost for good, {last_resort}"
-            )
-        } else {
-            "solve the problems below; if there are none, see the logs of the members".to_owned()
-        },
-        commands: Vec::new(),
-    };
     let is_taken_over =
         leader(members).is_none() && members.iter().any(|it| matches!(it.quarantine(), Some(Quarantine::TakenOver(_))));
     // If the quorum is lost for good, it does not help to start members or to replace disks.
@@ -78,13 +49,39 @@ fn all_findings(
     };
     let mut member_findings = merge_shared(diagnose(members).into_iter().filter(|finding| !is_redundant(finding)));
     for finding in member_findings.iter_mut().filter(|it| quorum_loss.is_some() && it.name == QUARANTINED.name) {
-        (finding.next_step, finding.commands) = ("it can join once the cluster has a leader".to_owned(), Vec::new());
+        let advice = "it can join once the cluster has a leader".into();
+        *finding = Finding::new(finding.name, finding.member, finding.description.clone(), advice);
     }
-    let no_commit = quorum_loss.or_else(|| commit.as_ref().err().filter(|_| !is_taken_over).map(no_commit_finding));
+    let commit_error = commit.as_ref().err().filter(|_| !is_taken_over);
+    let no_commit = quorum_loss.or_else(|| commit_error.map(|why| no_commit_finding(members, why)));
     let fragility = Situation::of(members).filter(|_| commit.is_ok()).and_then(|situation| situation.finding());
     let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).chain(fragility).collect();
     findings.sort_by_key(|finding| !finding.is_current);
     findings
+}
+
+fn no_commit_finding(members: &[PolledMember], why: &NoCommit) -> Finding {
+    let name = match leader(members) {
+        Some(_) => COMMITS_STALLED.name,
+        None if statuses(members).next().is_none() => MEMBER_DOWN,
+        None => NO_LEADER.name,
+    };
+    let may_be_stopped = |member: &PolledMember| {
+        member.answer.is_err()
+            && !member.waits_without_data()
+            && !member.has_wrong_port()
+            && member.access_error().is_none()
+    };
+    if !members.iter().any(may_be_stopped) {
+        let advice = "solve the problems below; if there are none, see the logs of the members";
+        return Finding::new(name, None, why.to_string(), advice.into());
+    }
+    let mut advice = Advice::from("start the stopped members below until a quorum runs");
+    if leader(members).is_none() {
+        let recovery = takeover(members).unwrap_or_else(|| "see `ios recover --help`".into());
+        advice = advice.with_last_resort(recovery.introduced_by("only if too many members are lost for good,"));
+    }
+    Finding::new(name, None, why.to_string(), advice)
 }
 
 pub fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span, NoCommit>) -> String {
@@ -111,14 +108,23 @@ pub fn to_json(finding: &Finding, members: &[PolledMember]) -> Value {
         "what": finding.description,
         "next_step": finding.next_step,
         "commands": finding.commands,
+        "last_resorts": last_resorts_to_json(finding.last_resorts()),
     })
+}
+
+pub fn last_resorts_to_json(last_resorts: &[LastResort]) -> Value {
+    last_resorts.iter().map(|LastResort { text, commands }| json!({ "text": text, "commands": commands })).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::{member, silent};
+    use crate::{
+        diagnosis::last_resorts_section,
+        sample::{member, silent},
+    };
     use expect_test::expect;
+    use iosdb_core::{NodeId, message::Role};
 
     #[test]
     fn current_problems_come_first() {
@@ -129,7 +135,7 @@ mod tests {
         text.push_str(&(summary(&findings, &members, &commit) + "\n"));
         expect![[r#"
             error    cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
-                     start the stopped members below until a quorum runs; only if too many are lost for good, see `ios recover --help`
+                     start the stopped members below until a quorum runs
             error    n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
                      check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
             warning  n0 at 127.0.0.1:8080: it skips fsync, so a power loss destroys writes that it has acknowledged
@@ -138,6 +144,37 @@ mod tests {
             3 problems found; members asked: 2; new writes cannot be committed
         "#]]
         .assert_eq(&text);
+    }
+
+    #[test]
+    fn in_an_outage_the_takeover_comes_last_and_stands_alone() {
+        let survivor = member(0, |report| {
+            report.status.role = Role::PreCandidate;
+            report.status.leader = None;
+            report.status.reachable = vec![NodeId(0)];
+        });
+        let mut members = [survivor, silent(1)];
+        for member in &mut members {
+            member.start.as_mut().unwrap().is_local = false;
+        }
+        let findings = all_findings(&members, &Err(why_no_leader(&members)), None);
+        let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
+        text += &last_resorts_section(&findings, &members).unwrap();
+        expect![[r#"
+            error    cluster: new writes cannot be committed: there is no leader, and 1 of 2 members answer
+                     start the stopped members below until a quorum runs
+            error    n0 at 127.0.0.1:8080: it knows no leader, and has no link to n1
+                     start the stopped members, because a leader needs a quorum; if they run, check the network between them
+            error    n1 at 127.0.0.1:8081: it does not answer (refused)
+                     start it again on its machine, here:
+                       ios serve --id 1 --config /c/ios.toml --data /d/n1
+            LAST RESORT, only if the steps above cannot help. This can lose data.
+                     n1 at 127.0.0.1:8081: if its data is lost, let an empty directory take its place on its machine, here:
+                       ios serve --id 1 --config /c/ios.toml --data /d/n1 --join 127.0.0.1:8080 --replace
+                     cluster: only if too many members are lost for good, let n0 take over, which has the newest data (writes after revision 8 may be lost) on its machine, here:
+                       kill 100
+                       ios recover takeover /d/n0 --accept-loss --dead n1
+                       ios serve --id 0 --config /c/ios.toml --data /d/n0"#]].assert_eq(&text);
     }
 
     #[test]

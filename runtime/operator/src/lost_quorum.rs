@@ -3,7 +3,7 @@
 use crate::{
     Cluster,
     diagnosis::{
-        Finding,
+        Finding, LastResort,
         advice::{Advice, is_new_cluster, recover},
     },
     members::{PolledMember, StartInfo, is_embedded, is_reader, leader, member_names, statuses},
@@ -19,14 +19,17 @@ use iosdb_core::{
 };
 use iosdb_net::names::{host_of, is_loopback};
 
+const FIND_DISKS: &str = "keep every directory, and look for the lost disks. If one can still be read, start its \
+    member with it, on another machine if necessary";
+
 /// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone,
 /// or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
 pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Finding> {
     if members.iter().all(PolledMember::lacks_data) {
-        let text = "if the disks are not mounted, mount them and restart the members. If they are lost, run \
-            `ios restore BACKUP` for each member on its machine, with the same backup or archive. Only for a new \
-            cluster, run `ios init` there instead";
-        return Some(finding("no member has any data", text.into()));
+        let mount = "if the disks are not mounted, mount them and restart the members";
+        let restore = "if the disks are lost, run `ios restore BACKUP` for each member on its machine, with the same \
+            backup or archive. Only for a new cluster, run `ios init` there instead";
+        return Some(finding("no member has any data", mount, restore.into()));
     }
     let has_lost_disk = |member: &&PolledMember| {
         member.lacks_data() || member.status().is_some_and(|it| matches!(it.role, Role::Learner | Role::Quarantined))
@@ -62,10 +65,8 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     };
     if !forked.is_empty() && members.iter().all(is_stuck) {
         let cause = "the log has forked, and no side is a quorum";
-        return Some(finding(
-            cause,
-            takeover(members)?.preceded_by("keep all directories, because each side has writes of its own"),
-        ));
+        let keep = "keep all directories, because each side has writes of its own";
+        return Some(finding(cause, keep, takeover(members)?));
     }
     if quorums.has_both_quorums(remaining_members) || lost_members.is_empty() {
         return None;
@@ -77,7 +78,9 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     // `ios recover` combines only disks of the store.
     let combines = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
     match takeover(members).filter(|_| !combines) {
-        Some(advice) => Some(finding(&cause, advice.preceded_by("make sure that no newer disk can be brought back"))),
+        Some(takeover) => {
+            Some(finding(&cause, FIND_DISKS, takeover.introduced_by("if no newer disk can be brought back,")))
+        }
         None if members.iter().all(|it| it.lacks_data() || it.answer.is_ok()) && freshest(members).is_none() => None,
         None => Some(recovery_finding(&cause, lost_members, members)),
     }
@@ -105,8 +108,8 @@ fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> boo
     }) || is_complete(voters.map(|(_, it)| it.node).collect()) && !is_complete(NodeSet::only(best.node))
 }
 
-/// Advice to go on with the freshest disk alone.
-pub fn takeover(members: &[PolledMember]) -> Option<Advice> {
+/// Goes on with the freshest disk alone.
+pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
     let (member, status) = freshest(members)?;
     let voters = status.members.iter().copied().filter(|id| !is_reader(members, *id));
     let dead = member_names(voters.filter(|id| *id != status.node || status.role == Role::Learner).collect());
@@ -116,22 +119,16 @@ pub fn takeover(members: &[PolledMember]) -> Option<Advice> {
         status.node, status.revision
     );
     Some(match &member.start {
-        Some(start) if !start.launch.stop.is_empty() => Advice::at(
-            member,
-            &text,
-            [format!("{} && {} {options} && {}", start.launch.stop, recover(start, "takeover"), start.command())],
-        ),
+        Some(start) if !start.launch.stop.is_empty() => {
+            let takeover = format!("{} {options}", recover(start, "takeover"));
+            LastResort::at(member, &text, [start.launch.stop.clone(), takeover, start.command()])
+        }
         Some(start) if start.has_etcd_flags() => format!("{text}: start it once with --force-new-cluster").into(),
         Some(start) => match pod_of(&start.launch.client) {
             Some((kubectl, pod)) => {
                 let (set, id) = (pod.rsplit_once('-').map_or(&*pod, |(set, _)| set), status.node.0);
-                Advice::at(
-                    member,
-                    &text,
-                    [format!(
-                        "{kubectl} set env statefulset/{set} IOS_FORCE_NEW_CLUSTER={id} && {kubectl} delete pod {pod}"
-                    )],
-                )
+                let force = format!("{kubectl} set env statefulset/{set} IOS_FORCE_NEW_CLUSTER={id}");
+                LastResort::at(member, &text, [force, format!("{kubectl} delete pod {pod}")])
             }
             None => format!("{text}: start its container once with IOS_FORCE_NEW_CLUSTER={}", status.node.0).into(),
         },
@@ -139,10 +136,10 @@ pub fn takeover(members: &[PolledMember]) -> Option<Advice> {
     })
 }
 
-fn finding(cause: &str, Advice { text: next_step, commands }: Advice) -> Finding {
-    let (name, description) =
-        (iosdb_server::conditions::NO_LEADER.name, format!("new writes cannot be committed: {cause}"));
-    Finding { name, member: None, is_current: true, description, next_step, commands }
+fn finding(cause: &str, safe_step: &str, last_resort: LastResort) -> Finding {
+    let description = format!("new writes cannot be committed: {cause}");
+    let advice = Advice::from(safe_step).with_last_resort(last_resort);
+    Finding::new(iosdb_server::conditions::NO_LEADER.name, None, description, advice)
 }
 
 /// A finding with the commands that make a new cluster from the disks that are left. The commands first *seal* each
@@ -155,7 +152,7 @@ fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]
     let survivors: Vec<_> = survivors.filter_map(|member| Some((member, member.start.as_ref()?))).collect();
     if survivors.is_empty() || survivors.iter().any(|(_, start)| start.launch.stop.is_empty()) {
         text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
-        return finding(cause, text.into());
+        return finding(cause, FIND_DISKS, text.into());
     }
     let place = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
         place if place.is_empty() => place,
@@ -175,9 +172,10 @@ fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]
     let seal = |survivor @ (member, start): &(&PolledMember, &StartInfo)| {
         let seal = recover(survivor, format!("seal {}", quoted(&start.launch.data)));
         let may_run = member.is_connected || start.manager() == Manager::Systemd;
-        if may_run { format!("{} && {seal}", start.launch.stop) } else { seal }
+        let stop = may_run.then(|| format!("{}{}", start.launch.stop, place(member)));
+        stop.into_iter().chain([seal])
     };
-    let mut commands: Vec<String> = survivors.iter().map(seal).collect();
+    let mut commands: Vec<String> = survivors.iter().flat_map(seal).collect();
     let (home, beside) = (&survivors[0].1.launch.machine, survivors[0].1.launch.data.trim_end_matches('/'));
     let mut disks = Vec::new();
     for (member, StartInfo { launch, .. }) in &survivors {
@@ -199,7 +197,7 @@ fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]
         disks.push(disk);
     }
     commands.push(recover(&survivors[0], format!("build {} --to recovered.ios", disks.join(" "))));
-    finding(cause, Advice { text: text + " Each command says what comes next", commands })
+    finding(cause, FIND_DISKS, LastResort { text: text + " Each command says what comes next", commands })
 }
 
 /// The host in a member's `endpoint`, unless that is loopback. Other machines may not know the name of its `machine`.
@@ -224,9 +222,11 @@ mod tests {
         (remote.is_local, remote.launch.machine) = (false, "there".to_owned());
         let finding = recovery_finding("", NodeSet::only(NodeId(0)), &members);
 
-        assert!(finding.next_step.contains("copy there:/d/n2 to here:/d/n1.n2 "), "{finding:?}");
-        let [_, seal, copy, build] = &finding.commands[..] else { panic!("{finding:?}") };
-        assert_eq!(seal, "kill 102 && ios recover seal /d/n2 --config /c/ios.toml  # on there");
+        let [LastResort { text, commands }] = finding.last_resorts() else { panic!("{finding:?}") };
+        assert!(text.contains("copy there:/d/n2 to here:/d/n1.n2 "), "{finding:?}");
+        let [_, _, stop, seal, copy, build] = &commands[..] else { panic!("{finding:?}") };
+        assert_eq!(stop, "kill 102  # on there");
+        assert_eq!(seal, "ios recover seal /d/n2 --config /c/ios.toml  # on there");
         assert!(copy.contains("ssh -- there 'cd /d/n2 && tar ") && copy.ends_with(" /d/n1.n2"), "{copy}");
         assert!(build.ends_with(" recover build /d/n1/ /d/n1.n2 --to recovered.ios --config /c/ios.toml"), "{build}");
     }

@@ -80,7 +80,10 @@ impl ServeCommand<'_> {
 pub fn describe_etcd(data: &Path, variables: &[(String, String)]) -> Option<Launch> {
     let settings = iosdb_config::persistent_variables();
     let variables = variables.iter().chain(&settings).map(|(name, value)| quoted(&format!("{name}={value}")));
-    let words: Vec<_> = variables.chain(env::args_os().map(|word| quoted(&word.to_string_lossy()))).collect();
+    let words = variables.chain(env::args_os().map(|word| quoted(&word.to_string_lossy())));
+    // The command is offered as a safe way to start the member again, so it must not ask for a takeover.
+    let words: Vec<_> =
+        words.filter(|word| !word.contains("-force-new-cluster") && !word.contains("_FORCE_NEW_CLUSTER=")).collect();
     let command = format!("env -C {} {}", quoted(env::current_dir().ok()?.to_str()?), words.join(" "));
     describe(command, Launch::ETCD_FLAGS.to_owned(), data, String::new())
 }

@@ -64,17 +64,14 @@ impl Situation {
     /// that.
     pub fn finding(&self) -> Option<Finding> {
         let (survival, draft) = (self.layout.survival(NodeSet::EMPTY), self.layout.configuration.draft());
-        (survival.failures() == 0 && draft.members.len() > 1).then(|| Finding {
-            name: NO_FAILURE_SURVIVED,
-            member: None,
-            is_current: false,
-            description: format!("it survives no failure: the loss of {} would stop it", survival.stopping),
-            next_step: format!(
+        (survival.failures() == 0 && draft.members.len() > 1).then(|| {
+            let description = format!("it survives no failure: the loss of {} would stop it", survival.stopping);
+            let next_step = format!(
                 "its voters are {}, with the quorum system {}; a majority of three survives one failure",
                 member_names(draft.voters()),
                 draft.quorum
-            ),
-            commands: Vec::new(),
+            );
+            Finding::new(NO_FAILURE_SURVIVED, None, description, next_step.into()).into_warning()
         })
     }
 

@@ -96,9 +96,18 @@ impl<S: Service> EventLoop<S> {
         }
         for finding in (overview.doctor)(overview).iter().filter(|finding| finding["name"].as_str() == name) {
             let [what, next_step] = ["what", "next_step"].map(|field| finding[field].as_str().unwrap_or_default());
-            let commands = finding["commands"].as_array().into_iter().flatten().filter_map(|command| command.as_str());
-            let commands: String = commands.map(|command| format!(" `{command}`")).collect();
-            tracing::warn!("this member does not serve: {what}. Next step: {next_step}{commands}");
+            tracing::warn!("this member does not serve: {what}. Next step: {next_step}{}", list_commands(finding));
+            for last_resort in finding["last_resorts"].as_array().into_iter().flatten() {
+                let text = last_resort["text"].as_str().unwrap_or_default();
+                tracing::warn!("last resort, which can lose data: {text}{}", list_commands(last_resort));
+            }
         }
     }
+}
+
+/// The commands of a finding or of a last resort, each in backticks of its own.
+fn list_commands(step: &serde_json::Value) -> String {
+    let commands = step["commands"].as_array().into_iter().flatten().filter_map(|command| command.as_str());
+    let commands: Vec<String> = commands.map(|command| format!("`{command}`")).collect();
+    if commands.is_empty() { String::new() } else { format!(": {}", commands.join(", then ")) }
 }

@@ -137,7 +137,7 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
 fn open(path: &Path) -> Result<Directory, CommandError> {
     Directory::open_to_read(path).map_err(|error| match error {
         DirectoryError::Locked { .. } if package::is_service(Some(Path::new(package::CONFIG)), path) => {
-            let why = format!("the member still runs. Stop it first:\n  {} && {}", package::STOP, own_command());
+            let why = format!("the member still runs. Stop it first:\n  {}\n  {}", package::STOP, own_command());
             CommandError::new(Exit::Usage, why)
         }
         // The error's own advice is to format the directory.
@@ -382,9 +382,12 @@ fn advise_restore(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> R
         let (id, host) = (member.id.0, host_of(&member.client));
         if is_packaged {
             let has_disk = disks.iter().any(|(node, _)| *node == member.id);
-            let empty = if has_disk { move_aside(package::DATA) + " && " } else { String::new() };
-            let (stop, start) = (package::STOP, package::ENABLE);
-            notice(format_args!("  {stop} && {empty}{restore} --id {id} && {start}  # as root on {host}"));
+            let mut commands = vec![package::STOP.to_owned()];
+            commands.extend(has_disk.then(|| move_aside(package::DATA)));
+            commands.extend([format!("{restore} --id {id}"), package::ENABLE.to_owned()]);
+            for command in commands {
+                notice(format_args!("  {command}  # as root on {host}"));
+            }
         } else {
             let config =
                 global.config.as_deref().map(|path| format!(" --config {}", path_text(path))).unwrap_or_default();

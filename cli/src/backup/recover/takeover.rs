@@ -110,7 +110,8 @@ fn refusal(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
         TakeoverError::Refused(TakeoverRefusal::Loss(missing)) => {
             let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
             format!(
-                ". To go on without them:\n  {}{} --accept-loss{dead}",
+                ". If a missing disk can be brought back, start its member instead. To go on without them:\n  \
+                 {}{} --accept-loss{dead}",
                 command("takeover"),
                 cluster_options(global)
             )
@@ -148,7 +149,7 @@ fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, f
             ),
             None if package::is_service(Some(Path::new(package::CONFIG)), data) => format!(
                 "to bring {id} back, run as root on its machine:\n  \
-                 {} && {{ [ ! -e {}/member ] || {}; }} && {reserve} && {}",
+                 {}\n  [ ! -e {}/member ] || {}\n  {reserve}\n  {}",
                 package::STOP,
                 package::DATA,
                 move_aside(package::DATA),

@@ -249,8 +249,8 @@ fn a_write_refused_by_a_full_store_ends_immediately_as_not_done() {
     harness.start_session();
     harness.refuse_write(0, 1, Refusal::Full { limit: 1000 });
     harness.check(expect![[r#"
-        > e0 says refused: the store is full: it holds more than 1000 bytes; delete keys, or see `ios doctor`
-          o0 not done: the store is full: it holds more than 1000 bytes; delete keys, or see `ios doctor`
+        > e0 says refused: the store is full: it holds more than 1000 bytes; `ios doctor` says what to do
+          o0 not done: the store is full: it holds more than 1000 bytes; `ios doctor` says what to do
     "#]]);
 }
 

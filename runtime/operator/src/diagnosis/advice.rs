@@ -1,6 +1,6 @@
 //! Advice on what to do about a finding of `ios doctor`: a sentence and, if possible, complete shell commands.
 
-use super::statuses;
+use super::{LastResort, statuses};
 use crate::{
     members::{PolledMember, StartInfo, is_embedded},
     package,
@@ -12,24 +12,36 @@ use iosdb_core::{
     message::{Quarantine, Role},
 };
 
+/// `text` and `commands` must be safe. Any step that can lose data belongs in `last_resorts`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Advice {
     /// A sentence. It introduces the commands, if there are any.
     pub text: String,
     /// Complete shell commands, to be run in this order.
     pub commands: Vec<String>,
+    /// Alternatives to each other, the least harmful first.
+    pub last_resorts: Vec<LastResort>,
 }
 
 impl<T: Into<String>> From<T> for Advice {
     fn from(text: T) -> Self {
-        Self { text: text.into(), commands: Vec::new() }
+        Self { text: text.into(), ..Self::default() }
     }
 }
 
 impl Advice {
     /// A step with commands that run where `member` does.
     pub fn at(member: &PolledMember, text: &str, commands: impl IntoIterator<Item = String>) -> Self {
-        Self { text: format!("{text}{}", member.machine_suffix()), commands: commands.into_iter().collect() }
+        Self::with_commands(format!("{text}{}", member.machine_suffix()), commands)
+    }
+
+    pub fn with_commands(text: impl Into<String>, commands: impl IntoIterator<Item = String>) -> Self {
+        Self { text: text.into(), commands: commands.into_iter().collect(), last_resorts: Vec::new() }
+    }
+
+    pub fn with_last_resort(mut self, last_resort: impl Into<LastResort>) -> Self {
+        self.last_resorts.push(last_resort.into());
+        self
     }
 
     /// Prepends the step `first` to this advice.
@@ -82,10 +94,7 @@ pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Advice {
         Some((Manager::StatefulSet, _, Some((kubectl, pod)))) => {
             Advice::at(member, text, [format!("{kubectl} exec {pod} -- ios {arguments}")])
         }
-        _ => {
-            let commands = vec![format!("ios {arguments} --endpoints {}", quoted(member.route()))];
-            Advice { text: text.to_owned(), commands }
-        }
+        _ => Advice::with_commands(text, [format!("ios {arguments} --endpoints {}", quoted(member.route()))]),
     }
 }
 
@@ -102,7 +111,8 @@ pub fn is_new_cluster(all: &[PolledMember]) -> bool {
 }
 
 /// Advice to prepare the empty directory of a member of a new cluster.
-fn prepare(member: &PolledMember, all: &[PolledMember], id: &str) -> Advice {
+fn prepare(member: &PolledMember, all: &[PolledMember]) -> Advice {
+    let id = id_argument(member);
     if is_embedded(all) {
         return "if it has never run, start its program like the others: with `bootstrap` or `restore=FILE`".into();
     }
@@ -128,18 +138,34 @@ pub fn is_bootstrap_incomplete(all: &[PolledMember]) -> bool {
         && statuses(all).all(|status| status.view == View::ZERO)
 }
 
-/// Advice for a member that has lost its data: restart it with an empty directory, and let it join the cluster. If all
-/// members that answer are still waiting to bootstrap, there is no cluster to join. The advice is then
-/// `ios init`, or a recovery if the cluster id already names the lost disk.
-pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
-    let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
+fn id_argument(member: &PolledMember) -> String {
+    member.node.map_or("ID".to_owned(), |node| node.0.to_string())
+}
+
+/// Adds to `advice` what to do if the member has no data. If all members that answer are still waiting to bootstrap,
+/// the member has probably never run, and needs `ios init`. Otherwise its disk has to be replaced.
+pub fn or_without_data(mut advice: Advice, member: &PolledMember, all: &[PolledMember]) -> Advice {
+    if !is_new_cluster(all) || member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
+        return advice.with_last_resort(replace(member, all));
+    }
+    let Advice { text, commands, .. } = prepare(member, all);
+    if advice.commands.is_empty() {
+        return Advice::with_commands(format!("{}; {text}", advice.text), commands);
+    }
+    // The commands of `advice` address a more likely cause, and its text already names the machine.
+    let text = text.replacen(&member.machine_suffix(), "", 1);
+    advice.text += &format!(" ({})", commands.iter().fold(text, |text, command| format!("{text}: `{command}`")));
+    advice
+}
+
+/// Restarts a member that has lost its data with an empty directory, and lets it join the cluster. If the bootstrap
+/// is incomplete, there is no cluster to join, and only a recovery helps.
+fn replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
+    let id = id_argument(member);
     if member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
         return "if its data is lost, run `etcdctl member remove` and `etcdctl member add` for it, and start it with an \
             empty directory and --initial-cluster-state=existing"
             .into();
-    }
-    if is_new_cluster(all) {
-        return prepare(member, all, &id);
     }
     if is_bootstrap_incomplete(all) {
         return REBUILD.into();
@@ -154,11 +180,11 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     };
     // Only a shell can add `--join`, and no process outside a service may use its directory.
     match start.manager() {
-        Manager::Shell => Advice::at(member, text, [format!("{} {join_options}", start.command())]),
+        Manager::Shell => LastResort::at(member, text, [format!("{} {join_options}", start.command())]),
         Manager::Systemd => {
             let vote = operate(member, "", &format!("member replace {id} --timeout 10m")).commands.concat();
             let text = format!("{text} (that needs `replace = \"auto\"`, as in the package)");
-            Advice::at(member, &text, [format!("{} && {vote}", start.launch.start)])
+            LastResort::at(member, &text, [start.launch.start.clone(), vote])
         }
         Manager::StatefulSet | Manager::Container => {
             "if its data is lost, start it with an empty volume: with `replace = \"auto\"`, it joins by itself".into()
@@ -167,22 +193,13 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
 }
 
 /// Like [`replace`], for a member that still runs, and whose directory may have files.
-pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
-    let mut advice = replace(member, all);
-    if let Some(StartInfo { launch, .. }) = member.start.as_ref().filter(|_| !advice.commands.is_empty()) {
+pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
+    let mut last_resort = replace(member, all);
+    if let Some(StartInfo { launch, .. }) = member.start.as_ref().filter(|_| !last_resort.commands.is_empty()) {
         let empty = format!("[ ! -e {}/member ] || {}", quoted(&launch.data), move_aside(&launch.data));
-        advice.commands.splice(0..0, [launch.stop.clone(), empty]);
+        last_resort.commands.splice(0..0, [launch.stop.clone(), empty]);
     }
-    advice
-}
-
-/// The advice of [`replace`] as a single clause that includes the command. Use it to mention a lost disk as an aside,
-/// when the finding's own commands address a more likely cause.
-pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
-    let Advice { text, commands } = replace(member, all);
-    // The name of the machine is removed from the text, because the finding already mentions that machine.
-    let text = text.replacen(&member.machine_suffix(), "", 1);
-    commands.iter().fold(text, |text, command| format!("{text}: `{command}`"))
+    last_resort
 }
 
 /// The client address of the member to join, quoted for a shell.

@@ -6,20 +6,20 @@
 
 mod addresses;
 pub(crate) mod advice;
+mod last_resort;
 mod quarantine;
 mod remedies;
 mod text;
 
-pub use text::format_span;
+pub use last_resort::LastResort;
+pub use text::{format_span, last_resorts_section};
 
 use crate::{
     members::{NoReport, PolledMember, StartInfo, leader, leader_of, statuses},
     serve_command::Manager,
 };
 use Check::{CrossMember, Local};
-use advice::{
-    Advice, is_bootstrap_incomplete, is_new_cluster, replace, replace_inline, restart, start, stop_and_replace,
-};
+use advice::{Advice, is_bootstrap_incomplete, is_new_cluster, or_without_data, restart, start, stop_and_replace};
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
     NodeId, Span,
@@ -43,10 +43,32 @@ pub struct Finding {
     pub is_current: bool,
     /// The problem, in one sentence.
     pub description: String,
-    /// The remedy. This sentence introduces the commands, if there are any.
+    /// The remedy, which cannot lose data. This sentence introduces the commands, if there are any.
     pub next_step: String,
     /// Complete shell commands for the next step, to be run in this order.
     pub commands: Vec<String>,
+    /// This field is private, so that other modules have to use [`Finding::new`].
+    last_resorts: Vec<LastResort>,
+}
+
+impl Finding {
+    /// A current problem. In a debug build, this panics if `advice` presents a destructive step as safe, or chains it
+    /// to another. So every test that provokes a diagnostic also checks its steps.
+    pub(crate) fn new(name: &'static str, member: Option<usize>, description: String, advice: Advice) -> Self {
+        debug_assert_eq!(last_resort::misplaced_step(&advice), None, "{name} must offer this step as a last resort");
+        let Advice { text: next_step, commands, last_resorts } = advice;
+        Self { name, member, is_current: true, description, next_step, commands, last_resorts }
+    }
+
+    /// Marks the finding as a warning about a possible future problem.
+    pub(crate) fn into_warning(self) -> Self {
+        Self { is_current: false, ..self }
+    }
+
+    /// What to do if the next step cannot help. These procedures can lose data.
+    pub fn last_resorts(&self) -> &[LastResort] {
+        &self.last_resorts
+    }
 }
 
 /// Conditions of the whole cluster, which all members report alike.
@@ -157,8 +179,7 @@ pub fn diagnose(members: &[PolledMember]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (position, member) in members.iter().enumerate() {
         let mut add = |name, is_current, (description, advice): Diagnosis| {
-            let Advice { text: next_step, commands } = advice;
-            findings.push(Finding { name, member: Some(position), is_current, description, next_step, commands });
+            findings.push(Finding { is_current, ..Finding::new(name, Some(position), description, advice) });
         };
         let report = match &member.answer {
             Ok(report) => report,
@@ -288,14 +309,13 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
         let description =
             format!("it does not run, and its data directory {} is missing or empty", start_info.launch.data);
         let first_step = "if the directory was moved or its disk is not mounted, put it back and start the member";
-        let mut advice = replace(member, all);
-        advice.text = format!("{first_step}; {}", advice.text);
-        return (description, advice);
+        return (description, or_without_data(first_step.into(), member, all));
     }
 
     if !member.is_connected && member.start.as_ref().is_some_and(StartInfo::is_sealed) {
-        let advice = "go on with the recovery: see `ios recover build --help`";
-        return ("it never starts again, because its disk is sealed".to_owned(), advice.into());
+        let advice = Advice::from("keep its directory: a recovery has begun there")
+            .with_last_resort("go on with the recovery: see `ios recover build --help`");
+        return ("it never starts again, because its disk is sealed".to_owned(), advice);
     }
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
@@ -307,10 +327,8 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     let mut advice = start(member, all);
     if let Some((systemctl, unit)) = member.start.as_ref().and_then(StartInfo::service) {
         let journalctl = systemctl.replace("systemctl", "journalctl");
-        advice.text += &format!(
-            " (if that does not help, `{journalctl} -u {unit} -n 20` says what to do; set up a lost machine as \
-             before, but with an empty directory)"
-        );
+        advice.text += &format!(" (if that does not help, `{journalctl} -u {unit} -n 20` says what to do)");
+        advice = advice.with_last_resort("if its machine is lost, set up another as before, with an empty directory");
     } else if statuses(all).next().is_none() {
         // No member answers, so nothing more is known. The advice does not mention a lost disk, because a new disk
         // would have no cluster to join.
@@ -319,21 +337,21 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
             " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
         // The member's data directory cannot be inspected from here, so the advice also covers a lost disk.
-        advice.text += &format!(" ({})", replace_inline(member, all));
+        advice = or_without_data(advice, member, all);
     }
     (format!("it does not answer ({error})"), advice)
 }
 
 fn without_data(member: &PolledMember, all: &[PolledMember]) -> Advice {
+    let mount = "if its disk is not mounted, mount it and restart the member";
     if is_new_cluster(all) || is_bootstrap_incomplete(all) {
-        return replace(member, all);
+        return or_without_data(mount.into(), member, all);
     }
     let joining = match leader(all) {
         Some(_) => "within seconds, or its log says why not: with authentication, it needs a user",
         None => "once the other members have a leader",
     };
-    format!("if its disk is not mounted, mount it and restart the member; otherwise it joins by itself {joining}")
-        .into()
+    format!("{mount}; otherwise it joins by itself {joining}").into()
 }
 
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -350,21 +368,17 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     match (expected_launch, &subject.member.start) {
         // A restart would bring the same data back.
         (Some(expected), Some(own)) if expected.start == own.launch.start || own.launch.stop.is_empty() => {
-            let mut advice = stop_and_replace(subject.member, subject.members);
-            let (file, node) = (subject.config_file(), other.status.node);
-            advice.text =
-                format!("make {file} equal to that of {node}, and put its own directory back; {}", advice.text);
-            Some((description, advice))
+            let file = subject.config_file();
+            let text = format!("make {file} equal to that of {}, and put its own directory back", other.status.node);
+            problem(description, Advice::from(text).with_last_resort(stop_and_replace(subject.member, subject.members)))
         }
         (Some(expected_launch), Some(own_start)) => {
             let text = format!(
                 "stop it, and start the member that should listen at this address{}",
                 subject.member.machine_suffix()
             );
-            Some((
-                description,
-                Advice { text, commands: vec![format!("{} && {}", own_start.launch.stop, expected_launch.start)] },
-            ))
+            let command = format!("{} && {}", own_start.launch.stop, expected_launch.start);
+            problem(description, Advice::with_commands(text, [command]))
         }
         _ => problem(description, "pass only endpoints of one cluster to --endpoints"),
     }

@@ -1,7 +1,7 @@
 //! The way back for a member that runs, but may not take part in its cluster.
 
 use super::{
-    Subject,
+    LastResort, Subject,
     advice::{Advice, REBUILD, recover, stop_and_replace},
 };
 use crate::{
@@ -18,44 +18,46 @@ use iosdb_core::{
 const SAVE_WRITES: &str = "`ios recover --help` says how to save the writes of the side that is given up";
 
 pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
-    let (member, revision) = (subject.member, subject.status.revision);
-    let resume =
-        member.start.as_ref().map_or("ios recover resume DIRECTORY".to_owned(), |start| recover(start, "resume"));
-    let (first, mut advice) = match subject.report.quarantine.as_ref().expect("the condition holds") {
-        Quarantine::OldCopy => (
-            "if the original runs, stop this copy, and if it exists, start from it. This disk never votes again"
-                .to_owned(),
-            stop_and_replace(member, subject.members),
-        ),
-        Quarantine::Forked => (format!("keep its files: {SAVE_WRITES}"), stop_and_replace(member, subject.members)),
+    let member = subject.member;
+    let revision = subject.status.revision;
+    let resume = |text: &str| match &member.start {
+        Some(start) => LastResort::at(member, text, [recover(start, "resume")]),
+        None => format!("{text}: `ios recover resume DIRECTORY`").into(),
+    };
+    match subject.report.quarantine.as_ref().expect("the condition holds") {
+        Quarantine::OldCopy => {
+            let text = "this disk never votes again. If the original runs, stop this copy. If the original directory \
+                exists, start the member from it";
+            Advice::from(text).with_last_resort(stop_and_replace(member, subject.members))
+        }
+        Quarantine::Forked => Advice::from(format!("keep its files: {SAVE_WRITES}"))
+            .with_last_resort(stop_and_replace(member, subject.members)),
         Quarantine::Displaced(other) => {
-            let no_quorum = if other.leader.is_none() {
-                " If that cluster has lost its quorum, first follow `ios doctor` there."
-            } else {
-                ""
-            };
-            let text = format!(
-                "check whether its disk is mounted. To abandon the older cluster with its writes up to revision {}, \
-                 run `{resume}`.{no_quorum} To abandon the writes of this member instead, up to revision {revision}",
-                other.revision
-            );
-            (text, join(subject, other))
+            let mut text = "check whether its disk is mounted".to_owned();
+            if other.leader.is_none() {
+                text += ". If the older cluster has lost its quorum, first follow `ios doctor` there";
+            }
+            let abandon_own = format!("to abandon the writes of this member, up to revision {revision}:");
+            let abandon_older =
+                format!("to abandon the older cluster instead, with its writes up to revision {}", other.revision);
+            Advice::from(text)
+                .with_last_resort(join(subject, other).introduced_by(&abandon_own))
+                .with_last_resort(resume(&abandon_older))
         }
         Quarantine::TakenOver(other) => {
             let text = format!(
-                "this member should join the new cluster. Its files end at revision {revision}, and may have writes \
-                 that the takeover has lost. Only to abandon the new cluster with its writes, stop that cluster and \
-                 run `{resume}`. Otherwise"
+                "send its clients to the new cluster. The files of this member end at revision {revision}, and may \
+                 have writes that the new cluster lacks: {SAVE_WRITES}"
             );
-            (text, join(subject, other))
+            Advice::from(text)
+                .with_last_resort(join(subject, other).introduced_by("to go on with the new cluster:"))
+                .with_last_resort(resume("only to abandon the new cluster with its writes, stop that cluster and run"))
         }
-    };
-    advice.text = format!("{first}: {}", advice.text);
-    advice
+    }
 }
 
-/// Advice to become a member of the cluster of `other`, with a new disk.
-fn join(subject: &Subject<'_>, other: &Introduction) -> Advice {
+/// Makes the member a member of the cluster of `other`, with a new disk.
+fn join(subject: &Subject<'_>, other: &Introduction) -> LastResort {
     let (member, id) = (subject.member, subject.status.node);
     let peer = subject.report.addresses.peer.as_deref().unwrap_or("HOST:PORT");
     let Some(start) = member.start.as_ref() else { return "let it join with an empty directory".into() };
@@ -79,8 +81,7 @@ fn join(subject: &Subject<'_>, other: &Introduction) -> Advice {
             return format!("run `{reserve}`, and start it with an empty volume").into();
         }
     };
-    let command = format!("{reserve} && {} && {} && {restart}", start.launch.stop, move_aside(&start.launch.data));
-    Advice::at(member, "let it join", [command])
+    LastResort::at(member, "let it join", [reserve, start.launch.stop.clone(), move_aside(&start.launch.data), restart])
 }
 
 /// The member that the cluster of `other` has at this address. One that a takeover has left behind has no disk.
@@ -96,33 +97,31 @@ pub(super) fn is_split(report: &Report) -> bool {
         .any(|(it, other)| matches!(it, Relation::Ancestor | Relation::Rival) && other.leader.is_some())
 }
 
-fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Introduction, own: &Addresses) -> Advice {
+fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Introduction, own: &Addresses) -> LastResort {
     let etcdctl =
         format!("etcdctl --endpoints={}", quoted(other.addresses.client_urls.first().map_or("URL", String::as_str)));
-    let remove = old_id(other).map(|id| format!("{etcdctl} member remove {:x}; ", iosdb_server::member_id(id)));
+    let remove = old_id(other).map(|id| format!("{etcdctl} member remove {:x}", iosdb_server::member_id(id)));
     let (name, urls) = (quoted(own.name.as_deref().unwrap_or("NAME")), quoted(&own.peer_urls.join(",")));
-    let announce = format!("{}{etcdctl} member add {name} --peer-urls={urls}", remove.unwrap_or_default());
+    let add = format!("{etcdctl} member add {name} --peer-urls={urls}");
     let empty = match member.quarantine() {
         Some(Quarantine::Displaced(_)) => String::new(),
         _ => format!(" run `{}`,", move_aside(&start.launch.data)),
     };
-    format!(
-        "run `{announce}`. Then stop this member,{empty} and start it with the --initial-cluster that was printed and \
-         --initial-cluster-state=existing"
-    )
-    .into()
+    let text = format!(
+        "announce it with the following commands. Then stop this member,{empty} and start it with the \
+         --initial-cluster that was printed and --initial-cluster-state=existing"
+    );
+    LastResort { text, commands: remove.into_iter().chain([add]).collect() }
 }
 
 pub(super) fn forked(subject: &Subject<'_>) -> Advice {
     if leader(subject.members).is_some() {
         let first =
             format!("stop all members with this finding, because a new disk could copy their log ({SAVE_WRITES})");
-        return stop_and_replace(subject.member, subject.members).preceded_by(&first);
+        return Advice::from(first).with_last_resort(stop_and_replace(subject.member, subject.members));
     }
-    format!(
-        "a member has run on an old copy of its disk. Keep all directories, and take over on one side; {SAVE_WRITES}"
-    )
-    .into()
+    Advice::from(format!("a member has run on an old copy of its disk. Keep all directories; {SAVE_WRITES}"))
+        .with_last_resort("choose one side of the fork, and take over on one of its members")
 }
 
 pub(super) fn refused(subject: &Subject<'_>) -> Advice {
@@ -132,11 +131,16 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
     match subject.report.refusal.expect("the condition holds").1 {
         LinkRefusal::Version => "install the same version of Ios for all members".into(),
         LinkRefusal::Outdated(version) => format!("run a program that has version {version} of the service").into(),
-        LinkRefusal::Genesis | LinkRefusal::Stranger => format!(
-            "all members of a new cluster need the same {settings} and the same backup. Stop the one that differs, \
-             empty its directory, and start it again. To add it to a running cluster, start it empty and with {join}"
-        )
-        .into(),
+        LinkRefusal::Genesis | LinkRefusal::Stranger => {
+            let compare = format!(
+                "all members of a new cluster need the same {settings} and the same backup: find the one that \
+                 differs, and stop it"
+            );
+            Advice::from(compare).with_last_resort(format!(
+                "if the member that differs holds no data that you need, empty its directory, and start it again. To \
+                 add it to a running cluster, start it empty and with {join}"
+            ))
+        }
         LinkRefusal::Taken(_) | LinkRefusal::Clone => {
             "two processes have this id: stop the one that is not meant to run".into()
         }
@@ -145,11 +149,11 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
                 true => format!("{join}, after `etcdctl member remove` and `etcdctl member add`"),
                 false => "`--join HOST:PORT --replace`, or with `replace = \"auto\"`".to_owned(),
             };
-            format!(
-                "start it with the data directory that it used last. If that is lost, stop it, move its folder \
-                 `member` away, and start it with {replace}; {REBUILD}"
-            )
-            .into()
+            Advice::from("start it with the data directory that it used last")
+                .with_last_resort(format!(
+                    "if its data is lost, stop it, move its directory `member` away, and start it with {replace}"
+                ))
+                .with_last_resort(REBUILD)
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Advice to the operator for each of the [conditions](iosdb_server::conditions) that a member detects locally.
 
 use super::{
-    Subject,
+    LastResort, Subject,
     advice::{Advice, REBUILD, is_bootstrap_incomplete, operate, restart, stop_and_replace},
 };
 use crate::{access::RENEWAL_ADVICE, members::leader_of, package, serve_command::Manager};
@@ -21,11 +21,9 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
              `ios restore` first, as a user with the role ios:backup"
         );
         let save = format!("ios backup rescued.backup --stale --endpoints {}", quoted(&subject.member.endpoint));
-        return Advice { text, commands: vec![save] };
+        return Advice::with_commands(text, [save]);
     }
-    let mut advice = stop_and_replace(subject.member, subject.members);
-    advice.text = format!("{put_back}; {}", advice.text);
-    advice
+    Advice::from(put_back).with_last_resort(stop_and_replace(subject.member, subject.members))
 }
 
 /// Whether the cluster has a leader with a writable disk. If so, a quorum still stores the leader's writes, because a
@@ -114,8 +112,8 @@ pub(super) fn disk_nearly_full(subject: &Subject<'_>) -> Advice {
 // ---- Consensus.
 
 pub(super) fn bootstrapping(subject: &Subject<'_>) -> Advice {
-    let advice = "start the missing members; if they run, check their `peer` addresses and the network";
-    if is_bootstrap_incomplete(subject.members) { format!("{advice}; {REBUILD}").into() } else { advice.into() }
+    let advice = Advice::from("start the missing members; if they run, check their `peer` addresses and the network");
+    if is_bootstrap_incomplete(subject.members) { advice.with_last_resort(REBUILD) } else { advice }
 }
 
 pub(super) fn learner(subject: &Subject<'_>) -> Advice {
@@ -140,9 +138,11 @@ pub(super) fn learner(subject: &Subject<'_>) -> Advice {
         let force = if voters.count() == 1 { " --force" } else { "" };
         return operate(subject.member, text, &format!("member add {id}{force}"));
     }
-    let text = "with `--replace` or `replace = \"auto\"`, it becomes a voter automatically, and its log says when; if \
-        the old disk is lost for good, make it a voter now";
-    operate(subject.member, text, &format!("member replace {id} --timeout 10m"))
+    let wait = "if its old disk still exists, start the member with that. Otherwise wait: if it was started as a \
+        replacement, or with `replace = \"auto\"`, it becomes a voter automatically, and its log says when";
+    let text = "if the old disk is lost for good, make it a voter now";
+    let Advice { text, commands, .. } = operate(subject.member, text, &format!("member replace {id} --timeout 10m"));
+    Advice::from(wait).with_last_resort(LastResort { text, commands })
 }
 
 pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
@@ -157,11 +157,13 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
     } else if reports().any(has_failing_disk) {
         "solve the problems of the disks first, because a leader needs a quorum of working disks"
     } else if subject.report.lag.is_none() && subject.status.members.len() == 1 {
-        "no other member can repair the lost data: stop this one and keep its directory, then make a new cluster from \
-         what is intact or from a backup, see `ios recover --help`"
+        return Advice::from("no other member can repair the lost data: stop this one, and keep its directory")
+            .with_last_resort("rebuild the cluster from what is intact or from a backup, see `ios recover --help`");
     } else if subject.report.lag.is_none() || subject.status.members.iter().copied().any(has_new_disk) {
-        "keep every directory: only a leader can repair lost data. If none is elected within a minute, too many disks \
-         have lost data; then rebuild the cluster from the disks or from a backup, see `ios recover --help`"
+        let rebuild = "if no leader is elected within a minute, too many disks have lost data; then rebuild the \
+            cluster from the disks or from a backup, see `ios recover --help`";
+        return Advice::from("keep every directory, and wait: only a leader can repair lost data")
+            .with_last_resort(rebuild);
     } else {
         "an election may be under way: run this command again in a few seconds. If this lasts, messages between the \
          members are lost: check the network, and any proxy between them"
@@ -210,11 +212,9 @@ pub(super) fn long_log(subject: &Subject<'_>) -> Advice {
 pub(super) fn quota(subject: &Subject<'_>) -> Advice {
     let smallest = smallest_voters(subject.report).join(" and ");
     let members = if smallest.is_empty() { "each member in turn" } else { &smallest };
-    format!(
-        "as a user who may write them, find large keys (`ios du`) and delete them (`ios delete --prefix PREFIX`), or \
-         restart {members} with more `memory`, disk space or `max_state_bytes`"
-    )
-    .into()
+    let grow = format!("restart {members} with more `memory`, disk space or `max_state_bytes`");
+    Advice::from(format!("{grow}; `ios du` shows what takes the space"))
+        .with_last_resort("as a user who may write them, delete keys that nobody needs: `ios delete --prefix PREFIX`")
 }
 
 pub(super) fn smallest_member(subject: &Subject<'_>) -> Advice {
@@ -254,7 +254,7 @@ pub(super) fn backup_overdue(subject: &Subject<'_>) -> Advice {
          machine that takes them",
         package::BACKUP_VARIABLES
     );
-    Advice { text, commands: vec!["systemctl enable ios-backup && systemctl restart ios-backup".to_owned()] }
+    Advice::with_commands(text, ["systemctl enable ios-backup && systemctl restart ios-backup".to_owned()])
 }
 
 pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Advice {

@@ -6,8 +6,8 @@ use crate::{
     sample::{member, silent},
 };
 use iosdb_core::{
-    ClusterId, Index, NodeId, UnixTime, View,
-    message::{LastBackup, Launch, Utilization},
+    ClusterId, DiskNonce, Epoch, Index, NodeId, UnixTime, View,
+    message::{Introduction, LastBackup, Launch, LinkRefusal, Quarantine, Utilization},
 };
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
@@ -20,9 +20,19 @@ fn findings_for(members: &[PolledMember]) -> Vec<(bool, String)> {
     findings
         .map(|finding| {
             assert_eq!(finding.member, Some(1), "{finding:?}");
-            (finding.is_current, format!("{}: {}", finding.description, finding.advice()))
+            (finding.is_current, format!("{}: {}", finding.description, all_steps(&finding)))
         })
         .collect()
+}
+
+/// The safe steps of a finding, and then its last resorts, in one line.
+fn all_steps(finding: &Finding) -> String {
+    let step = |text: &str, commands: &[String]| match commands {
+        [] => text.to_owned(),
+        _ => format!("{text}: {}", commands.join("; ")),
+    };
+    let last_resorts = finding.last_resorts().iter().map(|last| format!(" | {}", step(&last.text, &last.commands)));
+    step(&finding.next_step, &finding.commands) + &last_resorts.collect::<String>()
 }
 
 /// Checks that `change` causes exactly one finding, whose text contains `expected`. `is_current` is true for a current
@@ -75,10 +85,125 @@ fn every_finding_with_a_command_has_a_case_on_packaged_hosts() {
     let subject = Subject { position: 1, member: &members[1], report, status: &report.status, members: &members };
     let has_case = |check: &&Check| script.contains(&format!("\ncase_{}() {{", check.name()));
     for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).filter(|check| !has_case(check)) {
-        let Advice { text, commands } = if let Local(_, remedy) = check { remedy(&subject) } else { Advice::default() };
+        let Advice { text, commands, last_resorts } =
+            if let Local(_, remedy) = check { remedy(&subject) } else { Advice::default() };
+        let commands =
+            [commands, last_resorts.into_iter().flat_map(|last_resort| last_resort.commands).collect()].concat();
         let is_exempt = list.split_whitespace().any(|name| name == check.name());
         assert!(is_exempt && commands.is_empty() && !text.contains("`ios "), "{} needs a case", check.name());
     }
+}
+
+/// The ways in which a member can have been started, including an unknown one.
+fn all_starts() -> Vec<Option<StartInfo>> {
+    let shell = member(1, |_| ()).start.unwrap().launch;
+    let launch = |start: &str, stop: &str, config: &str| Launch {
+        start: start.into(),
+        stop: stop.into(),
+        config: config.into(),
+        data: package::DATA.into(),
+        ..shell.clone()
+    };
+    let pod = launch("kubectl -n db delete pod ios-1", "", package::CONFIG);
+    let launches = [
+        shell.clone(),
+        launch(package::RESTART, package::STOP, package::CONFIG),
+        launch("etcd --name a", "kill 101", Launch::ETCD_FLAGS),
+        launch("", "", Launch::ETCD_FLAGS),
+        launch("", "", package::CONFIG),
+        Launch { client: "ios-1.ios-members.db.svc:8080".into(), ..pod },
+    ];
+    let mut starts = vec![None];
+    for launch in launches {
+        for (is_local, is_blank) in [(true, false), (true, true), (false, false)] {
+            starts.push(Some(StartInfo { launch: launch.clone(), is_local, is_blank }));
+        }
+    }
+    starts
+}
+
+/// Reports that reach each branch of the remedies. They all have the fields that some remedies expect.
+fn troubled_reports() -> Vec<Report> {
+    let older = |expected| Box::new(Introduction { expected, ..Introduction::default() });
+    let with_old_id = Some((NodeId(1), DiskNonce(1), Default::default()));
+    let mut base = member(1, |_| ()).answer.unwrap();
+    base.quarantine = Some(Quarantine::OldCopy);
+    base.refusal = Some((NodeId(0), LinkRefusal::Disk));
+
+    let mut reports = vec![Report { lag: None, ..base.clone() }];
+    let mut add = |change: &dyn Fn(&mut Report)| {
+        let mut report = base.clone();
+        change(&mut report);
+        reports.push(report);
+    };
+    for other in [older(None), older(with_old_id)] {
+        add(&|report| report.quarantine = Some(Quarantine::Displaced(other.clone())));
+        add(&|report| report.quarantine = Some(Quarantine::TakenOver(other.clone())));
+    }
+    for why in [LinkRefusal::Version, LinkRefusal::Outdated(2), LinkRefusal::Genesis, LinkRefusal::Taken(Epoch(1))] {
+        add(&|report| report.refusal = Some((NodeId(0), why)));
+    }
+    add(&|report| report.quarantine = Some(Quarantine::Forked));
+    add(&|report| report.status.role = Role::Learner);
+    add(&|report| report.status.cluster = Some(ClusterId(8)));
+    add(&|report| report.status.members = vec![NodeId(0)]);
+    add(&|report| {
+        report.status.members = vec![NodeId(1)];
+        report.lag = None;
+    });
+    reports
+}
+
+/// A cluster with a leader, one without, one whose bootstrap is incomplete, and a new one.
+const CLUSTER_STATES: [fn(&mut Status); 4] = [
+    |_| (),
+    |status| *status = Status { role: Role::PreCandidate, leader: None, ..status.clone() },
+    |status| *status = Status { role: Role::Bootstrapping, leader: None, view: View::ZERO, ..status.clone() },
+    |status| *status = Status { role: Role::Bootstrapping, leader: None, cluster: None, ..status.clone() },
+];
+
+/// Runs every check of the two tables, so a new one is covered without a change here.
+#[test]
+fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
+    let mut last_resort_count = 0;
+    let mut check_advice = |name: &str, advice: Advice| {
+        assert_eq!(last_resort::misplaced_step(&advice), None, "{name}");
+        assert!(!advice.text.is_empty(), "{name} has no safe step");
+        last_resort_count += advice.last_resorts.len();
+    };
+    for start in all_starts() {
+        for set_state in CLUSTER_STATES {
+            let mut other = member(0, |report| set_state(&mut report.status));
+            let launches = &mut other.answer.as_mut().unwrap().launches;
+            launches.extend(start.iter().map(|start| (NodeId(1), start.launch.clone())));
+            for mut report in troubled_reports() {
+                set_state(&mut report.status);
+                let troubled = PolledMember { start: start.clone(), ..member(1, |own| *own = report.clone()) };
+                let members = [member(0, |own| *own = other.answer.as_ref().unwrap().clone()), troubled];
+                let subject = Subject {
+                    position: 1,
+                    member: &members[1],
+                    report: &report,
+                    status: &report.status,
+                    members: &members,
+                };
+                for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS) {
+                    let advice = match check {
+                        Local(_, remedy) => Some(remedy(&subject)),
+                        CrossMember(_, diagnose) => diagnose(&subject).map(|(_, advice)| advice),
+                    };
+                    advice.into_iter().for_each(|advice| check_advice(check.name(), advice));
+                }
+                let takeover = crate::lost_quorum::takeover(&members[1..]);
+                takeover.into_iter().for_each(|it| check_advice("takeover", Advice::from("wait").with_last_resort(it)));
+            }
+            other.answer.as_mut().unwrap().status.reachable = vec![NodeId(0)];
+            let members = [other, PolledMember { start: start.clone(), ..silent(1) }];
+            let Err(error) = &members[1].answer else { unreachable!("it is silent") };
+            check_advice(MEMBER_DOWN, unresponsive(&members[1], error, &members).1);
+        }
+    }
+    assert!(last_resort_count > 0);
 }
 
 #[test]
@@ -144,7 +269,7 @@ fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked(
 fn a_new_disk_without_a_leader_points_to_recovery_and_not_to_the_network() {
     let voter = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![NodeId(0)]));
     let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, Role::Learner));
-    let advice: Vec<_> = diagnose(&[voter, new_disk]).iter().map(|finding| finding.advice().to_string()).collect();
+    let advice: Vec<_> = diagnose(&[voter, new_disk]).iter().map(all_steps).collect();
     assert!(advice.len() == 2 && advice.iter().all(|advice| advice.contains("ios recover")), "{advice:?}");
 }
 
@@ -154,7 +279,7 @@ fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned()
     for voter in [silent(0), partitioned] {
         let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, Role::Learner));
         let findings = diagnose(&[voter, new_disk]);
-        assert!(findings.iter().all(|finding| !finding.next_step.contains("ios recover")), "{findings:?}");
+        assert!(findings.iter().all(|finding| !all_steps(finding).contains("ios recover")), "{findings:?}");
     }
 }
 
@@ -166,8 +291,8 @@ fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_co
     for (other, is_stuck) in [(silent(0), true), (member(0, |_| ()), false)] {
         let findings = diagnose(&[other, member(1, waiting)]);
         let finding = findings.iter().find(|finding| finding.name == "bootstrapping").unwrap();
-        assert_eq!(finding.next_step.contains("ios recover"), is_stuck, "{findings:?}");
-        assert!(findings.iter().all(|finding| !finding.advice().to_string().contains("--replace")), "{findings:?}");
+        assert_eq!(all_steps(finding).contains("ios recover"), is_stuck, "{findings:?}");
+        assert!(findings.iter().all(|finding| !all_steps(finding).contains("--replace")), "{findings:?}");
     }
 }
 
@@ -175,7 +300,7 @@ fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_co
 fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
     let read_only = member(0, |report| (report.host.storage, report.status.leader) = (Storage::ReadOnly, None));
     let damaged = member(1, |report| (report.lag, report.status.leader) = (None, None));
-    let advice: Vec<_> = diagnose(&[read_only, damaged]).iter().map(|finding| finding.advice().to_string()).collect();
+    let advice: Vec<_> = diagnose(&[read_only, damaged]).iter().map(all_steps).collect();
     let mentions = |text| advice.iter().any(|advice| advice.contains(text));
     assert!(mentions("problems of the disks first") && !mentions("ios recover"), "{advice:?}");
 }
@@ -257,8 +382,11 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
     assert_eq!(advice_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
     let elsewhere = advice_after(|member| member.start.as_mut().unwrap().is_local = false);
-    assert!(elsewhere.contains("start it again on its machine, here (if its data is lost"), "{elsewhere}");
-    assert!(elsewhere.ends_with(&format!("`{command} --join 127.0.0.1:8080 --replace`): {command}")), "{elsewhere}");
+    assert!(
+        elsewhere.contains(&format!("start it again on its machine, here: {command} | if its data is lost")),
+        "{elsewhere}"
+    );
+    assert!(elsewhere.ends_with(&format!(": {command} --join 127.0.0.1:8080 --replace")), "{elsewhere}");
     let unknown = advice_after(|member| member.start = None);
     assert!(unknown.contains("`ios serve --id 1 --config FILE --data DIRECTORY`"), "{unknown}");
     assert!(unknown.contains("--id 1 --config FILE --data DIRECTORY --join 127.0.0.1:8080 --replace`"), "{unknown}");
@@ -270,7 +398,7 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
         (start.is_blank, start.launch.start) = (true, "systemctl restart ios".to_owned());
     });
     assert!(
-        service.contains(": systemctl restart ios && ios member replace 1 --timeout 10m --endpoints 127.0.0.1:8081"),
+        service.contains(": systemctl restart ios; ios member replace 1 --timeout 10m --endpoints 127.0.0.1:8081"),
         "{service}"
     );
     assert!(!service.contains("ios serve"), "`ios serve` would run as root, beside the service: {service}");
@@ -283,7 +411,7 @@ fn advice_for_a_member_missing_during_bootstrap_is_to_run_init() {
     let bootstrap = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
     let mut members = [member(0, bootstrap), silent(1)];
     members[1].start = None;
-    let advice = diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap().advice();
+    let advice = all_steps(diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap());
     assert!(advice.contains("`ios init --id 1 ") && !advice.contains("--join"), "{advice}");
 }
 

@@ -1,24 +1,41 @@
 //! Formats a finding as a paragraph for people, or as one line for scripts.
 
-use super::Finding;
+use super::{Finding, LastResort};
 use crate::members::PolledMember;
 use iosdb_core::Span;
 
-impl Finding {
-    /// Several lines for people: the member, the problem, the next step and its commands.
-    pub fn paragraph(&self, members: &[PolledMember]) -> String {
-        let mut text = format!(
-            "{:<7}  {}: {}\n         {}",
-            self.urgency(),
-            self.subject(members),
-            self.description,
-            self.next_step
-        );
-        if !self.commands.is_empty() {
-            text.push(':');
+/// Lists the last resorts of all `findings`, for people. It belongs after the paragraphs of all findings. The recovery
+/// of the whole cluster can lose the most, so it comes last.
+pub fn last_resorts_section(findings: &[Finding], members: &[PolledMember]) -> Option<String> {
+    let mut findings: Vec<&Finding> = findings.iter().collect();
+    findings.sort_by_key(|finding| finding.member.is_none());
+    let mut steps = String::new();
+    for finding in findings {
+        for LastResort { text, commands } in &finding.last_resorts {
+            steps += &format_step(&format!("{}: {text}", finding.subject(members)), commands);
         }
-        self.commands.iter().for_each(|command| text += &format!("\n           {command}"));
-        text
+    }
+    (!steps.is_empty()).then(|| format!("LAST RESORT, only if the steps above cannot help. This can lose data.{steps}"))
+}
+
+/// An indented sentence on a new line, with its commands below it.
+fn format_step(sentence: &str, commands: &[String]) -> String {
+    let mut text = format!("\n         {sentence}");
+    if !commands.is_empty() {
+        text.push(':');
+    }
+    for command in commands {
+        text += &format!("\n           {command}");
+    }
+    text
+}
+
+impl Finding {
+    /// Several lines for people: the member, the problem, the next step and its commands. The last resorts are in
+    /// [`last_resorts_section`].
+    pub fn paragraph(&self, members: &[PolledMember]) -> String {
+        let heading = format!("{:<7}  {}: {}", self.urgency(), self.subject(members), self.description);
+        heading + &format_step(&self.next_step, &self.commands)
     }
 
     /// One line for scripts.
@@ -26,13 +43,16 @@ impl Finding {
         format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.description, self.advice())
     }
 
-    /// The next step with its commands, in one line.
+    /// The next step with its commands, in one line. A line cannot set a last resort apart, so it only refers to it.
     pub fn advice(&self) -> String {
-        if self.commands.is_empty() {
-            self.next_step.clone()
-        } else {
-            format!("{}: {}", self.next_step, self.commands.join("; "))
+        let mut text = self.next_step.clone();
+        if !self.last_resorts.is_empty() {
+            text += " (`ios doctor` also lists a last resort)";
         }
+        if !self.commands.is_empty() {
+            text += &format!(": {}", self.commands.join("; "));
+        }
+        text
     }
 
     /// The label of the finding: `error` for a current problem, and `warning` for a future one.

@@ -104,13 +104,15 @@ fn replacement_advice(
         None => ("", format!("{} --join {endpoint} --replace", command.text()?)),
     };
     let data = absolute_text(command.data)?;
-    let stop = systemctl("stop").map(|stop| stop + " && ").unwrap_or_default();
-    let line = match leftovers {
-        Leftovers::Nothing => join_command,
-        Leftovers::Files => format!("{stop}{} && {join_command}", move_aside(&data)),
-    };
+    let mut commands = Vec::new();
+    if matches!(leftovers, Leftovers::Files) {
+        commands.extend(systemctl("stop"));
+        commands.push(move_aside(&data));
+    }
+    commands.push(join_command);
     Some(format!(
-        "\nIf the data of this member is lost for good, an empty directory can take its place{condition}:\n  {line}"
+        "\nIf the data of this member is lost for good, an empty directory can take its place{condition}:\n  {}",
+        commands.join("\n  ")
     ))
 }
 

@@ -100,8 +100,24 @@ function memberTable(members) {
   ]);
 }
 
+const subject = (node) => (node === null ? "Cluster" : `n${node}`);
+
+/** The steps that can lose data. They stay folded until the operator asks, and a recovery of the cluster is last. */
+function lastResorts(findings, fold) {
+  const ofMembers = findings.filter(({ node }) => node !== null);
+  const ofCluster = findings.filter(({ node }) => node === null);
+  const steps = [...ofMembers, ...ofCluster].flatMap(({ node, last_resorts }) =>
+    last_resorts.map(({ text, commands }) =>
+      notice("warn", subject(node), h("p", prose(sentence(text))), commands.map(command)),
+    ),
+  );
+  if (!steps.length) return null;
+  const title = "Last resort, only if the steps above cannot help. This can lose data.";
+  return h("details.last-resorts", { open: fold.isOpen }, h("summary", { onclick: fold.toggle }, title), steps);
+}
+
 function finding({ node, now, what, next_step, commands }) {
-  const title = prose(`${node === null ? "Cluster" : `n${node}`}: ${what}`);
+  const title = prose(`${subject(node)}: ${what}`);
   return notice(now ? "bad" : "warn", title, h("p", prose(sentence(next_step))), commands.map(command));
 }
 
@@ -146,14 +162,24 @@ export function overview(view, _, caller) {
       view.redraw();
     },
   };
+  // Each refresh redraws the page, so the browser cannot keep this state itself.
+  const fold = {
+    isOpen: false,
+    toggle(event) {
+      event.preventDefault();
+      fold.isOpen = !fold.isOpen;
+      view.redraw();
+    },
+  };
   const draw = (state) => {
     const { members, findings, revision } = state;
     const versions = [...new Set(members.flatMap((member) => member.version ?? []))].join(", ");
     const facts = muted(`version ${versions} · revision ${revision}`);
+    const steps = h("div.findings", findings.map(finding), lastResorts(findings, fold));
     return [
       figures(state),
       card("Members", facts, h("div.members", picture(members), memberTable(members))),
-      findings.length > 0 && card("Findings", h("code", "ios doctor"), h("div.findings", findings.map(finding))),
+      findings.length > 0 && card("Findings", h("code", "ios doctor"), steps),
       charts(state, cursor),
       certificates(members),
     ];
