@@ -184,7 +184,7 @@ impl ReplicaCluster {
                     member.turn(now, |replica, turn| replica.submit(turn, request));
                 }
                 member.turn(now, |replica, turn| {
-                    replica.end_turn(turn, &Default::default(), &|_, _| false, &|_, _| Span::ZERO)
+                    replica.end_turn(turn, &Default::default(), &|_, _| false, &|_, _| Span::ZERO, &())
                 });
             }
             self.deliver_all();

@@ -682,6 +682,7 @@ impl<S: Service> Node<S> {
                 &machine.expiries(),
                 &has_executed,
                 &execution_time,
+                machine,
             );
         }
         self.journal.flush(self.now, out);
@@ -898,7 +899,11 @@ impl<S: Service> Node<S> {
             let batch = self.replica.member.log().committed(index).expect("everything up to the commit index is here");
             let state_hash =
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
-            if !batch.is_empty() || self.machine.revision() != revision_before {
+            let has_commands = !batch.is_empty();
+            if has_commands {
+                self.replica.start_ttls(self.now, index, self.machine.log_time());
+            }
+            if has_commands || self.machine.revision() != revision_before {
                 self.replica.last_write = (index, self.now);
                 if self.config.options.check_replay && !self.machine.is_corrupt() {
                     self.journal.set_state(StateHash { index, hash: state_hash });

@@ -49,12 +49,14 @@ use crate::{
     message::{PeerMessage, Quarantine, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
     paxos::{Paxos, Proposal},
+    service::Lifetimes,
     time::{Expiries, Span, Time},
 };
 use catch_up::CatchUp;
 use election::{Election, pace::Paces, timer::Evidence};
 use flow::{
     admission::ExecutionTime,
+    expiry_guard::ExecutionDelay,
     forwarding::Forwards,
     request_queue::{HasExecuted, RequestQueue},
 };
@@ -85,6 +87,7 @@ pub struct Replica {
     retry_at: Time,
     /// The last batch that had commands or changed the revision, and when it was executed.
     pub(crate) last_write: (Index, Time),
+    execution_delay: ExecutionDelay,
     fault: Option<Fault>,
     /// Set when this disk must never vote again. The node takes it, and stores its mark.
     pub(crate) retirement: Option<Quarantine>,
@@ -107,6 +110,7 @@ impl Replica {
         let (incarnation, lost_through) = (recovered.identity.incarnation, recovered.lost_through);
         let paxos = Paxos::restart(recovered, history, epoch_config, ticket);
         let votes = RecoveredVotes { promised: paxos.promised(), last: paxos.log().last().max(lost_through) };
+        let last_stored = paxos.log().last();
         let options = &config.options;
         let member = Member {
             id: config.node,
@@ -130,6 +134,7 @@ impl Replica {
             replication: Replication::default(),
             retry_at: now,
             last_write: (Index::ZERO, now),
+            execution_delay: ExecutionDelay::new(last_stored),
             witness: Witness::new(votes),
             fault: None,
             retirement: None,
@@ -344,10 +349,11 @@ impl Replica {
         expiries: &Expiries,
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
+        lifetimes: &dyn Lifetimes,
     ) {
         self.forwards.forward_queued(turn, &self.member, has_executed);
         self.reads.request_read_index(turn, &self.member);
-        self.propose_ready(turn, expiries, has_executed, execution_time);
+        self.propose_ready(turn, expiries, has_executed, execution_time, lifetimes);
         if self.replication.wants_to_announce() {
             self.replication.announce_chosen(turn, &self.member);
         }

@@ -224,6 +224,19 @@ pub trait Timed {
     fn next_expiry(&self) -> Option<Time> {
         None
     }
+
+    /// The shortest time to live that a write may start or renew; `None` if it sets no expiry. The leader asks when it
+    /// proposes the write, and makes sure that this time counts from the commit. A service that cannot tell before the
+    /// execution returns `assumed`. The request's bytes may be malformed.
+    fn shortest_ttl(&self, _request: &[u8], _assumed: Span) -> Option<Span> {
+        None
+    }
+
+    /// The earliest expiry later than `after` that an [urgent](Costs::is_urgent) write would postpone. The leader does
+    /// not let log time reach it while the write is queued.
+    fn renewed_expiry(&self, _request: &[u8], _after: Time) -> Option<Time> {
+        None
+    }
 }
 
 /// Checks of the state in memory against its own hashes and indexes.

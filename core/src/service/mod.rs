@@ -26,7 +26,9 @@ pub(crate) mod tape;
 pub use backup_filter::{BackupFilter, KeptParts};
 pub use capture::{Capture, Captured};
 pub use features::{Activity, Costs, Integrity, Rights, Timed, Watchable};
-pub use session::{CommandResult, IN_FLIGHT_MAX, Machine, SnapshotPart, StampFilter, classify_snapshot_part};
+pub use session::{
+    CommandResult, IN_FLIGHT_MAX, Lifetimes, Machine, SnapshotPart, StampFilter, classify_snapshot_part,
+};
 pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
 pub use sweep::{Scrubbed, Sweep};
 

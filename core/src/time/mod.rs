@@ -28,6 +28,14 @@ pub struct Expiries {
     pub service: Option<Time>,
 }
 
+impl Expiries {
+    /// Nothing expires before this log time.
+    #[inline]
+    pub fn next(&self) -> Time {
+        Time::earlier(self.session, self.service).unwrap_or(Time::NEVER)
+    }
+}
+
 impl Time {
     pub const ZERO: Time = Time(0);
     /// Later than any deadline.

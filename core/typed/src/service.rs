@@ -379,6 +379,11 @@ impl<M: StateMachine> Timed for Typed<M> {
     fn next_expiry(&self) -> Option<Time> {
         self.deadline.map(|deadline| deadline.max(self.pause_end))
     }
+
+    /// Any command may set a deadline.
+    fn shortest_ttl(&self, _request: &[u8], assumed: Span) -> Option<Span> {
+        Some(assumed)
+    }
 }
 
 impl<M> Rights for Typed<M> {}

@@ -84,6 +84,8 @@ oracles! {
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
     Lock = "lock", "A lock has one holder, and no write of an earlier holder comes late.",
+    /// The time is real time, and counts from when a member first knew that the grant or refresh was committed.
+    Lease = "lease", "A lease or a session lasts for its full TTL after its refresh is committed.",
     /// An undo writes only the earlier state of the keys that it reverts, never overwrites a newer change, and reports
     /// correctly which keys it has written.
     Undo = "undo", "An undo restores the earlier state, and overwrites no newer change.",

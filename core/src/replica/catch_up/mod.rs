@@ -332,6 +332,7 @@ impl Replica {
         }
         let old_commit_index = self.member.commit_index();
         for (index, batch) in &entries {
+            let was_committed = *index <= old_commit_index || self.member.log().committed(*index).is_some();
             if self.member.log().is_within_gap(*index, self.member.options.limits.log_gap_entries)
                 && let Err(Diverged) = self.member.paxos.fetch(turn, *index, batch)
             {
@@ -339,6 +340,9 @@ impl Replica {
                     self.retire(Quarantine::Forked);
                 }
                 break;
+            }
+            if !was_committed && self.member.log().committed(*index).is_some() {
+                self.execution_delay.fetched(*index);
             }
         }
         if let Some((view, commit_index)) = leading.as_deref().copied()

@@ -316,6 +316,17 @@ impl Backlog {
         Time::earlier(self.urgent_since, self.ordinary_since)
     }
 
+    /// The arrival time of the oldest urgent command.
+    #[inline]
+    pub(super) fn urgent_since(&self) -> Option<Time> {
+        self.urgent_since
+    }
+
+    /// The urgent commands with their times of arrival.
+    pub(super) fn urgent_commands(&self) -> impl Iterator<Item = (Time, &Command)> {
+        self.urgent.iter().map(|queued| (queued.arrived, &queued.request.command))
+    }
+
     /// Whether the oldest ordinary command has waited longer than the target delay of the send window.
     #[inline]
     pub(crate) fn is_congested(&self, now: Time) -> bool {

@@ -16,6 +16,9 @@
 //! No step is longer than the time that has passed. So log time may lag behind real time, which is always safe, and
 //! runs ahead of it only by the drift of the clocks.
 //!
+//! Log time also waits before an expiry, so that a TTL counts from the commit of its refresh: see
+//! [`expiry_guard`](super::expiry_guard).
+//!
 //! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
 //! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
 //!
@@ -27,8 +30,12 @@
 //!   [`tick_interval`]. After a leader's first tick, it is also at most half of its time in office. So a lease ends
 //!   even if leaders change all the time.
 
+use super::expiry_guard::ExpiryGuard;
 use crate::{
+    batch::{Batch, Command},
+    ids::Index,
     options::Options,
+    service::Lifetimes,
     time::{Expiries, Span, Time},
 };
 
@@ -56,6 +63,9 @@ pub(crate) struct LogClock {
     start: Time,
     /// The log time after the last step, and the local time of that step.
     reading: (Time, Time),
+    /// The part of the current step that does not count, because log time has had to wait before an expiry.
+    waited: Span,
+    pub(super) guard: ExpiryGuard,
     last_stamp: Time,
     /// The longest step while commits are quick.
     quick_step_max: Span,
@@ -77,11 +87,12 @@ impl LogClock {
 
     pub(crate) fn read(&self, now: Time) -> Time {
         let (last, at) = self.reading;
-        last + now.since(at).min(self.step_max())
+        last + now.since(at).min(self.step_max()) - self.waited
     }
 
     pub(crate) fn advance(&mut self, now: Time) {
         self.reading = (self.read(now), now);
+        self.waited = Span::ZERO;
     }
 
     /// Takes the step for a commit. Its latency changes only later steps, so log time never goes back.
@@ -95,20 +106,53 @@ impl LogClock {
         }
     }
 
+    /// Sets the clock back as far as necessary, so that a stamp issued now expires nothing too early. `queued` yields
+    /// the urgent commands that are not proposed yet, with their times of arrival.
+    pub(super) fn wait_before_expiry<'q>(
+        &mut self,
+        now: Time,
+        expiries: &Expiries,
+        queued: impl Iterator<Item = (Time, &'q Command)>,
+        lifetimes: &dyn Lifetimes,
+    ) {
+        let reading = self.read(now);
+        let mut allowed = reading.min(self.guard.limit(now, expiries.next())).max(self.last_stamp);
+        if allowed >= expiries.next() {
+            allowed = self.guard.defer_for_queued(now, self.last_stamp, allowed, queued, lifetimes);
+        }
+        self.waited = self.waited + reading.since(allowed);
+        self.guard.stamped(allowed);
+    }
+
     /// Issues log time for a batch proposed now.
     pub(crate) fn stamp(&mut self, now: Time) -> Time {
         self.last_stamp = self.read(now);
         self.last_stamp
     }
 
+    /// Records the expiries that the batch with the last stamp can set.
+    pub(super) fn proposed(&mut self, index: Index, batch: &Batch, lifetimes: &dyn Lifetimes) {
+        // A TTL may be unknown because an earlier batch sets it. Assuming less than one step would slow log time down.
+        let assumed = self.guard.shortest_proposed_ttl().unwrap_or(Span::FOREVER).min(self.step_max());
+        if let Some(ttl) = lifetimes.shortest_ttl(batch, assumed) {
+            self.guard.proposed(index, self.last_stamp, ttl);
+        }
+    }
+
     /// The local time of the next tick; `None` if none is needed in this step, or if a batch in flight does its job.
     #[inline]
-    pub(super) fn tick_at(&self, &Expiries { log_time, session, service }: &Expiries) -> Option<Time> {
+    pub(super) fn tick_at(&self, expiries: &Expiries) -> Option<Time> {
+        let &Expiries { log_time, session, service } = expiries;
         let time_in_office = log_time.since(self.start).max(FIRST_INTERVAL);
         let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
         let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
         let (last, at) = self.reading;
-        (self.last_stamp < target).then(|| at + target.since(last)).filter(|_| target <= last + self.step_max())
+        let step = (target + self.waited).since(last);
+        if self.last_stamp >= target || step > self.step_max() {
+            return None;
+        }
+        let allowed_at = self.guard.allows_at(target, expiries.next())?;
+        Some(allowed_at.max(at + step))
     }
 }
 

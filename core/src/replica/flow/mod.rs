@@ -6,12 +6,14 @@
 
 pub mod admission;
 mod batch_delay;
+pub(super) mod expiry_guard;
 pub(super) mod forwarding;
 pub mod log_clock;
 pub mod request_queue;
 
 use super::{
     Replica,
+    leader::Leader,
     member::{Member, Role},
     membership::learners::has_lagging_learner,
     turn::Turn,
@@ -21,6 +23,7 @@ use crate::{
     ids::{ConnectionId, Epoch, Index},
     interface::Note,
     message::Refusal,
+    service::Lifetimes,
     time::{
         Expiries, Time,
         unix_time::{ClusterTime, UnixTime},
@@ -28,6 +31,7 @@ use crate::{
 };
 use admission::{ExecutionTime, Request, Waiter, refuse};
 use alloc::collections::vec_deque;
+use expiry_guard::ExpiryGuard;
 use log_clock::LogClock;
 use request_queue::{BatchInputs, HasExecuted};
 
@@ -108,7 +112,7 @@ impl Replica {
         let next = self.member.paxos.next_index();
         let must_fill_index = || leader.fill_until >= next || self.member.paxos.epoch_boundary().is_some();
         let tick_due = || {
-            must_fill_index() || leader.has_stepped || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick)
+            must_fill_index() || leader.has_stepped || self.tick_at(leader, expiries).is_some_and(|tick| now >= tick)
         };
         if !self.member.paxos.has_recovered() {
             (leader.start_batch.is_some() && window_has_room(&self.member)).then_some(Next::Start)
@@ -130,6 +134,12 @@ impl Replica {
         }
     }
 
+    /// When log time needs a tick. An urgent command may hold log time back, so its own batch replaces the tick.
+    #[inline]
+    fn tick_at(&self, leader: &Leader, expiries: &Expiries) -> Option<Time> {
+        leader.clock.tick_at(expiries).filter(|_| self.requests.backlog.urgent_since().is_none())
+    }
+
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
     fn batch_ready_at(&self, now: Time) -> Option<Time> {
@@ -147,7 +157,7 @@ impl Replica {
         if !self.member.paxos.has_recovered() || !window_has_room(&self.member) {
             return None;
         }
-        Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(now))
+        Time::earlier(self.tick_at(leader, expiries), self.batch_ready_at(now))
     }
 
     /// Proposes everything that is ready, as far as the window allows.
@@ -157,9 +167,12 @@ impl Replica {
         expiries: &Expiries,
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
+        lifetimes: &dyn Lifetimes,
     ) {
         self.requests.backlog.expire_front(turn);
         while let Some(next) = self.next_proposal(turn.now, expiries) {
+            let queued = self.requests.backlog.urgent_commands();
+            self.member.role.leader_mut().clock.wait_before_expiry(turn.now, expiries, queued, lifetimes);
             match next {
                 Next::Start => {
                     let start = self.member.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
@@ -176,7 +189,7 @@ impl Replica {
                         self.member.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
                     self.propose(turn, change, None);
                 }
-                Next::Queued => self.propose_queued(turn, has_executed, execution_time),
+                Next::Queued => self.propose_queued(turn, has_executed, execution_time, lifetimes),
                 Next::Tick => {
                     let leader = self.member.role.leader_mut();
                     let tick = BatchBuilder::default().finish(leader.stamp(turn.now));
@@ -186,7 +199,13 @@ impl Replica {
         }
     }
 
-    fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
+    fn propose_queued(
+        &mut self,
+        turn: &mut Turn,
+        has_executed: HasExecuted,
+        execution_time: ExecutionTime,
+        lifetimes: &dyn Lifetimes,
+    ) {
         let has_lagging_learner = has_lagging_learner(&self.member, turn.now);
         let leader = self.member.role.leader_mut();
         let inputs = BatchInputs {
@@ -197,6 +216,7 @@ impl Replica {
             has_lagging_learner,
         };
         let (batch, origin) = self.requests.cut(turn, &self.member.options, &inputs);
+        self.member.role.leader_mut().clock.proposed(inputs.index, &batch, lifetimes);
         self.propose(turn, batch, origin);
     }
 
@@ -220,6 +240,7 @@ impl Replica {
         let leader = self.member.role.leader_mut();
         self.member.paxos.finish_recovery();
         leader.clock = LogClock::new(log_time, turn.now, &self.member.options);
+        leader.clock.guard = ExpiryGuard::new(turn.now, log_time, &self.execution_delay);
         leader.stamp_base_index = commit_index;
         if self.member.paxos.log().history().epoch_after(commit_index).epoch > Epoch::ZERO {
             // Make sure that the epoch gets a first entry, because the operator and removed members wait for it.
@@ -228,6 +249,16 @@ impl Replica {
         let view = leader.view;
         turn.note(Note::WindowOpened { view, commit_index });
         self.heartbeat_due(turn);
+    }
+
+    /// Records that the batch at `index`, which has commands, was executed at `log_time`. The TTLs that it has started
+    /// count from now.
+    #[inline]
+    pub(crate) fn start_ttls(&mut self, now: Time, index: Index, log_time: Time) {
+        self.execution_delay.executed(now, index, log_time);
+        if let Role::Leader(leader) = &mut self.member.role {
+            leader.clock.guard.executed(now, index, log_time);
+        }
     }
 
     /// The recipients of the results of the batch executed at `index`.

@@ -40,6 +40,8 @@ use bytes::Bytes;
 
 /// The longest pause for a lagging learner, as a multiple of the send window's target delay.
 const PAUSE_FACTOR_MAX: u64 = 8;
+/// How many heartbeat intervals an urgent command waits for the sync of the last batch, at most.
+const URGENT_WAIT_HEARTBEATS: u64 = 4;
 
 /// Tells whether a write has already been executed.
 pub type HasExecuted<'a> = &'a dyn Fn(SessionId, Sequence) -> bool;
@@ -348,7 +350,8 @@ impl RequestQueue {
     }
 
     /// When the next batch is ready to be proposed; `None` if it waits for an event other than a timer. A batch that is
-    /// not full waits while `waits_for_sync` is true, and then for the batching delay.
+    /// not full waits while `waits_for_sync` is true, and then for the batching delay. An urgent command waits for
+    /// the sync only briefly.
     #[inline]
     pub(super) fn ready_at(&self, options: &Options, now: Time, waits_for_sync: bool) -> Option<Time> {
         let since = self.backlog.since()?;
@@ -360,7 +363,13 @@ impl RequestQueue {
             return Some(permitted_at);
         }
         let end = self.batch_delay.end(since, self.commands_in_progress()).max(since + options.batch_interval);
-        (!waits_for_sync).then(|| permitted_at.max(end))
+        if waits_for_sync {
+            // The last batch may itself wait for an earlier sync, and this one can then share a sync with it. That
+            // matters on a slow disk, because etcd's clients abandon a lease whose refresh takes most of the TTL.
+            let urgent_since = self.backlog.urgent_since().filter(|_| self.backlog.may_send_urgent())?;
+            return Some(end.max(urgent_since + options.heartbeat.times(URGENT_WAIT_HEARTBEATS)));
+        }
+        Some(permitted_at.max(end))
     }
 }
 

@@ -42,11 +42,13 @@
 //! remaining budget is part of the replicated state, so all replicas shorten the same replies.
 
 mod counting;
+mod lifetimes;
 mod offers;
 mod replies;
 mod table;
 
 pub use counting::StampFilter;
+pub use lifetimes::Lifetimes;
 pub use replies::IN_FLIGHT_MAX;
 
 use super::{Access, ApplyContext, PREFETCH_MAX, Scrubbed, Service, capture::Captured, hash_words, word_bytes};

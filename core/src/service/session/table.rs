@@ -214,6 +214,11 @@ impl Sessions {
         self.by_id.get(&id).map(|session| &session.replies)
     }
 
+    /// The log time at which an open session expires, unless it sends another request.
+    pub fn expiry(&self, id: SessionId) -> Option<Time> {
+        self.by_id.get(&id).map(|session| session.last_active + self.ttl)
+    }
+
     /// No session expires before this log time.
     pub fn next_expiry(&self) -> Option<Time> {
         self.expiry_queue.first().map(|&(check_at, _)| check_at)

@@ -165,6 +165,15 @@ impl<'a> Operation<'a> {
         AuthRequest::decode(&mut Cursor::new(request.strip_prefix(&[AUTH])?))
     }
 
+    /// The operation of `request`, if it is of a kind that can start a TTL. Such an operation is alone in its request.
+    #[inline]
+    pub(crate) fn with_ttl_of(request: &'a [u8]) -> Option<Self> {
+        match request.first() {
+            Some(&(GRANT | REFRESH | AUTH)) => Self::decode(&mut Cursor::new(request)),
+            _ => None,
+        }
+    }
+
     /// Whether the first operation of `request` is [`Operation::Sizes`].
     #[inline]
     pub fn is_size_query(request: &[u8]) -> bool {

@@ -14,6 +14,7 @@ mod execute;
 mod history;
 mod key;
 mod leases;
+mod lifetimes;
 mod locks;
 mod quota;
 mod read;
@@ -564,6 +565,15 @@ impl Timed for Store {
         // A lease that has already expired may have to wait for the next batch, because one batch ends only a limited
         // number of leases.
         Time::earlier(self.leases.next_expiry(), self.users.next_expiry()).map(|end| end.max(self.log_time))
+    }
+
+    #[inline]
+    fn shortest_ttl(&self, request: &[u8], assumed: Span) -> Option<Span> {
+        self.ttl_of(request, assumed)
+    }
+
+    fn renewed_expiry(&self, request: &[u8], after: Time) -> Option<Time> {
+        self.expiry_renewed_by(request, after)
     }
 }
 

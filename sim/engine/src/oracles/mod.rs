@@ -25,6 +25,7 @@ pub mod health;
 mod history_check;
 mod leader_contact;
 pub mod leaks;
+mod lease_duration;
 pub mod message_budget;
 pub mod model_check;
 mod overload;
@@ -60,6 +61,7 @@ pub struct Oracles {
     pub model: model_check::ModelCheck,
     pub rights: rights::Rights,
     allowances: allowances::Allowances,
+    lease_duration: lease_duration::LeaseDuration,
     retention: retention::Retention,
     undos: undo::Undos,
     archive: archive::ArchiveCheck,
@@ -99,6 +101,7 @@ impl Oracles {
             model: model_check::ModelCheck::new(scenario, subject.is_none()),
             rights: Default::default(),
             allowances: Default::default(),
+            lease_duration: Default::default(),
             retention: Default::default(),
             undos: Default::default(),
             archive: Default::default(),
@@ -162,6 +165,7 @@ impl Oracles {
         event.earlier.model = Some(&self.model);
         keep(self.rights.observe(&event));
         keep(self.allowances.observe(&event));
+        keep(self.lease_duration.observe(&event));
         keep(self.retention.observe(&event));
         keep(self.undos.observe(&event));
         keep(self.archive.observe(&event));

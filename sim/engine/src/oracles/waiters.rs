@@ -32,6 +32,9 @@
 //! Idle time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and
 //! its disk is idle. Then the leader needs no other member for its next step. Only a transfer of leadership holds that
 //! step back, for at most one election timeout after an operator's request.
+//!
+//! The TTL of a lease counts from the execution of its refresh, and not from the log time of that batch. So a lease's
+//! time is up only when that holds for the batch that the leader has executed with the longest delay.
 
 use super::{Event, Kind, Verdict, availability::is_timely, watches::CONSUME_DELAY_MAX};
 use crate::{
@@ -40,11 +43,12 @@ use crate::{
     scenario::Scenario,
 };
 use iosdb_core::{
-    Index, NodeId, Note, Revision, Span, Time, View,
+    Index, NodeId, Note, Output, Revision, Span, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
     message::{ClientResponse, Role, Status},
     service::{Timed, Watchable},
 };
+use std::collections::BTreeMap;
 
 /// How long a leader may stay idle while it has work, in election timeouts.
 const IDLE_LEADER_TIMEOUTS: u64 = 2;
@@ -56,6 +60,8 @@ pub struct Waiters {
     paths: Vec<Path>,
     /// The leader that most recently opened its window.
     leader: Option<Leader>,
+    /// For each member, the most by which its clock was ahead of the log time of a batch that it executed.
+    execution_offsets: BTreeMap<NodeId, i128>,
 }
 
 /// The health of a client's path, and the notifications that the client has not received yet.
@@ -119,12 +125,14 @@ impl Waiters {
         Self {
             paths: vec![path; usize::from(cluster.clients)],
             leader: None,
+            execution_offsets: BTreeMap::new(),
             has_limited_resources: limits_resources(scenario),
         }
     }
 
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        self.observe_execution(event);
         match event.kind {
             Kind::Sample { .. } => self.check_waiters(event, event.now)?,
             Kind::Note { id, note } => self.on_note(id, note),
@@ -271,6 +279,29 @@ impl Waiters {
         Some((healthy_since, executed))
     }
 
+    #[inline(always)]
+    fn observe_execution(&mut self, event: &Event<'_>) {
+        match event.kind {
+            Kind::Starts(id) => _ = self.execution_offsets.remove(&id),
+            Kind::Stepped { id, local_time, outputs, .. } => {
+                for output in outputs {
+                    if let Output::Note(Note::Applied { log_time, .. }) = output {
+                        let offset = i128::from(local_time.0) - i128::from(log_time.0);
+                        let longest = self.execution_offsets.entry(id).or_insert(offset);
+                        *longest = offset.max(*longest);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The time on a member's clock by which a lease has had its full TTL, if it expires at this log time.
+    fn ttl_over_at(&self, id: NodeId, expiry: Time) -> Time {
+        let offset = self.execution_offsets.get(&id);
+        offset.and_then(|offset| u64::try_from(i128::from(expiry.0) + offset).ok()).map_or(Time::ZERO, Time)
+    }
+
     fn check_idle_leader(&mut self, event: &Event<'_>, now: Time) -> Verdict {
         let Some(leader) = self.leader else { return Ok(()) };
         let Leader { id, view, last_proposed, idle_since } = leader;
@@ -288,7 +319,10 @@ impl Waiters {
         let has_executed_all = node.applied() >= event.ghost.chosen_prefix();
         let (due_after, what) = match node.service().next_expiry() {
             _ if has_executed_all && node.epoch() < event.ghost.last_epoch() => (Span::ZERO, "its epoch had to end"),
-            Some(expiry) => (expiry.since(node.status().log_time), "a lease had to expire"),
+            Some(expiry) => {
+                let by_log_time = expiry.since(node.status().log_time);
+                (by_log_time.max(self.ttl_over_at(id, expiry).since(idle_since)), "a lease had to expire")
+            }
             None => return Ok(()),
         };
         event.count(Oracle::Wakeup);

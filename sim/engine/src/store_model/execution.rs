@@ -298,13 +298,16 @@ impl<'a> Execution<'a> {
             *next_lease_id = next_lease_id.map(|_| id.0 + 1);
         }
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
-        leases.insert(id, Lease { ttl, end: *log_time + ttl, owner: self.user, stamp: self.before.stamp });
+        leases.insert(
+            id,
+            Lease { ttl, end: *log_time + ttl, renewed_at: self.index, owner: self.user, stamp: self.before.stamp },
+        );
         Ok(tagged_numbers(7, &[id.0, ttl.0]))
     }
 
     fn refresh(&mut self, id: LeaseId) -> Span {
         let Ok(lease @ Lease { ttl, .. }) = self.lease(id) else { return Span::ZERO };
-        self.state.leases.insert(id, Lease { end: self.state.log_time + ttl, ..lease });
+        self.state.leases.insert(id, Lease { end: self.state.log_time + ttl, renewed_at: self.index, ..lease });
         ttl
     }
 

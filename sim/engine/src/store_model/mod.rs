@@ -66,6 +66,8 @@ struct Entries(Rc<Vec<Rc<Entry>>>);
 struct Lease {
     ttl: Span,
     end: Time,
+    /// The index of the batch with the grant or the latest refresh.
+    renewed_at: Index,
     owner: Option<u64>,
     stamp: ModelStamp,
 }
@@ -186,6 +188,12 @@ impl State {
     /// The log time of the lease's grant or latest refresh; `None` if the lease does not exist.
     pub fn refreshed_at(&self, lease: LeaseId) -> Option<Time> {
         self.leases.get(&lease).map(|lease| lease.end - lease.ttl)
+    }
+
+    /// The leases that expire if log time advances to `log_time`, each with its TTL and the index of its last renewal.
+    pub fn leases_expiring_by(&self, log_time: Time) -> impl Iterator<Item = (LeaseId, Span, Index)> {
+        let expiring = self.leases.iter().filter(move |(_, lease)| self.log_time < lease.end && lease.end <= log_time);
+        expiring.map(|(id, lease)| (*id, lease.ttl, lease.renewed_at))
     }
 
     fn time_until(&self, end: Time) -> Span {

@@ -275,6 +275,14 @@ impl Timed for AnyService {
     fn next_expiry(&self) -> Option<Time> {
         delegate!(self, service => service.next_expiry())
     }
+
+    fn shortest_ttl(&self, request: &[u8], assumed: Span) -> Option<Span> {
+        delegate!(self, service => service.shortest_ttl(request, assumed))
+    }
+
+    fn renewed_expiry(&self, request: &[u8], after: Time) -> Option<Time> {
+        delegate!(self, service => service.renewed_expiry(request, after))
+    }
 }
 
 impl Integrity for AnyService {

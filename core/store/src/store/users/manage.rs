@@ -198,7 +198,7 @@ impl Users {
         self.roles.get(name).ok_or(AuthError::RoleNotFound)
     }
 
-    fn token_ttl(&self) -> Span {
+    pub fn token_ttl(&self) -> Span {
         self.token_ttl.get(&()).copied().unwrap_or(DEFAULT_TOKEN_TTL)
     }
 

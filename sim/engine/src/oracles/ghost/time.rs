@@ -211,7 +211,7 @@ impl Ghost {
     }
 
     /// The most that any clock of the cluster can advance during the real time `real`.
-    fn max_clock_advance(&self, real: Span) -> Span {
+    pub fn max_clock_advance(&self, real: Span) -> Span {
         let drift = u128::from(real.0) * u128::from(self.max_drift_ppm) / 1_000_000;
         let limit = u128::from(real.0) + drift + u128::from(self.total_clock_jump.0) + u128::from(STAMP_SLACK_NANOS);
         Span(u64::try_from(limit).unwrap_or(u64::MAX))
