@@ -21,11 +21,20 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{Keys, List, Operation, encode_list};
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::{Pin, pin},
+    task::{Context, Poll},
+};
 
 /// The longest time to live that etcd grants, in seconds. Ios accepts requests up to the same limit, but shortens the
 /// granted TTL to at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
-
+/// How long a keep-alive waits for the refresh before it on the same stream.
+const REFRESH_OVERLAP_DELAY: Span = Span::millis(250);
+/// The most refreshes that one stream has in flight.
+const REFRESHES_IN_FLIGHT_MAX: usize = 16;
 /// The TTL that a keep-alive stream assumes until it has seen a shorter one.
 const UNKNOWN_TTL: Span = Span::secs(15);
 
@@ -57,35 +66,80 @@ pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevo
     Ok(LeaseRevokeResponse { header: call.header(revision) })
 }
 
-/// Answers keep-alives in order. All buffered keep-alives are batched into one request. An unknown lease gets a TTL of
-/// 0, not an error.
+type RefreshResult = Result<(Revision, Bytes), Error>;
+
+/// A batch of keep-alives that is being executed.
+struct Refresh<'c> {
+    ids: Vec<i64>,
+    execution: Pin<Box<dyn Future<Output = RefreshResult> + 'c>>,
+    result: Option<RefreshResult>,
+}
+
+impl<'c> Refresh<'c> {
+    /// `patience` is how long the refresh may take while the member is unavailable.
+    fn new(call: &'c Call, ids: Vec<i64>, patience: Span) -> Self {
+        let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
+        let payload = request(Operation::Refresh { leases: List::new(&leases) });
+        let execution = call.give_up_if_unavailable(patience, call.execute_urgently(ExecutionMode::Write, payload));
+        Self { ids, execution: Box::pin(execution), result: None }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) {
+        if self.result.is_none()
+            && let Poll::Ready(result) = self.execution.as_mut().poll(context)
+        {
+            self.result = Some(result);
+        }
+    }
+}
+
+/// Responds to keep-alives in order. An unknown lease gets a TTL of 0, not an error.
+///
+/// The keep-alives that arrive during one refresh are batched into the next. However, a client uses one stream for all
+/// its leases, and one lease must not expire while it waits for the slow commit of another. So slow refreshes overlap.
 ///
 /// A member that lags still forwards keep-alives, because its client may have no other endpoint. However, if the
 /// response takes a third of the TTL, the stream ends, so that the client can renew its lease elsewhere in time.
 pub async fn keep_alive(call: &Call) -> Result<(), Error> {
+    let mut in_flight: VecDeque<Refresh<'_>> = VecDeque::new();
+    let mut waiting = Vec::new();
     let mut shortest_ttl = UNKNOWN_TTL;
-    while let Some(first) = call.message().await {
-        let mut ids = vec![decode::<LeaseKeepAliveRequest>(first)?.id];
-        while !call.record_limit("refresh_batch_max", ids.len() >= call.limits().refresh_batch_max)
+    loop {
+        call.allow_rejection();
+        if in_flight.is_empty() && waiting.is_empty() {
+            let Some(first) = call.message().await else { return Ok(()) };
+            waiting.push(decode::<LeaseKeepAliveRequest>(first)?.id);
+        }
+        while !call.record_limit("refresh_batch_max", waiting.len() >= call.limits().refresh_batch_max)
             && let Some(message) = call.buffered_message()
         {
-            ids.push(decode::<LeaseKeepAliveRequest>(message)?.id);
+            waiting.push(decode::<LeaseKeepAliveRequest>(message)?.id);
         }
-        let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
-        let payload = request(Operation::Refresh { leases: List::new(&leases) });
-        call.allow_rejection();
-        let refresh = call.execute_urgently(ExecutionMode::Write, payload);
-        let (revision, reply) = call.give_up_if_unavailable(Span(shortest_ttl.0 / 3), refresh).await?;
-        let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
-        let header = call.header(revision);
-        for (id, ttl) in ids.into_iter().zip(ttls.items()) {
-            if ttl > Span::ZERO {
-                shortest_ttl = shortest_ttl.min(ttl);
+        // A client repeats a keep-alive until it gets a response. Those repetitions would only add load.
+        let last_sent = in_flight.back().and_then(|refresh| refresh.ids.last());
+        if in_flight.len() < REFRESHES_IN_FLIGHT_MAX && waiting.iter().any(|id| Some(id) != last_sent) {
+            in_flight.push_back(Refresh::new(call, std::mem::take(&mut waiting), Span(shortest_ttl.0 / 3)));
+        }
+        let mut pause = pin!(call.sleep(REFRESH_OVERLAP_DELAY));
+        poll_fn(|context| {
+            in_flight.iter_mut().for_each(|refresh| refresh.poll(context));
+            if in_flight[0].result.is_some() { Poll::Ready(()) } else { pause.as_mut().poll(context) }
+        })
+        .await;
+        if let Some(Refresh { ids, result: Some(result), .. }) =
+            in_flight.pop_front_if(|oldest| oldest.result.is_some())
+        {
+            let (revision, reply) = result?;
+            let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
+            let header = call.header(revision);
+            for (id, ttl) in ids.into_iter().zip(ttls.items()) {
+                if ttl > Span::ZERO {
+                    shortest_ttl = shortest_ttl.min(ttl);
+                }
+                call.send(&LeaseKeepAliveResponse { header, id, ttl: seconds(ttl) }).await;
             }
-            call.send(&LeaseKeepAliveResponse { header, id, ttl: seconds(ttl) }).await;
         }
     }
-    Ok(())
 }
 
 /// As in etcd, an unknown lease has a TTL of -1.

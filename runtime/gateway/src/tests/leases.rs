@@ -80,6 +80,32 @@ fn keep_alive_of_an_expired_lease_returns_ttl_zero() {
 }
 
 #[test]
+fn keep_alive_does_not_wait_for_the_slow_refresh_of_another_lease() {
+    let mut world = World::new();
+    (1..=20).for_each(|id| assert!(grant(&mut world, 60, id).is_ok()));
+    let mut stream = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
+    // Opens the session for urgent requests.
+    stream.send(&LeaseKeepAliveRequest { id: 1 });
+    assert!(stream.next::<LeaseKeepAliveResponse>(&mut world).is_some());
+    world.stalled_requests = Some(Vec::new());
+    let ids: Vec<i64> = [1].into_iter().chain(1..=20).collect();
+    let mut in_flight = Vec::new();
+    for id in &ids {
+        stream.send(&LeaseKeepAliveRequest { id: *id });
+        assert_eq!(stream.next::<LeaseKeepAliveResponse>(&mut world), None);
+        world.wait(Span::millis(300));
+        in_flight.push(world.stalled_requests.as_ref().unwrap().len());
+    }
+    assert_eq!(in_flight[..4], [1, 1, 2, 3], "only a repeated keep-alive waits");
+    assert_eq!(in_flight.last(), Some(&16));
+    for (connection, request) in world.stalled_requests.take().unwrap().into_iter().rev() {
+        world.handle(connection, request);
+    }
+    let responses = std::iter::from_fn(|| stream.next::<LeaseKeepAliveResponse>(&mut world));
+    assert_eq!(responses.map(|response| response.id).collect::<Vec<_>>(), ids);
+}
+
+#[test]
 fn long_list_of_leases_is_read_in_pages() {
     let mut world = World::new();
     // A reply has room for eight ids.
