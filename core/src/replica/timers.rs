@@ -70,6 +70,7 @@ impl Replica {
             self.requests.backlog.expire(turn);
             self.forwards.time_out(turn, &self.member);
             self.catch_up.retry_snapshot(turn, &self.member);
+            self.catch_up.search_snapshot_source(turn, &self.member);
             self.catch_up.retry_fetch(turn, &self.member);
             self.set_own_repair_target(turn);
             self.reads.retry_quorum_reads(turn, &self.member);

@@ -7,6 +7,7 @@
 //! An answer has the size of a [pipeline](crate::flow_control::pipeline). If it is overdue, the replica asks another
 //! peer, and takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked
 //! again only once a [probe](probes) has shown that its answer is lost, so no link carries an answer twice.
+//! A peer that responds, but slowly, is [replaced](sources) by a much faster one.
 
 pub(super) mod compaction;
 pub mod eviction;
@@ -14,6 +15,7 @@ mod omitted;
 mod probes;
 mod retention;
 pub mod snapshot;
+mod sources;
 
 use super::{
     Replica,
@@ -37,6 +39,7 @@ use omitted::Omitted;
 use probes::BulkTransfers;
 use retention::Retention;
 use snapshot::{Snapshots, offer_snapshot};
+use sources::FetchSearch;
 
 /// How long the ring skips a member that was slow to report that it has nothing, in election timeouts.
 const SKIP_TIMEOUTS: u64 = 16;
@@ -79,6 +82,7 @@ pub(crate) struct Fetches {
     /// An answer is overdue after this time or after the retry interval, whichever is longer. The value is twice the
     /// time that the last answer took.
     fetch_timeout: Span,
+    search: FetchSearch,
 }
 
 #[derive(Clone, Debug)]
@@ -86,6 +90,11 @@ struct Fetch {
     /// The sequence number of this request.
     counter: u64,
     at: Time,
+    /// The last requested index.
+    to: Index,
+    pieces: u8,
+    /// Set if the request is a [sample](sources): how long the current source takes for as many pieces.
+    source_time: Option<Span>,
     /// The round trip of a probe that left just before the request.
     latency: Option<Span>,
 }
@@ -120,6 +129,8 @@ impl CatchUp {
     pub(super) fn link_reset(&mut self, peer: NodeId) {
         self.bulk_transfers.remove(&peer);
         self.fetches.forget_fetch_from(peer);
+        self.fetches.search.faster.take_if(|faster| *faster == peer);
+        self.snapshots.forget_sample(peer);
     }
 
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
@@ -141,7 +152,11 @@ impl CatchUp {
             return;
         }
         let from = member.commit_index().next();
-        let to = self.last_fetchable(turn, member, last.max(from));
+        let is_usable = |faster: &NodeId| !needs_repair_target && self.idle_sources(member).contains(*faster);
+        let faster = self.fetches.search.faster.filter(is_usable);
+        // A much faster peer is worth asking even for batches that may be in flight from the leader.
+        let bypasses_leader = faster.is_some() && faster != member.followed_leader;
+        let to = if bypasses_leader { last.max(from) } else { self.last_fetchable(turn, member, last.max(from)) };
         if to < from {
             return;
         }
@@ -162,7 +177,11 @@ impl CatchUp {
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
         let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
-        let peer = if uses_ring { self.next_in_ring(member, turn.now).unwrap_or(peer) } else { peer };
+        let peer = match faster {
+            Some(faster) => faster,
+            None if uses_ring => self.next_in_ring(member, turn.now).unwrap_or(peer),
+            None => peer,
+        };
         if peer == member.id || self.fetches.unanswered.contains_key(&peer) {
             return;
         }
@@ -170,12 +189,32 @@ impl CatchUp {
             // Shows how much of the answer's delay is distance. Only that part calls for more pieces.
             self.send_probe(turn, member, peer);
         }
-        self.fetches.counter += 1;
-        self.fetches.unanswered.insert(peer, Fetch { counter: self.fetches.counter, at: turn.now, latency: None });
         self.fetches.awaited = Some(peer);
+        self.fetches.search.record_goal(member, turn.now, last);
         turn.note(Note::Fetching { from, to });
+        self.send_fetch(turn, member, peer, to, pieces, None);
+    }
+
+    /// Requests the batches from the commit index up to `to`. `source_time` is set for a sample.
+    fn send_fetch(
+        &mut self,
+        turn: &mut Turn,
+        member: &Member,
+        peer: NodeId,
+        to: Index,
+        pieces: u8,
+        source_time: Option<Span>,
+    ) {
+        let message = self.new_fetch(member, to, pieces);
+        let fetch = Fetch { counter: self.fetches.counter, at: turn.now, to, pieces, source_time, latency: None };
+        self.fetches.unanswered.insert(peer, fetch);
+        turn.send_to(peer, message);
+    }
+
+    fn new_fetch(&mut self, member: &Member, to: Index, pieces: u8) -> PeerMessage {
+        self.fetches.counter += 1;
         let nonce = (member.incarnation, self.fetches.counter);
-        turn.send_to(peer, PeerMessage::Fetch { nonce, from, to, pieces, prefix: member.log().prefix() });
+        PeerMessage::Fetch { nonce, from: member.commit_index().next(), to, pieces, prefix: member.log().prefix() }
     }
 
     /// The peers to ask that owe no answer.
@@ -204,6 +243,7 @@ impl CatchUp {
     /// Called when `node` returned no entries, or did not answer. The next request goes to the next member in the ring.
     fn advance_ring(&mut self, member: &Member, node: NodeId) {
         self.fetches.ring_position = fetch_step(member, node);
+        self.fetches.search.faster.take_if(|faster| *faster == node);
     }
 
     /// Ends the fetch from `peer` if a probe has shown that its answer is lost. Returns whether it did.
@@ -244,6 +284,7 @@ impl CatchUp {
         {
             self.fetch_if_missing(turn, member, peer);
         }
+        self.sample_batches(turn, member);
         self.fetches.has_reload_failed = false;
     }
 
@@ -326,6 +367,11 @@ impl Replica {
         };
         let (was_awaited, expected, latency) =
             (*awaited == Some(from), *fetch_timeout, fetch.latency.unwrap_or(Span::ZERO));
+        if self.catch_up.is_sampling_batches_of(from)
+            && !self.catch_up.judge_sample(&self.member, turn.now, from, !entries.is_empty())
+        {
+            return turn.ignore(Ignored::Duplicate);
+        }
         let round_trip = self.catch_up.fetch_answered(&self.member, turn.now, from).expect("checked above");
         if entries.iter().any(|(index, batch)| self.member.paxos.is_overtaken_by(*index, batch.digest())) {
             self.become_follower(turn, StepDown::Overtaken);

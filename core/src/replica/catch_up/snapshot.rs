@@ -37,9 +37,14 @@
 //! The receiver asks for [several](crate::flow_control::pipeline) blocks at once, while its disk writes the earlier
 //! ones. It asks for a block again only once a [probe](super::probes) has shown that the block is lost. If the transfer
 //! *stalls*, the receiver asks other peers too. One that offers an identical snapshot continues at the missing block.
-//! The sender [keeps](super::retention) its snapshot and its log meanwhile.
+//! The sender [keeps](super::retention) its snapshot and its log meanwhile. A sender that is merely slow is
+//! [replaced](super::sources) by a much faster one.
 
-use super::{CatchUp, fetch_sources, next_after, transfer_bytes_max};
+use super::{
+    CatchUp, fetch_sources, next_after,
+    sources::{Decision, SnapshotSearch},
+    transfer_bytes_max,
+};
 use crate::{
     flow_control::pipeline::{PIECES_MAX, Pipeline},
     history::ConfigurationHistory,
@@ -59,6 +64,7 @@ use crate::{
 use alloc::{
     boxed::Box,
     collections::{BTreeMap, VecDeque},
+    vec::Vec,
 };
 use bytes::Bytes;
 
@@ -88,6 +94,7 @@ struct Receiving {
     /// Since when the receiver has waited for the sender, and not for its own disk.
     waiting_since: Time,
     is_stalled: bool,
+    search: SnapshotSearch,
 }
 
 #[derive(Clone, Debug)]
@@ -98,9 +105,17 @@ enum Block {
 }
 
 impl Receiving {
-    fn new(meta: SnapshotMeta, from: NodeId, next: u64, now: Time) -> Self {
+    fn new(meta: SnapshotMeta, from: NodeId, next: u64, now: Time, search: SnapshotSearch) -> Self {
         let (requested, pipeline) = (VecDeque::new(), Pipeline::default());
-        Self { meta, from, next, requested, pipeline, waiting_since: now, is_stalled: false }
+        Self { meta, from, next, requested, pipeline, waiting_since: now, is_stalled: false, search }
+    }
+}
+
+impl Snapshots {
+    pub(super) fn forget_sample(&mut self, peer: NodeId) {
+        if let Some(receiving) = &mut self.receiving {
+            receiving.search.forget(peer);
+        }
     }
 }
 
@@ -149,6 +164,63 @@ impl CatchUp {
         }
     }
 
+    /// Samples other peers while the transfer is slow, and switches to one that is much faster.
+    pub(crate) fn search_snapshot_source(&mut self, turn: &mut Turn, member: &Member) {
+        let Some(receiving) = self.snapshots.receiving.as_ref().filter(|receiving| !receiving.is_stalled) else {
+            return;
+        };
+        let samples: Vec<(NodeId, Time)> = receiving.search.samples_in_flight().collect();
+        for (peer, requested_at) in samples {
+            if requested_at < self.drained_before(peer) {
+                self.snapshots.forget_sample(peer);
+            } else {
+                self.probe(turn, member, peer);
+            }
+        }
+        let Some(Receiving { meta, from, next, search, .. }) = &mut self.snapshots.receiving else { return };
+        match search.decide(member, turn.now, meta, meta.blocks() - *next, fetch_sources(member).without(*from)) {
+            Decision::Sample(peer) if member.paxos.has_lost_state() => {
+                turn.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
+            }
+            Decision::Sample(peer) => {
+                // A fetch of zero pieces asks for a snapshot.
+                turn.send_to(peer, self.new_fetch(member, member.commit_index().next(), 0));
+            }
+            Decision::Switch(peer, offered)
+                if can_use(member, &offered) && can_begin_snapshot(turn) && !member.paxos.is_leader() =>
+            {
+                let search = search.after_switch(member, turn.now);
+                self.fetches.search.faster = Some(peer);
+                self.receive_from(turn, member, peer, offered, search);
+            }
+            Decision::Switch(..) | Decision::Continue => {}
+        }
+    }
+
+    /// Makes `from` the sender. If its snapshot is the one that is arriving, the transfer continues where it is.
+    fn receive_from(
+        &mut self,
+        turn: &mut Turn,
+        member: &Member,
+        from: NodeId,
+        meta: SnapshotMeta,
+        search: SnapshotSearch,
+    ) {
+        match &mut self.snapshots.receiving {
+            Some(it) if (it.meta, it.from) == (meta, from) => (it.waiting_since, it.is_stalled) = (turn.now, false),
+            Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, turn.now, search),
+            _ => {
+                turn.journal.draft_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, turn.out);
+                self.begin_snapshot(member);
+                self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
+                self.snapshots.receiving = Some(Receiving::new(meta, from, 0, turn.now, search));
+            }
+        }
+        let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
+        turn.note(Note::Receiving { from, index: meta.index, number });
+        self.continue_receiving(turn, member);
+    }
+
     /// Keeps the disk and the link busy. Aborts a transfer that is no longer needed.
     #[inline]
     pub fn continue_receiving(&mut self, turn: &mut Turn, member: &Member) {
@@ -166,7 +238,8 @@ impl CatchUp {
     /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
     fn request_blocks(&mut self, turn: &mut Turn, member: &Member, from: NodeId, meta: SnapshotMeta) {
         let (lost_before, blocks_max) = (self.drained_before(from), transfer_bytes_max(member) / meta.block as usize);
-        let Some(Receiving { next, requested, pipeline, waiting_since, .. }) = &mut self.snapshots.receiving else {
+        let Some(Receiving { next, requested, pipeline, waiting_since, search, .. }) = &mut self.snapshots.receiving
+        else {
             return;
         };
         for (number, block) in (*next..).zip(requested.iter_mut()) {
@@ -178,6 +251,7 @@ impl CatchUp {
             }
         }
         if requested.is_empty() {
+            search.record_idle(turn.now.since(*waiting_since));
             *waiting_since = turn.now;
         }
         let room = (2 * blocks_max).saturating_sub(turn.journal.pending_blocks()).min(blocks_max);
@@ -257,6 +331,11 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         self.member.paxos.note_commit_index(meta.index);
+        if self.catch_up.is_sampling_batches_of(from) {
+            // The current source still has the batches, and the snapshot may be far larger than they are.
+            self.catch_up.judge_sample(&self.member, turn.now, from, false);
+            return turn.ignore(Ignored::Duplicate);
+        }
         self.catch_up.fetch_answered(&self.member, turn.now, from);
         if meta.index > self.member.commit_index() && self.replication.proposals().is_stalled_up_to(meta.index) {
             self.become_follower(turn, StepDown::Overtaken);
@@ -265,27 +344,19 @@ impl Replica {
         }
         // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
         // another member.
-        if !can_use(&self.member, &meta) || turn.journal.is_finalizing_snapshot() || !turn.journal.can_write_snapshots()
-        {
+        if !can_use(&self.member, &meta) || !can_begin_snapshot(turn) {
             return turn.ignore(Ignored::Duplicate);
         }
-        match &mut self.catch_up.snapshots.receiving {
+        if let Some(receiving) = self.catch_up.snapshots.receiving.as_mut().filter(|receiving| !receiving.is_stalled) {
+            if receiving.from != from && receiving.search.record_offer(turn.now, from, meta) {
+                return turn.send_to(from, PeerMessage::SnapshotAck { meta, next: 0 });
+            }
             // Only a newer snapshot of the sender interrupts a transfer that makes progress.
-            Some(it) if !it.is_stalled && (it.from != from || it.meta == meta || it.meta.index > meta.index) => {
+            if receiving.from != from || receiving.meta == meta || receiving.meta.index > meta.index {
                 return turn.ignore(Ignored::Duplicate);
             }
-            Some(it) if (it.meta, it.from) == (meta, from) => (it.waiting_since, it.is_stalled) = (turn.now, false),
-            Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, turn.now),
-            _ => {
-                turn.journal.draft_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, turn.out);
-                self.catch_up.begin_snapshot(&self.member);
-                self.catch_up.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
-                self.catch_up.snapshots.receiving = Some(Receiving::new(meta, from, 0, turn.now));
-            }
         }
-        let number = self.catch_up.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
-        turn.note(Note::Receiving { from, index: meta.index, number });
-        self.catch_up.continue_receiving(turn, &self.member);
+        self.catch_up.receive_from(turn, &self.member, from, meta, SnapshotSearch::new(&self.member, turn.now));
     }
 
     pub(crate) fn snapshot_chunk_received(
@@ -297,6 +368,9 @@ impl Replica {
         data: Bytes,
     ) {
         let Some(receiving) = &mut self.catch_up.snapshots.receiving else { return turn.ignore(Ignored::Unasked) };
+        if receiving.from != from && number == 0 && receiving.search.record_sample(&self.member, turn.now, from, meta) {
+            return;
+        }
         if receiving.meta != meta || receiving.from != from {
             return turn.ignore(Ignored::Unasked);
         }
@@ -309,6 +383,7 @@ impl Replica {
         }
         receiving.pipeline.observe(in_flight, turn.now.since(requested_at), self.member.options.heartbeat);
         receiving.requested[position] = Block::Arrived(data);
+        receiving.search.record_block();
         (receiving.waiting_since, receiving.is_stalled) = (turn.now, false);
         while let Some(Block::Arrived(data)) = receiving.requested.pop_front_if(|it| matches!(it, Block::Arrived(_))) {
             receiving.next += 1;
@@ -402,6 +477,10 @@ fn can_use(member: &Member, meta: &SnapshotMeta) -> bool {
     } else {
         meta.index > member.commit_index()
     }
+}
+
+fn can_begin_snapshot(turn: &Turn) -> bool {
+    !turn.journal.is_finalizing_snapshot() && turn.journal.can_write_snapshots()
 }
 
 /// Offers the newest snapshot to a peer that needs compacted entries.
