@@ -27,7 +27,7 @@ use crate::{
 };
 use iosdb_core::{
     Batch, Command, Digest, Index, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
-    client::{ClientNote, ClientOutput},
+    client::{ClientInput, ClientNote, ClientOutput, EndpointId},
     message::{Admin, Body, PeerMessage, Role},
 };
 use iosdb_store::recipes::End;
@@ -41,6 +41,8 @@ const SETTLE_TIMEOUTS: u64 = 2;
 const MEASURED_TIMEOUTS: u64 = 8;
 /// Without a backlog, service must resume within this many election timeouts: enough for a few election attempts.
 const RESUME_TIMEOUTS: u64 = 10;
+/// A client doubles its timeout for an address that does not respond, up to this multiple of `client_retry`.
+const CONNECT_TIMEOUT_FACTOR: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Throttle` in
 /// `core/src/replica/flow/request_queue.rs`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
@@ -87,6 +89,8 @@ pub struct Overload {
     /// The start time of the pending probe, if there is one. A probe is a write that tests whether service has resumed.
     probe_started_at: Option<Time>,
     needs_probe: bool,
+    /// The connection attempt for which the client of the probes waits, if that client tries one address at a time.
+    probe_connecting: Option<(EndpointId, Time)>,
     /// The requests that members have sent to each other, and their total size in bytes.
     requests: BTreeSet<(SessionId, Sequence)>,
     distinct_bytes: u64,
@@ -235,6 +239,9 @@ fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
 impl Overload {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        if self.applies && !event.scenario.cluster.quick_start {
+            self.observe_connecting(event);
+        }
         match event.kind {
             Kind::LoadBegan(writes) => self.observe_load(event, writes),
             Kind::RateChanged => self.observe_capacity_change(event),
@@ -328,6 +335,47 @@ impl Overload {
             && (is_throttled(from) || is_throttled(to))
         {
             self.heartbeats_late_until = self.heartbeats_late_until.max(drained_at + event.timeouts(1));
+        }
+    }
+
+    #[inline(always)]
+    fn observe_connecting(&mut self, event: &Event<'_>) {
+        match event.kind {
+            Kind::ClientStepBegins {
+                client: 0,
+                input: ClientInput::Connected { endpoint } | ClientInput::Disconnected { endpoint },
+            } => self.end_connecting(*endpoint),
+            Kind::ClientStepped { client: 0, outputs } => {
+                for output in outputs {
+                    match *output {
+                        ClientOutput::Connect { endpoint } => self.probe_connecting = Some((endpoint, event.now)),
+                        ClientOutput::Disconnect { endpoint } => self.end_connecting(endpoint),
+                        _ => {}
+                    }
+                }
+            }
+            Kind::ClientRestarted(0) => self.probe_connecting = None,
+            _ => {}
+        }
+    }
+
+    fn end_connecting(&mut self, endpoint: EndpointId) {
+        self.probe_connecting.take_if(|(pending, _)| *pending == endpoint);
+    }
+
+    /// Moves the deadline for resumption by `interval` if the probe cannot have reached the cluster in that time.
+    ///
+    /// With `quick_start=off`, a client is configured to try one address at a time. A machine without power does not
+    /// refuse a connection, so the client must wait there for its whole timeout, which does not depend on the election
+    /// timeout. This oracle blamed the cluster for that wait in seed 8823877. A default client tries the other
+    /// addresses meanwhile, and gets no extra time. Nor does a client that exceeds its timeout.
+    fn allow_for_connecting(&mut self, event: &Event<'_>, interval: Span) {
+        let timeout_max = event.scenario.cluster.client_retry.times(CONNECT_TIMEOUT_FACTOR);
+        if let Backlog::Draining { until, .. } = &mut self.backlog
+            && let Some((_, since)) = self.probe_connecting
+            && (interval..=timeout_max).contains(&event.now.since(since))
+        {
+            *until = *until + interval;
         }
     }
 
@@ -549,6 +597,7 @@ impl Overload {
         self.next_sample = self.next_sample.max(event.now - interval) + interval;
         event.count(Oracle::Stability);
         self.check_goodput(event, interval)?;
+        self.allow_for_connecting(event, interval);
         self.check_resumption(event)
     }
 

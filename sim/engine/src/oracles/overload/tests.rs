@@ -114,6 +114,23 @@ fn service_must_resume_within_a_bound_that_grows_with_the_backlog() {
 }
 
 #[test]
+fn only_a_client_that_tries_one_address_at_a_time_may_wait_for_its_connect_timeout() {
+    // The longest timeout is 16 election timeouts.
+    for (quick_start, timeouts, verdict) in [
+        ("off", RESUME_TIMEOUTS + 14, None),
+        ("off", RESUME_TIMEOUTS + 18, Some(Oracle::Resumption)),
+        ("on", RESUME_TIMEOUTS + 1, Some(Oracle::Resumption)),
+    ] {
+        let mut run = loaded();
+        run.fixture.scenario.cluster.quick_start = quick_start == "on";
+        run.fixture.scenario.cluster.client_retry = run.fixture.scenario.cluster.options.election_timeout.times(2);
+        run.emit(Kind::ClientStepped { client: 0, outputs: &[ClientOutput::Connect { endpoint: EndpointId(0) }] });
+        run.advance(timeouts, 0);
+        assert_eq!(run.violated, verdict, "quick_start={quick_start} after {timeouts} timeouts");
+    }
+}
+
+#[test]
 fn a_request_must_not_enter_the_log_twice_or_be_resent_too_often() {
     let verdict_after = |times: &[u64]| {
         let mut run = loaded();
