@@ -1,12 +1,13 @@
 //! Runs disk operations on background threads, so that the event loop never waits for the disk.
 //!
-//! There are three worker threads. Each performs one operation at a time, and wakes the event loop when that is
+//! There are four worker threads. Each performs one operation at a time, and wakes the event loop when that is
 //! done. The journal worker performs group commits. The layout worker creates and removes files and writes snapshots.
 //! They are separate because zeroing a segment takes hundreds of times as long as a group commit, and acknowledgements
-//! must not wait for the zeroing.
+//! must not wait for the zeroing. The identity worker writes the identity file. All members do that periodically, and
+//! on a slow disk the two extra syncs would delay a group commit for so long that clients abandon their leases.
 //!
 //! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
-//! operations stay in order. Only the scrubber's reads keep no order: they have the third worker to themselves.
+//! operations stay in order. Only the scrubber's reads keep no order: they have the last worker to themselves.
 //!
 //! Some errors are transient, such as a read-only file system or a lack of file descriptors. A worker retries such an
 //! operation until it succeeds. To the node this looks like a slow disk: the node acknowledges nothing meanwhile,
@@ -60,6 +61,7 @@ type Completion = (OpId, DiskResult, Option<Span>);
 /// of the identity file, one preparation of a segment, one write of a snapshot block, one removal, and a few reads.
 pub(crate) struct Disk {
     journal: Worker,
+    identity: Worker,
     layout: Worker,
     scrub: Worker,
     completions: Receiver<Completion>,
@@ -75,6 +77,7 @@ pub(crate) struct Disk {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WorkerKind {
     Journal,
+    Identity,
     Layout,
     Scrub,
 }
@@ -116,6 +119,7 @@ impl Disk {
             snapshot_write_duration,
             pending_operations: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
             journal: worker("disk")?,
+            identity: worker("disk-identity")?,
             layout: worker("disk-layout")?,
             scrub,
             watch: Watch::start(directory, files.health().clone(), waker.clone())?,
@@ -133,7 +137,7 @@ impl Disk {
 
     /// Whether the data directory accepts writes, and if not, the reason.
     pub fn storage(&self, now: Time) -> Storage {
-        let workers = [&self.journal, &self.layout];
+        let workers = [&self.journal, &self.identity, &self.layout];
         let busy_since = workers.iter().filter_map(|worker| worker.busy_since).min();
         let is_stalled =
             busy_since.is_some_and(|since| has_stalled(now, since.max(self.health.state().piece_synced_at)));
@@ -155,7 +159,8 @@ impl Disk {
         let kind = match (earlier_op, &action) {
             (_, DiskAction::Read { from_device: true, .. }) => WorkerKind::Scrub,
             (Some((_, _, worker)), _) => *worker,
-            (None, action) if is_group_commit(action) => WorkerKind::Journal,
+            (None, DiskAction::Write { file: FileId::Segment(_), .. }) => WorkerKind::Journal,
+            (None, DiskAction::Write { file: FileId::Identity, .. }) => WorkerKind::Identity,
             (None, _) => WorkerKind::Layout,
         };
         self.outstanding.push((op, file, kind));
@@ -188,6 +193,7 @@ impl Disk {
     fn worker(&mut self, kind: WorkerKind) -> &mut Worker {
         match kind {
             WorkerKind::Journal => &mut self.journal,
+            WorkerKind::Identity => &mut self.identity,
             WorkerKind::Layout => &mut self.layout,
             WorkerKind::Scrub => &mut self.scrub,
         }
@@ -203,11 +209,6 @@ impl Disk {
     pub fn expire_latency_samples(&mut self, now: Time) {
         self.times.expire(now);
     }
-}
-
-/// Whether this operation writes to a log segment or to the identity file. Clients wait for such writes.
-fn is_group_commit(action: &DiskAction) -> bool {
-    matches!(action, DiskAction::Write { file: FileId::Identity | FileId::Segment(_), .. })
 }
 
 impl Worker {
@@ -317,6 +318,22 @@ mod tests {
         assert_eq!(completions, [1, 2, 3].map(|op| (OpId(op), DiskResult::Done)));
         let bytes = std::fs::read(fixture.root.path().join("member/ios/log/00000001.seg")).unwrap();
         assert_eq!(&bytes[..4], b"now\0");
+    }
+
+    #[test]
+    fn a_group_commit_does_not_wait_for_a_write_of_the_identity() {
+        let mut fixture = fixture();
+        for (op, file) in [(1, SEGMENT), (2, FileId::Identity)] {
+            fixture.disk.submit(Time::ZERO, OpId(op), DiskAction::Create { file, size: 8, head: Bytes::new() });
+        }
+        fixture.wait_for(2);
+        let mut identity_write = write(0, b"new");
+        if let DiskAction::Write { file, .. } = &mut identity_write {
+            *file = FileId::Identity;
+        }
+        fixture.disk.submit(Time::ZERO, OpId(3), identity_write);
+        assert_eq!(fixture.disk.journal.busy_since, None);
+        assert_eq!(fixture.wait_for(1), [(OpId(3), DiskResult::Done)]);
     }
 
     #[test]
