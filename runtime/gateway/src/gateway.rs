@@ -519,13 +519,13 @@ impl Gateway {
         std::mem::take(&mut self.logins)
     }
 
-    /// Takes a job that hashes or verifies a password. The driver must run the job on another thread. No further job is
-    /// returned until the driver calls [`Gateway::finish_password_job`].
+    /// Takes a job that hashes or verifies a password. The driver must run the job on another thread. At most two jobs
+    /// run at the same time.
     pub fn take_password_job(&mut self) -> Option<PasswordJob> {
         self.calls.take_password_job()
     }
 
-    /// Reports the result of the job that was taken last. `None` means that the job could not be run.
+    /// Reports the result of the oldest job that is running. `None` means that the job could not be run.
     pub fn finish_password_job(&mut self, now: Time, result: Option<PasswordResult>) {
         self.calls.finish_password_job(now, result);
     }

@@ -1,14 +1,17 @@
-//! Queues password hashing, which is too slow to run on the gateway's thread.
+//! Limits the guessing of passwords, and queues password hashing, which is too slow to run on the gateway's thread.
 //!
-//! The driver runs one [`PasswordJob`] at a time. Client addresses take turns, and so do the user names within an
-//! address. After an address has sent a wrong password, its queue pauses briefly.
+//! A login passes through two queues of its client address. In both, user names are served round-robin.
 //!
-//! A password that was verified recently needs no job. But a login with that password still waits in the queue if the
-//! same address has just tried another password for the same user. Without that wait, a fast answer would confirm a
-//! correct guess, and an attacker could guess without a rate limit.
+//! 1. *The rate limit.* The login at the front is looked up in the cache of verified passwords. If it is not there, it
+//!    is a *guess*: it moves on to the second queue, and the next login of the address waits for [`GUESS_INTERVAL`].
+//!    The lookup has to wait too, because otherwise a fast response would confirm a correct guess at any rate.
+//! 2. *Hashing.* The driver runs up to [`RUNNING_MAX`] jobs at a time, and addresses are served round-robin.
 //!
-//! A wrong password that its address repeats is no new guess, and is refused at once. So programs with an old password
-//! do not delay those with the new one.
+//! The queues are separate so that a login with a cached password does not wait while the guesses of others are hashed.
+//!
+//! Two kinds of login skip both queues. A cached password is accepted at once, unless its address is currently guessing
+//! passwords of the same user. And a wrong password that its address repeats is rejected at once, so that programs with
+//! an old password do not delay those with the new one.
 
 use crate::{
     error::{self, Error},
@@ -17,19 +20,22 @@ use crate::{
 };
 use iosdb_core::{
     Span, Time,
-    fair::{FairQueue, Tenant, has_room},
+    fair::{FairQueue, Tenant, TokenBuckets, has_room},
 };
 use sha2::{Digest, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
-    ops::RangeInclusive,
+    ops::{Bound, RangeInclusive},
 };
 
 /// A hash with a higher cost always fails verification, because checking it would occupy the driver for seconds.
 pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 /// Maximum length of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// Maximum number of jobs that the driver runs at the same time. With etcd's default cost, a hash takes about 70 ms, so
+/// on a busy machine a single thread would fall behind ten guesses per second.
+const RUNNING_MAX: usize = 2;
 /// Maximum number of waiting jobs, for all addresses together.
 const WAITING_MAX: usize = 4096;
 /// Limit on the waiting jobs of one client address.
@@ -44,7 +50,15 @@ const WRONG_MAX: usize = 4096;
 /// next user name gets its turn after each job.
 const JOB_WEIGHT: usize = 4 << 10;
 const WAIT_TIMEOUT: Span = Span::secs(7);
-const FAILURE_PAUSE: Span = Span::millis(200);
+/// The time between two guesses of one address. Users who share the address with someone who guesses more slowly than
+/// this find no backlog. Ten guesses per second must stay well below the limit, even if timers are late.
+const GUESS_INTERVAL: Span = Span::millis(60);
+/// The average time between two guesses for one user that are looked up in the cache, for all addresses together.
+/// Further guesses are only hashed, so an attacker gains little speed from having many addresses. A single address
+/// cannot reach this limit.
+const LOOKUP_INTERVAL: Span = Span::millis(30);
+/// How far the lookups for one user may run ahead of their average rate.
+const LOOKUP_BURST: Span = Span::millis(500);
 const OVERLOADED: Error = error::TOO_MANY_REQUESTS.at(Limit::Overload);
 
 /// A hashing job for the driver. Deliberately not `Debug`, to keep passwords out of logs.
@@ -87,26 +101,65 @@ struct Waiting {
     deadline: Time,
 }
 
+impl Waiting {
+    /// The stored hash, if the password is among the `verified` ones.
+    fn verified_hash(&self, verified: &BTreeSet<Fingerprint>) -> Option<String> {
+        match (&self.job, self.fingerprint) {
+            (PasswordJob::Verify { hash, .. }, Some(fingerprint)) if verified.contains(&fingerprint) => hash.clone(),
+            _ => None,
+        }
+    }
+
+    /// Whether this is a login of a user who exists and has a password.
+    fn has_stored_hash(&self) -> bool {
+        matches!(self.job, PasswordJob::Verify { hash: Some(_), .. })
+    }
+}
+
+/// The waiting requests of one client address.
 #[derive(Default)]
 struct Queue {
+    /// The logins that wait for the rate limit.
+    logins: FairQueue<Waiting>,
+    next_guess_at: Time,
+    /// The requests that wait for hashing.
     jobs: FairQueue<Waiting>,
     /// The users for whom this address has tried a password that was not in the cache of verified passwords. Names of
     /// users that do not exist are left out.
     guessed_users: BTreeSet<Tenant>,
-    paused_until: Time,
+}
+
+impl Queue {
+    fn len(&self) -> usize {
+        self.logins.len() + self.jobs.len()
+    }
+
+    fn count_of(&self, user: Tenant) -> usize {
+        self.logins.usage(user).0 + self.jobs.usage(user).0
+    }
+}
+
+struct Running {
+    request: RequestId,
+    address: Address,
+    user: Tenant,
+    fingerprint: Option<Fingerprint>,
 }
 
 #[derive(Default)]
 pub(crate) struct Passwords {
     queues: BTreeMap<Address, Queue>,
-    /// The address whose job runs, or ran last.
+    /// The address whose job was started last.
     current: Address,
-    running: Option<(RequestId, Tenant, Option<Fingerprint>)>,
-    /// The job that was just started. It stays here until the driver takes it.
-    pub job: Option<PasswordJob>,
+    /// The jobs that have been started, oldest first.
+    running: VecDeque<Running>,
+    /// The running jobs that the driver has yet to take.
+    pub started: VecDeque<PasswordJob>,
     /// The completed requests, each with the hash of its password, or `None` if the password is wrong.
     pub done: VecDeque<(RequestId, Result<Option<String>, Error>)>,
     verified: BTreeSet<Fingerprint>,
+    /// Enforces [`LOOKUP_INTERVAL`] for each user.
+    lookups: TokenBuckets,
     /// Wrong passwords, each with its number of failed logins. An entry is for one address, so that no other address
     /// can find a user's old password by the speed of the refusal.
     wrong: BTreeMap<(Address, Fingerprint), u64>,
@@ -119,25 +172,31 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub fn submit(&mut self, now: Time, request: RequestId, (address, user): (Address, Tenant), job: PasswordJob) {
-        let (address, fingerprint) = (self.queue_of(address), job.fingerprint(user));
-        if fingerprint.is_some_and(|it| self.wrong.contains_key(&(address, it))) {
+        let address = self.queue_of(address);
+        let fingerprint = job.fingerprint(user);
+        if fingerprint.is_some_and(|fingerprint| self.wrong.contains_key(&(address, fingerprint))) {
             return self.done.push_back((request, Ok(None)));
         }
-        if let PasswordJob::Verify { hash: Some(hash), .. } = &job {
-            if !fingerprint.is_some_and(|it| self.verified.contains(&it)) {
-                self.queues.entry(address).or_default().guessed_users.insert(user);
-            } else if !self.queues.get(&address).is_some_and(|queue| queue.guessed_users.contains(&user)) {
-                return self.done.push_back((request, Ok(Some(hash.clone()))));
-            }
+        let waiting = Waiting { request, user, job, fingerprint, deadline: now + WAIT_TIMEOUT };
+        let is_guessing = self.queues.get(&address).is_some_and(|queue| queue.guessed_users.contains(&user));
+        if !is_guessing && let Some(hash) = waiting.verified_hash(&self.verified) {
+            return self.done.push_back((request, Ok(Some(hash))));
         }
-        let waiting: usize = self.queues.values().map(|queue| queue.jobs.len()).sum();
-        let jobs = &mut self.queues.entry(address).or_default().jobs;
+        let total: usize = self.queues.values().map(Queue::len).sum();
+        let queue = self.queues.entry(address).or_default();
+        // This applies even if the login is rejected below, because the cache has already been consulted.
+        if waiting.has_stored_hash() {
+            queue.guessed_users.insert(user);
+        }
         // An address with an empty queue may always add a job, so that a few addresses cannot lock out all others.
-        let fits = waiting < WAITING_MAX && has_room(jobs.usage(user).0, jobs.len(), WAITING_OF_ADDRESS_MAX);
-        if !fits && !jobs.is_empty() {
+        let fits = total < WAITING_MAX && has_room(queue.count_of(user), queue.len(), WAITING_OF_ADDRESS_MAX);
+        if !fits && queue.len() > 0 {
             return self.done.push_back((request, Err(OVERLOADED)));
         }
-        jobs.push_back(user, JOB_WEIGHT, Waiting { request, user, job, fingerprint, deadline: now + WAIT_TIMEOUT });
+        match waiting.job {
+            PasswordJob::Verify { .. } => queue.logins.push_back(user, JOB_WEIGHT, waiting),
+            PasswordJob::Hash { .. } => queue.jobs.push_back(user, JOB_WEIGHT, waiting),
+        }
         self.advance(now);
     }
 
@@ -145,39 +204,52 @@ impl Passwords {
         address.filter(|_| self.queues.len() < QUEUES_MAX || self.queues.contains_key(&address))
     }
 
-    /// Ends the running job. `None` means that the driver could not run it.
+    /// Ends the oldest running job. `None` means that the driver could not run it.
     pub fn finish(&mut self, now: Time, result: Option<PasswordResult>) {
-        let Some((request, user, fingerprint)) = self.running.take() else { return };
+        let Some(Running { request, address, user, fingerprint }) = self.running.pop_front() else { return };
         if let Some(PasswordResult { hash, entropy }) = &result {
             self.secret = Sha256::new_with_prefix(self.secret).chain_update(entropy).finalize().into();
-            let queue = self.queues.entry(self.current).or_default();
-            if hash.is_none() {
-                queue.paused_until = now + FAILURE_PAUSE;
-                fingerprint.into_iter().for_each(|fingerprint| self.remember_wrong(fingerprint));
-            } else if let Some(fingerprint) = fingerprint {
-                if self.verified.len() == VERIFIED_MAX {
-                    self.verified.pop_first();
-                }
-                self.verified.insert(fingerprint);
-                queue.guessed_users.remove(&user);
+            match (fingerprint, hash) {
+                (Some(fingerprint), Some(_)) => self.remember_verified(address, user, fingerprint),
+                (Some(fingerprint), None) => self.remember_wrong(address, fingerprint),
+                (None, _) => {}
             }
         }
         self.done.push_back((request, result.map(|result| result.hash).ok_or(OVERLOADED)));
         self.advance(now);
     }
 
-    /// Caches the wrong password of the job that has just ended, and refuses its waiting repetitions.
-    fn remember_wrong(&mut self, fingerprint: Fingerprint) {
-        self.wrong.insert((self.current, fingerprint), 0);
-        self.wrong_order.push_back((self.current, fingerprint));
+    /// Caches the correct password of the job that has just ended. That login was no guess after all, so it stops
+    /// counting toward the rate limit.
+    fn remember_verified(&mut self, address: Address, user: Tenant, fingerprint: Fingerprint) {
+        if self.verified.len() == VERIFIED_MAX {
+            self.verified.pop_first();
+        }
+        self.verified.insert(fingerprint);
+        let queue = self.queues.entry(address).or_default();
+        queue.guessed_users.remove(&user);
+        queue.next_guess_at = queue.next_guess_at - GUESS_INTERVAL;
+    }
+
+    /// Caches the wrong password of the job that has just ended, and rejects its waiting repetitions.
+    fn remember_wrong(&mut self, address: Address, fingerprint: Fingerprint) {
+        // Two running jobs may have had the same password.
+        if self.wrong.contains_key(&(address, fingerprint)) {
+            return;
+        }
+        self.wrong.insert((address, fingerprint), 0);
+        self.wrong_order.push_back((address, fingerprint));
         if let Some(oldest) = self.wrong_order.pop_front_if(|_| self.wrong.len() > WRONG_MAX) {
             self.wrong.remove(&oldest);
         }
-        self.queues.entry(self.current).or_default().jobs.retain(|waiting| {
-            let is_same = waiting.fingerprint == Some(fingerprint);
-            self.done.extend(is_same.then_some((waiting.request, Ok(None))));
-            !is_same
-        });
+        let queue = self.queues.entry(address).or_default();
+        for requests in [&mut queue.jobs, &mut queue.logins] {
+            requests.retain(|waiting| {
+                let is_same = waiting.fingerprint == Some(fingerprint);
+                self.done.extend(is_same.then_some((waiting.request, Ok(None))));
+                !is_same
+            });
+        }
     }
 
     /// Counts a failed login. Returns how many there have been with this password.
@@ -187,33 +259,60 @@ impl Passwords {
         *count
     }
 
-    /// Completes the waiting jobs that have timed out or whose password is now in the cache, and starts the next job.
+    /// Moves the queues on as far as the rate limit allows, and starts the next jobs.
     pub fn advance(&mut self, now: Time) {
-        let running_address = self.running.map(|_| self.current);
-        let is_ready =
-            |address: &Address, queue: &Queue| queue.paused_until <= now && running_address != Some(*address);
-        for (_, queue) in self.queues.iter_mut().filter(|(address, queue)| is_ready(address, queue)) {
-            let is_verified = |it: &Waiting| it.fingerprint.is_some_and(|it| self.verified.contains(&it));
-            while let Some(first) = queue.jobs.pop_front_if(|it| it.deadline <= now || is_verified(it)) {
-                let result = match first.job {
-                    PasswordJob::Verify { hash, .. } if first.deadline > now => Ok(hash),
-                    _ => Err(OVERLOADED),
-                };
-                self.done.push_back((first.request, result));
+        self.admit_logins(now);
+        for queue in self.queues.values_mut() {
+            while let Some(expired) = queue.jobs.pop_front_if(|waiting| waiting.deadline <= now) {
+                self.done.push_back((expired.request, Err(OVERLOADED)));
             }
         }
-        self.queues.retain(|address, queue| !queue.jobs.is_empty() || !is_ready(address, queue));
-        let ready = self.queues.iter().filter(|(address, queue)| running_address.is_none() && is_ready(address, queue));
-        // Round robin: the next address after the current one, wrapping around.
-        let next = ready.map(|(address, _)| *address).min_by_key(|address| (*address <= self.current, *address));
-        if let Some((address, first)) =
-            next.and_then(|next| Some((next, self.queues.get_mut(&next)?.jobs.pop_front()?)))
+        while self.running.len() < RUNNING_MAX
+            && let Some(next) = self.take_next_job()
         {
-            (self.current, self.running, self.job) =
-                (address, Some((first.request, first.user, first.fingerprint)), Some(first.job));
+            // The same password may have been verified while this job waited.
+            if let Some(hash) = next.verified_hash(&self.verified) {
+                self.done.push_back((next.request, Ok(Some(hash))));
+            } else {
+                let Waiting { request, user, job, fingerprint, .. } = next;
+                self.running.push_back(Running { request, address: self.current, user, fingerprint });
+                self.started.push_back(job);
+            }
         }
-        let ends_of_pauses = self.queues.values().map(|queue| queue.paused_until);
-        self.deadline = ends_of_pauses.filter(|end| self.running.is_none() || *end > now).min();
+        let has_running_job = |address: &Address| self.running.iter().any(|running| running.address == *address);
+        self.queues.retain(|address, queue| queue.len() > 0 || queue.next_guess_at > now || has_running_job(address));
+        self.deadline = self.queues.values().map(|queue| queue.next_guess_at).filter(|time| *time > now).min();
+    }
+
+    /// Takes the logins that the rate limit allows. Each is accepted from the cache, or queued for hashing.
+    fn admit_logins(&mut self, now: Time) {
+        for queue in self.queues.values_mut() {
+            while queue.next_guess_at <= now
+                && let Some(login) = queue.logins.pop_front()
+            {
+                if login.deadline <= now {
+                    self.done.push_back((login.request, Err(OVERLOADED)));
+                    continue;
+                }
+                let may_use_cache = login.has_stored_hash()
+                    && self.lookups.take(now, login.user, LOOKUP_INTERVAL, LOOKUP_BURST).is_ok();
+                if may_use_cache && let Some(hash) = login.verified_hash(&self.verified) {
+                    self.lookups.refund(login.user, LOOKUP_INTERVAL);
+                    self.done.push_back((login.request, Ok(Some(hash))));
+                } else {
+                    queue.next_guess_at = now + GUESS_INTERVAL;
+                    queue.jobs.push_back(login.user, JOB_WEIGHT, login);
+                }
+            }
+        }
+    }
+
+    /// Takes a job of the next address after the current one that has any, wrapping around.
+    fn take_next_job(&mut self) -> Option<Waiting> {
+        let later = self.queues.range((Bound::Excluded(self.current), Bound::Unbounded));
+        let (address, _) = later.chain(&self.queues).find(|(_, queue)| !queue.jobs.is_empty())?;
+        self.current = *address;
+        self.queues.get_mut(&self.current)?.jobs.pop_front()
     }
 
     /// The secret part of a new token.
@@ -226,120 +325,4 @@ impl Passwords {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn submit(passwords: &mut Passwords, id: u64, host: u8, password: &str) {
-        submit_as(passwords, id, (host, "root"), password);
-    }
-
-    fn submit_as(passwords: &mut Passwords, id: u64, (host, user): (u8, &str), password: &str) {
-        let job = PasswordJob::Verify { password: password.into(), hash: Some(format!("hash of {user}")) };
-        passwords.submit(Time::ZERO, RequestId(id), (Some([10, 0, 0, host].into()), Tenant::of_user(user)), job);
-    }
-
-    /// Runs jobs until none is ready. Returns the number of jobs run, and the completed requests.
-    fn run(passwords: &mut Passwords, now: Time) -> (usize, Vec<u64>) {
-        let mut jobs = 0;
-        passwords.advance(now);
-        while let Some(PasswordJob::Verify { password, hash }) = passwords.job.take() {
-            jobs += 1;
-            passwords
-                .finish(now, Some(PasswordResult { hash: hash.filter(|_| password == "right"), entropy: [1; 32] }));
-        }
-        (jobs, passwords.done.drain(..).map(|(request, _)| request.0).collect())
-    }
-
-    #[test]
-    fn a_first_login_waits_for_only_one_guess_when_its_address_has_queued_many_for_another_user() {
-        let passwords = &mut Passwords::default();
-        (0..1000).for_each(|id| submit(passwords, id, 1, &id.to_string()));
-        run(passwords, Time::ZERO);
-        submit_as(passwords, 2000, (1, "ada"), "right");
-        assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE).1, [1]);
-        assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE.times(2)).1, [2000, 2]);
-    }
-
-    #[test]
-    fn a_verified_password_waits_only_after_a_guess_for_its_user() {
-        // `others` is the number of other users with a queued guess. With 1000 of them the queue is full, so the guess
-        // for `root` is refused at once.
-        for others in [0, 10, 1000] {
-            let passwords = &mut Passwords::default();
-            submit(passwords, 0, 1, "right");
-            run(passwords, Time::ZERO);
-            (0..others).for_each(|id| submit_as(passwords, id, (1, &id.to_string()), "wrong"));
-            for (id, password) in (2000..).zip(["right", "wrong", "right", "right"]) {
-                submit(passwords, id, 1, password);
-                passwords.advance(Time::ZERO);
-            }
-            let accepted = passwords.done.iter().filter(|(_, result)| matches!(result, Ok(Some(_))));
-            assert_eq!(accepted.map(|(request, _)| request.0).collect::<Vec<_>>(), [2000], "{others}");
-        }
-    }
-
-    #[test]
-    fn a_repeated_wrong_password_is_hashed_once_for_each_address_and_stored_hash() {
-        let passwords = &mut Passwords::default();
-        (0..40).for_each(|id| submit(passwords, id, 1, "old"));
-        let (jobs, refused) = run(passwords, Time::ZERO);
-        assert_eq!((jobs, refused.len()), (1, 40));
-        (40..).zip(["right", "old"]).for_each(|(id, password)| submit(passwords, id, 1, password));
-        assert_eq!(run(passwords, Time::ZERO), (0, vec![41]));
-        submit(passwords, 42, 2, "old");
-        let job = PasswordJob::Verify { password: "old".into(), hash: Some("another hash".into()) };
-        passwords.submit(Time::ZERO, RequestId(43), (Some([10, 0, 0, 1].into()), Tenant::of_user("root")), job);
-        assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE), (3, vec![42, 40, 43]));
-    }
-
-    #[test]
-    fn the_cache_of_wrong_passwords_is_bounded() {
-        let passwords = &mut Passwords::default();
-        (0..WRONG_MAX + 9).for_each(|guess| passwords.remember_wrong(Sha256::digest(guess.to_le_bytes()).into()));
-        assert_eq!([passwords.wrong.len(), passwords.wrong_order.len()], [WRONG_MAX; 2]);
-    }
-
-    #[test]
-    fn the_number_of_queues_is_bounded() {
-        let passwords = &mut Passwords::default();
-        for host in 0..QUEUES_MAX as u32 + 9 {
-            let job = PasswordJob::Verify { password: "wrong".into(), hash: None };
-            passwords.submit(Time::ZERO, RequestId(host.into()), (Some(host.to_be_bytes().into()), Tenant(1)), job);
-        }
-        assert_eq!(passwords.queues.len(), QUEUES_MAX + 1);
-    }
-
-    #[test]
-    fn a_flood_of_guesses_delays_only_its_own_address() {
-        let passwords = &mut Passwords::default();
-        submit(passwords, 0, 1, "wrong");
-        submit(passwords, 1, 1, "right");
-        (2..10_000).for_each(|id| submit(passwords, id, 1, &id.to_string()));
-        assert_eq!(passwords.done.drain(..).count(), 10_000 - 1 - WAITING_OF_ADDRESS_MAX);
-        (20_000..20_003).for_each(|id| submit(passwords, id, 2, "right"));
-        assert_eq!(run(passwords, Time::ZERO), (2, vec![0, 20_000, 20_001, 20_002]));
-        assert_eq!(passwords.deadline, Some(Time::ZERO + FAILURE_PAUSE));
-        assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE), (1, vec![1, 2]));
-        let (jobs, ended) = run(passwords, Time::ZERO + WAIT_TIMEOUT);
-        assert_eq!((jobs, ended.len(), passwords.deadline), (0, WAITING_OF_ADDRESS_MAX - 2, None));
-    }
-
-    #[test]
-    fn once_many_jobs_wait_each_address_gets_one_place() {
-        let passwords = &mut Passwords::default();
-        (0..=WAITING_MAX as u64).for_each(|id| submit(passwords, id, (id % 16) as u8, &id.to_string()));
-        assert!(passwords.done.is_empty(), "one job runs, and the others wait");
-        (5000..5002).for_each(|id| submit(passwords, id, 99, &id.to_string()));
-        assert!(passwords.done.iter().map(|(request, _)| request.0).eq([5001]));
-    }
-
-    #[test]
-    fn the_cache_of_verified_passwords_is_bounded() {
-        let passwords = &mut Passwords::default();
-        for id in 0..=VERIFIED_MAX {
-            submit_as(passwords, 0, (1, &id.to_string()), "right");
-            run(passwords, Time::ZERO);
-            assert_eq!(passwords.verified.len(), VERIFIED_MAX.min(id + 1));
-        }
-    }
-}
+mod tests;

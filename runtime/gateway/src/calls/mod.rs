@@ -170,7 +170,7 @@ impl Calls {
     }
 
     pub fn take_password_job(&mut self) -> Option<PasswordJob> {
-        self.shared.borrow_mut().passwords.job.take()
+        self.shared.borrow_mut().passwords.started.pop_front()
     }
 
     pub fn finish_password_job(&mut self, now: Time, result: Option<PasswordResult>) {

@@ -6,10 +6,11 @@ use iosdb_gateway::{BCRYPT_COSTS, Gateway, PasswordJob, PasswordResult};
 use iosdb_net::random;
 use mio::Waker;
 use std::{
+    collections::VecDeque,
     io,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle},
 };
@@ -20,9 +21,11 @@ const BCRYPT_BYTES_MAX: usize = 72;
 /// cost.
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 
-/// Ensures that only one password is hashed at a time. So hashing uses one CPU core and 19 MiB of memory, regardless of
-/// how many threads serve clients.
-static HASHING_LOCK: Mutex<()> = Mutex::new(());
+/// Each job holds one of these locks, so hashing uses at most two CPU cores, regardless of how many threads serve
+/// clients. Argon2 always takes the first lock, because the memory budget has room for only one hash of 19 MiB.
+static HASHING_LOCKS: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
+/// The number of bcrypt jobs so far. They alternate between the locks.
+static BCRYPT_JOBS: AtomicUsize = AtomicUsize::new(0);
 
 /// Hashes a password with a new salt: by bcrypt if a cost is given and the password fits, and otherwise by Argon2id.
 pub fn hash_password(password: &str, bcrypt_cost: Option<u32>) -> io::Result<String> {
@@ -50,8 +53,17 @@ fn is_match(password: &str, hash: &str) -> bool {
     })
 }
 
+fn uses_bcrypt(job: &PasswordJob, bcrypt_cost: Option<u32>) -> bool {
+    match job {
+        PasswordJob::Hash { password } => bcrypt_cost.is_some() && password.len() <= BCRYPT_BYTES_MAX,
+        PasswordJob::Verify { hash: Some(hash), .. } => hash.parse::<bcrypt::HashParts>().is_ok(),
+        PasswordJob::Verify { hash: None, .. } => bcrypt_cost.is_some(),
+    }
+}
+
 fn run(job: PasswordJob, bcrypt_cost: Option<u32>) -> io::Result<PasswordResult> {
-    let _guard = HASHING_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = if uses_bcrypt(&job, bcrypt_cost) { BCRYPT_JOBS.fetch_add(1, Ordering::Relaxed) } else { 0 };
+    let _guard = HASHING_LOCKS[lock % HASHING_LOCKS.len()].lock().unwrap_or_else(PoisonError::into_inner);
     let hash = match job {
         PasswordJob::Hash { password } => Some(hash_password(&password, bcrypt_cost)?),
         PasswordJob::Verify { password, hash: Some(hash) } => is_match(&password, &hash).then_some(hash),
@@ -62,11 +74,23 @@ fn run(job: PasswordJob, bcrypt_cost: Option<u32>) -> io::Result<PasswordResult>
     Ok(PasswordResult { hash, entropy: entropy.as_flattened().try_into().expect("two u128 values are 32 bytes") })
 }
 
+struct RunningJob {
+    /// An error if the thread could not be started.
+    thread: io::Result<JoinHandle<io::Result<PasswordResult>>>,
+    is_done: Arc<AtomicBool>,
+}
+
+impl RunningJob {
+    fn has_ended(&self) -> bool {
+        self.is_done.load(Ordering::Acquire) || self.thread.as_ref().map_or(true, JoinHandle::is_finished)
+    }
+}
+
 /// Runs a gateway's password jobs, each on a new thread. Spawning a thread is far cheaper than hashing.
 #[derive(Default)]
 pub(crate) struct PasswordWorker {
-    thread: Option<JoinHandle<io::Result<PasswordResult>>>,
-    is_done: Arc<AtomicBool>,
+    /// Oldest first, which is the order in which the gateway expects their results.
+    jobs: VecDeque<RunningJob>,
     /// Wakes the gateway's thread at the end of a job.
     waker: Option<Arc<Waker>>,
     bcrypt_cost: Option<u32>,
@@ -78,30 +102,37 @@ impl PasswordWorker {
     }
 
     pub(crate) fn has_result(&self) -> bool {
-        self.thread.as_ref().is_some_and(|thread| self.is_done.load(Ordering::Acquire) || thread.is_finished())
+        self.jobs.front().is_some_and(RunningJob::has_ended)
     }
 
-    /// If the current job has ended, gives its result to the gateway. Then starts the gateway's next job, if any.
+    /// Gives the results of the jobs that have ended to the gateway, and starts the gateway's next jobs.
     pub(crate) fn turn(&mut self, now: Time, gateway: &mut Gateway) {
-        if self.has_result()
-            && let Some(thread) = self.thread.take()
-        {
-            let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            gateway.finish_password_job(now, result.ok());
-        }
-        while let Some(job) = gateway.take_password_job() {
-            self.is_done = Arc::default();
-            let (is_done, waker, bcrypt_cost) = (self.is_done.clone(), self.waker.clone(), self.bcrypt_cost);
-            let work = move || {
-                let result = run(job, bcrypt_cost);
-                is_done.store(true, Ordering::Release);
-                waker.map_or(Ok(()), |waker| waker.wake()).and(result)
-            };
-            match thread::Builder::new().name("password".into()).spawn(work) {
-                Ok(thread) => self.thread = Some(thread),
-                Err(_) => gateway.finish_password_job(now, None),
+        loop {
+            if let Some(job) = self.jobs.pop_front_if(|job| job.has_ended()) {
+                let result = job
+                    .thread
+                    .and_then(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+                gateway.finish_password_job(now, result.ok());
+            } else if let Some(job) = gateway.take_password_job() {
+                self.start(job);
+            } else {
+                return;
             }
         }
+    }
+
+    fn start(&mut self, job: PasswordJob) {
+        let is_done = Arc::<AtomicBool>::default();
+        let is_done_in_thread = is_done.clone();
+        let waker = self.waker.clone();
+        let bcrypt_cost = self.bcrypt_cost;
+        let work = move || {
+            let result = run(job, bcrypt_cost);
+            is_done_in_thread.store(true, Ordering::Release);
+            waker.map_or(Ok(()), |waker| waker.wake()).and(result)
+        };
+        let thread = thread::Builder::new().name("password".into()).spawn(work);
+        self.jobs.push_back(RunningJob { thread, is_done });
     }
 }
 
