@@ -22,13 +22,14 @@ use std::ops::Range;
 
 /// Length of the connection preface, which precedes the first frame.
 const PREFACE_LENGTH: usize = 24;
-const FRAME_HEADER_LENGTH: usize = 9;
+pub(crate) const FRAME_HEADER_LENGTH: usize = 9;
 /// Maximum length of a frame's payload. Longer frames are invalid, because this server never raises the limit.
 const PAYLOAD_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
+pub(crate) const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
+const CONTINUATION: u8 = 9;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The index of the name `:authority` in HPACK's static table.
@@ -56,11 +57,19 @@ pub(crate) struct AuthorityFilter {
     has_reset: bool,
     /// Counts the frames for which `h2` visits every stream.
     pub broadcasts: usize,
+    /// Counts the frames that may open a stream.
+    pub new_streams: usize,
 }
 
 impl Default for AuthorityFilter {
     fn default() -> Self {
-        Self { passthrough_bytes: PREFACE_LENGTH, frame: BytesMut::new(), has_reset: false, broadcasts: 0 }
+        Self {
+            passthrough_bytes: PREFACE_LENGTH,
+            frame: BytesMut::new(),
+            has_reset: false,
+            broadcasts: 0,
+            new_streams: 0,
+        }
     }
 }
 
@@ -81,16 +90,19 @@ impl AuthorityFilter {
             bytes = rest;
             let Some(length) = self.frame_length() else { continue };
             let kind = self.frame[3];
-            if !matches!(kind, HEADERS | RST_STREAM) || length > FRAME_HEADER_LENGTH + PAYLOAD_MAX {
+            // `h2` decodes headers only when their frame is complete. If it collected the frame itself, the work for
+            // all of it would be attributed to the last byte.
+            if !matches!(kind, HEADERS | CONTINUATION | RST_STREAM) || length > FRAME_HEADER_LENGTH + PAYLOAD_MAX {
                 self.broadcasts += usize::from(matches!(kind, SETTINGS | GOAWAY));
                 self.passthrough_bytes = length - self.frame.len();
                 out.extend_from_slice(&self.frame);
                 self.frame.clear();
             } else if self.frame.len() == length {
                 if kind == HEADERS {
+                    self.new_streams += 1;
                     replace_authority(&self.frame, out);
                 } else {
-                    self.has_reset = true;
+                    self.has_reset |= kind == RST_STREAM;
                     out.extend_from_slice(&self.frame);
                 }
                 self.frame.clear();

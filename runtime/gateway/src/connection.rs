@@ -47,6 +47,8 @@ pub(crate) struct Connection {
     pub memory: usize,
     /// Whether the connection is queued for [`Protocol::convert`].
     pub waits_for_conversion: bool,
+    /// Whether the connection is queued for [`Connection::advance`], because it is unauthenticated.
+    pub waits_to_advance: bool,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
     /// A change takes effect only before the protocol is known.
@@ -71,6 +73,7 @@ impl Connection {
             is_confidential: false,
             memory: 0,
             waits_for_conversion: false,
+            waits_to_advance: false,
             opened_at: None,
             http_rules,
             output_bytes_max: limits.output_bytes_max,
@@ -85,6 +88,16 @@ impl Connection {
     /// Whether neither a certificate nor a request has shown a user.
     pub fn is_stranger(&self) -> bool {
         !self.has_had_user && self.caller.borrowed().user().is_none()
+    }
+
+    /// Whether the limits for unauthenticated clients apply.
+    pub fn is_unauthenticated(&self, is_auth_enabled: bool) -> bool {
+        self.scope == Scope::Monitoring || is_auth_enabled && self.is_stranger()
+    }
+
+    /// Received bytes that have not been parsed yet.
+    pub fn unread_bytes(&self) -> usize {
+        self.protocol().map_or(self.first_bytes.len(), |protocol| protocol.pipe().unread_bytes())
     }
 
     /// The protocol, once it is known.

@@ -38,6 +38,18 @@ use std::{
     rc::Rc,
 };
 
+/// An unauthenticated connection takes no more input while this many bytes wait to be parsed. A library parses all its
+/// input at once when it is unblocked, so this bounds the work of one [`Gateway::advance`].
+const UNAUTHENTICATED_INPUT_MAX: usize = 4 << 10;
+/// The work of parsing a byte from an unauthenticated connection. It is high, because in HTTP/2 one byte can repeat a
+/// long header.
+const UNAUTHENTICATED_BYTE_WORK: Work = 128;
+/// Each advance of an unauthenticated connection counts as at least this many bytes, because `hyper` may parse input
+/// that it has taken earlier.
+const UNAUTHENTICATED_BYTES_MIN: usize = 512;
+/// The work of handling one event of an unauthenticated connection.
+const UNAUTHENTICATED_EVENT_WORK: Work = 2000;
+
 /// An HTTP request outside the etcd API. The driver answers it with [`Gateway::respond_to`].
 #[derive(Debug)]
 pub struct HttpRequest {
@@ -86,6 +98,8 @@ pub struct Gateway {
     connections: BTreeMap<ConnectionId, Connection>,
     /// Connections that may have pending work.
     active_connections: BTreeSet<ConnectionId>,
+    /// The active connections that are unauthenticated. They get limited work in each turn.
+    unauthenticated_connections: FairQueue<(Tenant, ConnectionId)>,
     connections_with_output: BTreeSet<ConnectionId>,
     /// Connections with messages that wait for [`Protocol::convert`].
     connections_to_convert: FairQueue<(Tenant, ConnectionId)>,
@@ -121,6 +135,7 @@ impl Gateway {
             http_rules: Rc::default(),
             connections: BTreeMap::new(),
             active_connections: BTreeSet::new(),
+            unauthenticated_connections: FairQueue::default(),
             connections_with_output: BTreeSet::new(),
             connections_to_convert: FairQueue::default(),
             connection_memory: 0,
@@ -237,7 +252,8 @@ impl Gateway {
 
     /// The bytes that a connection holds while none of its calls has passed the check of its caller.
     pub fn memory_of_stranger(&self, connection: ConnectionId) -> usize {
-        self.connections.get(&connection).map_or(0, |open| open.memory + open.checks.len() * STREAM_OVERHEAD_BYTES)
+        let Some(open) = self.connections.get(&connection) else { return 0 };
+        open.memory + open.checks.len() * STREAM_OVERHEAD_BYTES + open.protocol().map_or(0, Protocol::retained_bytes)
     }
 
     /// A stranger's connection takes no input from now until `call` has checked its caller.
@@ -286,6 +302,13 @@ impl Gateway {
     /// client reads a response. A stranger's connection also waits for the checks of its callers.
     pub fn takes_input(&self, connection: ConnectionId) -> bool {
         let Some(open) = self.connections.get(&connection) else { return true };
+        if open.is_unauthenticated(self.is_auth_enabled()) {
+            // `h2` goes on reading while its output is blocked, and queues responses of its own.
+            let is_output_blocked = open.protocol().is_some_and(|protocol| protocol.pipe().is_full());
+            if is_output_blocked || open.unread_bytes() >= UNAUTHENTICATED_INPUT_MAX {
+                return false;
+            }
+        }
         (open.has_had_user || open.checks.is_empty()) && open.protocol().is_none_or(Protocol::takes_input)
     }
 
@@ -632,6 +655,7 @@ impl Gateway {
     /// Whether [`Gateway::turn`] has pending work.
     pub fn is_active(&self) -> bool {
         !self.active_connections.is_empty()
+            || !self.unauthenticated_connections.is_empty()
             || !self.connections_to_convert.is_empty()
             || self.calls.is_ready()
             || !self.logins.is_empty()
@@ -674,21 +698,53 @@ impl Gateway {
     pub fn turn_while_starting(&mut self, now: Time) {
         self.call_counts.now = now;
         let [mut for_conversions, mut for_calls] = [self.limits.work_per_turn as Work; 2];
+        let mut for_unauthenticated = self.limits.work_per_turn as Work;
+        let is_auth_enabled = self.is_auth_enabled();
         loop {
             self.convert(&mut for_conversions);
             self.calls.run(&mut for_calls);
             self.deliver_outputs();
             let active_connections = std::mem::take(&mut self.active_connections);
-            if active_connections.is_empty() {
+            if active_connections.is_empty()
+                && (self.unauthenticated_connections.is_empty() || for_unauthenticated == 0)
+            {
                 break;
             }
             for connection in active_connections {
+                if let Some(open) = self.connections.get_mut(&connection)
+                    && open.is_unauthenticated(is_auth_enabled)
+                {
+                    if !std::mem::replace(&mut open.waits_to_advance, true) {
+                        let tenant = open.caller.borrowed().tenant();
+                        self.unauthenticated_connections.push_back(tenant, 1, (tenant, connection));
+                    }
+                    continue;
+                }
                 self.advance(now, connection);
                 let work = self.protocol(connection).map_or(0, Protocol::polling_work);
                 [for_conversions, for_calls] = [for_conversions, for_calls].map(|budget| budget.saturating_sub(work));
             }
+            self.advance_unauthenticated(now, &mut for_unauthenticated);
         }
         self.reached_limits.record("work_per_turn", for_conversions.min(for_calls) == 0);
+    }
+
+    /// Advances unauthenticated connections until `budget` is used up. IP addresses are served round-robin.
+    ///
+    /// The driver limits how much it reads from such connections in one iteration, but that is not enough: a client can
+    /// send its input slowly to many blocked connections, and then have all of them unblocked at once.
+    fn advance_unauthenticated(&mut self, now: Time, budget: &mut Work) {
+        while let Some((tenant, id)) = self.unauthenticated_connections.pop_front_if(|_| *budget > 0) {
+            let Some(open) = self.connections.get_mut(&id) else { continue };
+            open.waits_to_advance = false;
+            let bytes = open.unread_bytes().max(UNAUTHENTICATED_BYTES_MIN);
+            let events = self.advance(now, id);
+            let work = bytes as Work * UNAUTHENTICATED_BYTE_WORK
+                + events as Work * UNAUTHENTICATED_EVENT_WORK
+                + self.protocol(id).map_or(0, Protocol::polling_work);
+            self.unauthenticated_connections.charge(tenant, work::as_bytes(work));
+            *budget = budget.saturating_sub(work);
+        }
     }
 
     /// Converts messages until `budget` is used up. Tenants take turns.
@@ -729,6 +785,7 @@ impl Gateway {
     pub fn stop(&mut self, now: Time) {
         self.end_connections(now);
         self.active_connections.clear();
+        self.unauthenticated_connections = FairQueue::default();
     }
 
     fn end_connections(&mut self, now: Time) {
@@ -742,8 +799,9 @@ impl Gateway {
         }
     }
 
-    fn advance(&mut self, now: Time, id: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
+    /// Returns the number of events that the connection has had.
+    fn advance(&mut self, now: Time, id: ConnectionId) -> usize {
+        let Some(connection) = self.connections.get_mut(&id) else { return 0 };
         let mut events = Vec::new();
         // Do not answer the HTTP/2 preface while the member is starting. If a gRPC client got an answer, it would send
         // its calls to this member, and would not retry a refused write.
@@ -760,12 +818,14 @@ impl Gateway {
         }
         self.update_memory(id);
         self.connections_with_output.insert(id);
+        let event_count = events.len();
         for event in events {
             self.handle(id, event);
         }
         if let Err(why) = result {
             self.close(id, why);
         }
+        event_count
     }
 
     /// Closes a connection once its remaining output is sent.

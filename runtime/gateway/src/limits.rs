@@ -68,8 +68,9 @@ pub struct Limits {
     pub refresh_batch_max: usize,
     /// Maximum number of ended watches that a stream remembers, so that their client can still cancel them.
     pub ended_watches_max: usize,
-    /// The [work](iosdb_core::work) of one turn for calls, and again for gzip and JSON. The last item may exceed
-    /// the limit. No heartbeat leaves during a turn, and a CPU limit of 0.05 cores makes a turn twenty times as long.
+    /// The [work](iosdb_core::work) of one turn for calls, again for gzip and JSON, and again for the input of
+    /// unauthenticated connections. The last item may exceed the limit. No heartbeat leaves during a turn, and a CPU
+    /// limit of 0.05 cores makes a turn twenty times as long.
     pub work_per_turn: usize,
 }
 

@@ -36,8 +36,8 @@ const INPUT_RETAINED_MAX: usize = 32 << 10;
 pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
 
 /// How long `h2` remembers a stream that it has reset: forever. `h2` measures this time with the system's clock, so any
-/// finite value would make the bytes of a connection depend on that clock. Memory stays bounded, because `h2` also
-/// limits the number of such streams.
+/// finite value would make the bytes of a connection depend on that clock. Memory stays bounded, because the
+/// number of such streams is limited.
 pub(crate) const RESET_STREAM_DURATION: std::time::Duration = std::time::Duration::MAX;
 
 /// An event on a client's connection.
@@ -141,6 +141,11 @@ pub(crate) trait Protocol {
 
     /// Bytes held for this connection, without [`Pipe::unsent_bytes`].
     fn buffered_bytes(&self) -> usize;
+
+    /// An estimate of the bytes that the library keeps because of earlier traffic, and frees only with the connection.
+    fn retained_bytes(&self) -> usize {
+        0
+    }
 
     /// The streams that can be aborted without closing the connection, each with its share of
     /// [`Protocol::buffered_bytes`].

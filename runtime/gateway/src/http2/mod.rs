@@ -15,6 +15,7 @@
 mod call;
 mod idle;
 mod plain;
+mod retained;
 
 use crate::{
     authority,
@@ -35,6 +36,7 @@ use iosdb_core::{
     Span, Time,
     work::{self, Work},
 };
+use retained::{RESET_STREAMS_MAX, RetainedMemory};
 use std::{
     collections::BTreeMap,
     pin::Pin,
@@ -84,6 +86,7 @@ pub(crate) struct Http2Connection {
     plain: BTreeMap<u32, plain::Stream>,
     /// Bytes of replies that might still be buffered inside `h2`.
     h2_buffered_bytes: usize,
+    retained: RetainedMemory,
     /// Whether the client has reset some streams. `h2` does not list them, so each stream must be polled to find them.
     has_resets: bool,
     /// Since when a stream is stalled while the connection makes no progress: no call begins, no message arrives, and
@@ -107,6 +110,7 @@ impl Http2Connection {
         let handshake = server::Builder::new()
             .max_concurrent_streams(streams_max)
             .max_pending_accept_reset_streams(EARLY_RESETS_MAX)
+            .max_concurrent_reset_streams(RESET_STREAMS_MAX)
             .reset_stream_duration(RESET_STREAM_DURATION)
             .max_header_list_size(HEADER_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW)
@@ -126,6 +130,7 @@ impl Http2Connection {
             idle: IdleCalls::default(),
             plain: BTreeMap::new(),
             h2_buffered_bytes: 0,
+            retained: RetainedMemory::default(),
             has_resets: false,
             stalled_since: None,
             stall_timeout,
@@ -145,6 +150,7 @@ impl Http2Connection {
             } else {
                 self.plain.insert(number, plain::Stream::new(request, responder, self.body_max));
             }
+            self.filter.new_streams = self.filter.new_streams.saturating_sub(1);
             has_accepted = true;
         }
         Ok(has_accepted)
@@ -190,6 +196,7 @@ impl Http2Connection {
         }
         // `h2` has just been polled and the pipe is not full, so `h2` has written everything.
         self.h2_buffered_bytes = 0;
+        self.filter.new_streams = 0;
         let mut has_sent = false;
         self.calls.retain(|number, stream| {
             let sent_bytes = stream.send();
@@ -219,6 +226,12 @@ impl Http2Connection {
         self.calls.get_mut(&number)
     }
 
+    /// Includes the streams that `h2` has not handed over. It responds to some by itself, for example if their headers
+    /// are too long, and keeps them for as long as the client does not read those responses.
+    fn stream_count(&self) -> usize {
+        self.calls.len() + self.idle.streams.len() + self.plain.len() + self.filter.new_streams
+    }
+
     fn stalled_streams(&self) -> impl Iterator<Item = u32> {
         let calls = self.calls.iter().filter(|(_, call)| call.waits_for_client()).map(|(number, _)| *number);
         calls.chain(self.plain.iter().filter(|(_, plain)| plain.waits_for_client()).map(|(number, _)| *number))
@@ -232,6 +245,17 @@ impl Protocol for Http2Connection {
         }
         self.pipe.receive(|input| self.filter.process(bytes, input));
         self.has_resets |= self.filter.take_reset();
+        self.retained.record_input(bytes.len(), self.stream_count());
+    }
+
+    fn take_output(&mut self) -> Bytes {
+        let output = self.pipe.take_output();
+        self.retained.record_output(&output);
+        output
+    }
+
+    fn retained_bytes(&self) -> usize {
+        self.retained.bytes(self.stream_count())
     }
 
     fn pipe(&self) -> &Pipe {
@@ -255,7 +279,7 @@ impl Protocol for Http2Connection {
             .values()
             .map(call::Stream::buffered_bytes)
             .chain(self.plain.values().map(plain::Stream::buffered_bytes));
-        let overhead = (self.calls.len() + self.idle.streams.len() + self.plain.len()) * STREAM_OVERHEAD_BYTES;
+        let overhead = self.stream_count() * STREAM_OVERHEAD_BYTES;
         self.pipe.unread_bytes() + self.h2_buffered_bytes + overhead + stream_bytes.sum::<usize>()
     }
 

@@ -35,7 +35,7 @@ fn world_with(gateway: Gateway) -> World {
     world
 }
 
-fn world() -> World {
+pub(super) fn world() -> World {
     world_with(Gateway::new("http", Limits::default(), 1))
 }
 
