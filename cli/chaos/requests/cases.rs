@@ -1,7 +1,7 @@
 //! The product of requests, shapes and callers.
 
 use crate::{
-    etcd, frames, native,
+    etcd, floods, frames, native,
     request::{Door, Request, Shape},
     routes,
     scene::Scene,
@@ -12,8 +12,13 @@ use std::{fmt, sync::LazyLock};
 /// The requests that harm the state come last.
 pub static REQUESTS: LazyLock<Vec<Request>> = LazyLock::new(|| {
     let doors = [native::requests(), etcd::requests(Door::Grpc), etcd::requests(Door::Json)];
-    let mut all: Vec<Request> =
-        doors.into_iter().flatten().chain(routes::requests()).chain(frames::requests()).collect();
+    let mut all: Vec<Request> = doors
+        .into_iter()
+        .flatten()
+        .chain(routes::requests())
+        .chain(frames::requests())
+        .chain(floods::requests())
+        .collect();
     all.sort_by_key(|request| request.effect);
     all
 });

@@ -44,21 +44,30 @@ fn empty_gzip(groups: usize) -> Vec<u8> {
     message(1, &[&[0x1f, 0x8b, 8][..], &[0; 7], &[2, 8, 0x20, 0x80, 0].repeat(groups), &[3], &[0; 9]].concat())
 }
 
-struct Frames<'a> {
-    bytes: Vec<u8>,
+pub(crate) struct Frames<'a> {
+    pub bytes: Vec<u8>,
     token: &'a str,
     next_stream: u32,
 }
 
-impl Frames<'_> {
-    fn push(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+impl<'a> Frames<'a> {
+    /// The beginning of a connection.
+    pub fn new(token: &'a str) -> Self {
+        let mut frames = Self { bytes: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), token, next_stream: 1 };
+        frames.push(4, 0, 0, b"");
+        // Acknowledges the member's settings in advance, which opens its windows.
+        frames.push(4, 1, 0, b"");
+        frames
+    }
+
+    pub fn push(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         for part in [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload] {
             self.bytes.extend_from_slice(part);
         }
     }
 
     /// Opens calls, and leaves them open. The first adds its headers to the table of HPACK, and the others index them.
-    fn calls(&mut self, count: usize, path: &str, encoding: &str, data: &[u8]) {
+    pub fn calls(&mut self, count: usize, path: &str, encoding: &str, data: &[u8]) {
         let string = |text: &str| match text.len().checked_sub(127) {
             None => [&[text.len() as u8], text.as_bytes()].concat(),
             Some(rest) => [&[127, rest as u8 | 0x80, (rest >> 7) as u8], text.as_bytes()].concat(),
@@ -78,10 +87,7 @@ impl Frames<'_> {
 
 /// All bytes of the connection for a [`Wire::Frames`].
 pub fn encode(row: usize, size: usize, token: &str) -> Vec<u8> {
-    let mut frames = Frames { bytes: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), token, next_stream: 1 };
-    frames.push(4, 0, 0, b"");
-    // Acknowledges the member's settings in advance, which opens its windows.
-    frames.push(4, 1, 0, b"");
+    let mut frames = Frames::new(token);
     ROWS[row].1(&mut frames, size);
     frames.bytes
 }

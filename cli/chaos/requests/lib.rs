@@ -10,6 +10,7 @@ mod etcd;
 mod routes;
 mod exchange;
 mod frames;
+mod floods;
 mod users;
 mod cases;
 mod states;

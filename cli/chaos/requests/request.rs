@@ -12,7 +12,7 @@ pub enum Door {
     Http,
     /// HTTP at the address `metrics`.
     Monitoring,
-    /// Raw HTTP/2.
+    /// Raw HTTP/2 or HTTP/1.1.
     Frames,
 }
 
@@ -50,6 +50,8 @@ pub enum Wire {
         row: usize,
         size: usize,
     },
+    /// All bytes of a connection, whoever the caller is.
+    Raw(Bytes),
     Grpc {
         path: &'static str,
         messages: Vec<Vec<u8>>,
@@ -67,6 +69,7 @@ impl Wire {
         match self {
             Wire::Write(payload) | Wire::Message(Body::Read { payload, .. }) => payload.len(),
             Wire::Message(_) => 0,
+            Wire::Raw(bytes) => bytes.len(),
             Wire::Frames { size, .. } => size << 10,
             Wire::Pipeline(bodies) => 8 * size_of_val(&bodies[..]),
             Wire::Grpc { messages, .. } => messages.iter().map(Vec::len).sum(),

@@ -155,6 +155,9 @@ impl Sender {
                 let bytes = Bytes::from(frames::encode(*row, *size, token.unwrap_or_default()));
                 (0..copies).try_for_each(|_| exchange.connect(member.client, Protocol::Http, bytes.clone(), 0))?;
             }
+            Wire::Raw(bytes) => {
+                (0..copies).try_for_each(|_| exchange.connect(member.client, Protocol::Http, bytes.clone(), 0))?;
+            }
             Wire::Write(payload) => {
                 self.log_in(member, &mut exchange)?;
                 let writes =

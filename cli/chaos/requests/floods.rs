@@ -1,0 +1,115 @@
+//! Floods that aim at the HTTP libraries, `h2` and `hyper`. None of them needs a user.
+
+use crate::{
+    frames::Frames,
+    request::{Door, Effect, Request, Wire},
+};
+
+const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const PRIORITY: u8 = 2;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const WINDOW_UPDATE: u8 = 8;
+const CONTINUATION: u8 = 9;
+const END_HEADERS: u8 = 4;
+/// `POST http://…/`, from the static table of HPACK.
+const POST: &[u8] = b"\x83\x86\x84";
+/// Repeats the newest entry in the dynamic table of HPACK.
+const NEWEST_HEADER: u8 = 0xbe;
+const CHUNKED_HEAD: &str = "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
+
+/// Builds all bytes of one connection. The argument is the size of the search.
+type Build = fn(usize) -> Vec<u8>;
+
+const ROWS: &[(&str, Build)] = &[
+    // CVE-2023-44487.
+    ("rapid reset", |size| streams_with(size, RST_STREAM, &[0, 0, 0, 8])),
+    // CVE-2025-8671: an invalid frame makes the server reset the stream.
+    ("provoked resets", |size| streams_with(size, WINDOW_UPDATE, &[0; 4])),
+    ("rejected calls", |size| {
+        let mut frames = Frames::new("");
+        frames.calls(4 * size, "/unknown", "identity", b"");
+        for window in 0..16 {
+            frames.push(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, window]);
+        }
+        frames.bytes
+    }),
+    ("long header names", |size| repeated_header(size, &[long_string(b'a'), vec![0]].concat(), 4)),
+    ("oversized headers", |size| repeated_header(4 * size, &[vec![1, b'a'], long_string(b'b')].concat(), 5)),
+    ("endless headers", |_| {
+        let mut frames = Frames::new("");
+        frames.push(HEADERS, 0, 1, &[POST, b"\x00\x01a\x7f\xff\xff\x0f"].concat());
+        (0..5).for_each(|_| frames.push(CONTINUATION, 0, 1, &[b'a'; 16_000]));
+        frames.bytes
+    }),
+    ("control frames", |size| {
+        let mut frames = Frames::new("");
+        for _ in 0..size {
+            frames.push(PING, 0, 0, &[0; 8]);
+            frames.push(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1]);
+            frames.push(PRIORITY, 0, 3, &[0, 0, 0, 1, 1]);
+        }
+        frames.bytes
+    }),
+    ("tiny frames", |size| {
+        let mut frames = Frames::new("");
+        frames.push(HEADERS, END_HEADERS, 1, POST);
+        (0..size).for_each(|_| frames.push(DATA, 0, 1, b"a"));
+        frames.bytes
+    }),
+    ("pipeline behind logins", |size| {
+        behind_logins(&"GET /v3/none HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(size / 4))
+    }),
+    ("tiny chunks behind logins", |size| behind_logins(&(CHUNKED_HEAD.to_owned() + &"1\r\na\r\n".repeat(2 * size)))),
+];
+
+/// Opens calls, and follows each with one more frame.
+fn streams_with(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
+    let mut frames = Frames::new("");
+    for stream in (1..).step_by(2).take(count) {
+        frames.calls(1, HEALTH, "identity", b"");
+        frames.push(kind, 0, stream, payload);
+    }
+    frames.bytes
+}
+
+/// A string of HPACK that almost fills the dynamic table.
+fn long_string(letter: u8) -> Vec<u8> {
+    [vec![0x7f, 0xff, 0x1d], vec![letter; 3966]].concat()
+}
+
+/// Requests that each have one header several times. Only the first request spells out its name and value.
+fn repeated_header(count: usize, name_and_value: &[u8], repeats: usize) -> Vec<u8> {
+    let mut frames = Frames::new("");
+    frames.push(HEADERS, END_HEADERS, 1, &[POST, &[0x40], name_and_value].concat());
+    let headers = [POST, &vec![NEWEST_HEADER; repeats]].concat();
+    for stream in (3..).step_by(2).take(count) {
+        frames.push(HEADERS, END_HEADERS, stream, &headers);
+    }
+    frames.bytes
+}
+
+/// While a login waits, `input` piles up. The same login ends at the same time on all connections.
+fn behind_logins(input: &str) -> Vec<u8> {
+    let mut text = String::new();
+    for guess in 0..3 {
+        // A member rejects a password at once if it has seen it before.
+        let password = format!("{guess} {}", input.len());
+        let body = format!(r#"{{"name": "root", "password": "{password}"}}"#);
+        text += "POST /v3/auth/authenticate HTTP/1.1\r\nHost: localhost\r\n";
+        text += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
+    }
+    (text + input).into_bytes()
+}
+
+pub fn requests() -> impl Iterator<Item = Request> {
+    ROWS.iter().map(|&(name, build)| Request {
+        door: Door::Frames,
+        name: name.to_owned(),
+        effect: Effect::Waits,
+        encode: Box::new(move |scene, _| Wire::Raw(build(scene.size).into())),
+    })
+}
