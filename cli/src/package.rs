@@ -9,6 +9,7 @@ use crate::{
     server::config::Config,
 };
 use iosdb_config::shell_commands::quoted;
+use iosdb_net::child::{self, Purpose};
 use iosdb_operator::{package, serve_command::systemctl};
 use std::{collections::BTreeMap, env, fs, io::ErrorKind, os::unix::process::CommandExt, path::Path};
 
@@ -61,7 +62,7 @@ pub fn adopt_variables(global: &Global, command: &mut Option<Command>) -> Result
         return Ok(());
     }
     let mut words = env::args_os();
-    let mut again = std::process::Command::new(crate::own_path()?);
+    let mut again = child::command(crate::own_path()?, Purpose::Continuation);
     let error = again.arg0(words.next().unwrap_or_default()).args(words).envs(wanted).exec();
     Err(CommandError::system("start with the variables of /etc/ios", error))
 }

@@ -6,6 +6,7 @@ use iosdb_client::{
     driver::{Target, ask_status},
 };
 use iosdb_core::{Span, message::Status};
+use iosdb_net::child::{self, Purpose};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsString,
@@ -20,8 +21,8 @@ const STATUS_TIMEOUT: Span = Span::millis(500);
 /// These variables set the addresses of a single member. If several members inherited them, the members' addresses
 /// would collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
-/// Members do not inherit these variables, which may hold credentials for another cluster.
-const CLIENT_VARIABLES: [&str; 5] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY", "IOS_USER", "IOS_PASSWORD"];
+/// Members do not inherit this variable, which may name the authority of another cluster.
+const AUTHORITY_VARIABLE: &str = "IOS_CACERT";
 
 /// The process of one member. Dropping this value kills the process. Changes to the path fields apply from the
 /// next start.
@@ -56,10 +57,10 @@ impl MemberProcess {
 
     fn command(&self, subcommand: &str) -> Command {
         let mut words = self.wrapper.iter().map(Path::new).chain([self.program.as_path()]);
-        let mut command = Command::new(words.next().expect("the program is a word"));
+        let mut command = child::command(words.next().expect("the program is a word"), Purpose::Helper);
         command.args(words).args([subcommand, "--id", &self.id.to_string()]);
         command.arg("--config").arg(&self.config).arg("--data").arg(&self.data);
-        ADDRESS_VARIABLES.into_iter().chain(CLIENT_VARIABLES).for_each(|name| _ = command.env_remove(name));
+        ADDRESS_VARIABLES.into_iter().chain([AUTHORITY_VARIABLE]).for_each(|name| _ = command.env_remove(name));
         command
     }
 

@@ -10,7 +10,10 @@ use crate::{
     process::{output::notice, signals},
 };
 use iosdb_core::{Span, Time};
-use iosdb_net::clock::{Clock, until};
+use iosdb_net::{
+    child::Purpose,
+    clock::{Clock, until},
+};
 use rustix::{
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, setsid, wait},
@@ -75,7 +78,10 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     // The command stays in the guard's process group. In a new group the command would be the group leader. That would
     // break a command of the form `setsid PROGRAM`: if `setsid` is a group leader, it forks, and the parent process
     // exits at once.
-    let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
+    let child = program::tied_to_parent(&command[0], Signal::KILL, Purpose::UserCommand)?
+        .args(&command[1..])
+        .stdin(stdin)
+        .spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
     let mut guard = Guard {

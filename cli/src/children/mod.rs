@@ -23,6 +23,7 @@ use crate::{
 };
 use clap::Subcommand;
 use iosdb_core::{Span, Time};
+use iosdb_net::child::{self, Purpose};
 use rustix::{
     io::retry_on_intr,
     net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, send, sendmsg},
@@ -42,7 +43,7 @@ use std::{
         unix::{net::UnixStream, process::ExitStatusExt},
     },
     path::PathBuf,
-    process::{Command, ExitStatus},
+    process::ExitStatus,
     sync::Arc,
     thread,
 };
@@ -168,14 +169,9 @@ impl Launcher {
         let event_socket = socket.try_clone().map_err(to_error)?;
         let command = GuardedCommand { socket };
         command.request(&Request::Start(self.policy, deadline));
-        let mut guard = Command::new(program::own_path()?);
+        let mut guard = child::command(program::own_path()?, Purpose::UserCommand);
         guard.args(["guard", "--"]).args(&self.command).stdin(OwnedFd::from(guard_end));
         guard.envs(self.cluster_variables.iter().chain(environment).map(|(name, value)| (name, value)));
-        // The password is for `ios`, not for the command. `IOS_USER` may contain it too.
-        guard.env_remove("IOS_PASSWORD");
-        if let Some((user, _)) = env::var_os("IOS_USER").unwrap_or_default().to_string_lossy().split_once(':') {
-            guard.env("IOS_USER", user);
-        }
         // If the working directory was deleted and recreated, for example by a deployment, the new one is used.
         if let Some(directory) = self.directory.as_ref().filter(|path| env::current_dir().is_err() && path.is_dir()) {
             guard.current_dir(directory);

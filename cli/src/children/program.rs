@@ -1,6 +1,7 @@
 //! Finds the programs that `ios` starts: the user's command, and `ios` itself.
 
 use crate::exit::{CommandError, Exit};
+use iosdb_net::child::{self, Purpose};
 use rustix::{
     fs::{Access, access},
     process::Signal,
@@ -35,8 +36,8 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
 ///
 /// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So the
 /// program is started through `ios tie`, which requests the signal.
-pub fn tied_to_parent(program: &OsStr, signal: Signal) -> Result<Command, CommandError> {
-    let mut command = Command::new(own_path()?);
+pub fn tied_to_parent(program: &OsStr, signal: Signal, purpose: Purpose) -> Result<Command, CommandError> {
+    let mut command = child::command(own_path()?, purpose);
     command.arg("tie").args([process::id().to_string(), signal.as_raw().to_string()]).arg("--").arg(program);
     Ok(command)
 }
@@ -51,7 +52,9 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     if std::os::unix::process::parent_id() != parent {
         crate::process::signals::exit_with_signal(signal);
     }
-    cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
+    // The parent has already chosen the environment.
+    let error = child::command(&command[0], Purpose::Continuation).args(&command[1..]).exec();
+    cannot_run(command[0].display(), &error)
 }
 
 /// Fails if a program cannot be run. Without this early check, a process that waits for a lock before it runs the

@@ -13,6 +13,7 @@ use crate::{
 };
 use clap::{CommandFactory, error::ErrorKind};
 use iosdb_config::closest_name;
+use iosdb_net::child::Purpose;
 use iosdb_store::text::{self, InvalidCommand, VERBS};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
@@ -132,7 +133,8 @@ impl Program {
     /// cluster.
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
         let to_error = |error| CommandError::system("run the command", error);
-        let mut process = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
+        let ios = children::program::own_path()?;
+        let mut process = children::program::tied_to_parent(ios.as_os_str(), Signal::TERM, Purpose::Continuation)?;
         process.args(self.inherited_options(global)).args(&self.words);
         // The login is not for another cluster or user.
         if !self.sets(&["--config", "--endpoints", "--user"]) {

@@ -15,6 +15,7 @@ use crate::{
 use clap::Args;
 use iosdb_backup::temporary::TemporaryPath;
 use iosdb_core::Credentials;
+use iosdb_net::child::{self, Purpose};
 use members::Members;
 use request::{Request, respond, respond_with_text};
 use std::{
@@ -24,7 +25,7 @@ use std::{
     io::{self, BufReader, Write},
     net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
     os::unix::{fs::OpenOptionsExt, process::CommandExt},
-    process::{Command, Stdio},
+    process::Stdio,
     sync::{Arc, Mutex, PoisonError, Weak},
     thread,
 };
@@ -95,8 +96,8 @@ impl Link {
         let (page, mut file) =
             TemporaryPath::create(path, |path| File::options().write(true).create_new(true).mode(0o600).open(path))?;
         write!(file, r#"<!doctype html><meta http-equiv="refresh" content="0;url={}">"#, self.url)?;
-        let mut command = Command::new(program);
-        command.arg(page.path()).env_remove("IOS_USER").env_remove("IOS_PASSWORD");
+        let mut command = child::command(program, Purpose::Helper);
+        command.arg(page.path());
         // Ctrl-C must not end the browser.
         command.process_group(0);
         let mut browser = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;

@@ -58,6 +58,7 @@ mod linearizability;
 mod rust_async;
 mod rust_claims;
 mod rust_client;
+mod secrets;
 mod service_registration;
 mod signals;
 mod sites;

@@ -86,7 +86,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
-    let cases: [(rules::Rule, &str, &str, &str); 48] = [
+    let cases: [(rules::Rule, &str, &str, &str); 49] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -103,6 +103,7 @@ fn every_rule_fires() {
         (rules::service_in_the_protocol, "core/src/client/a.rs", "fn f<S: Service>() {}\n", "a.rs:1"),
         (rules::service_in_the_protocol, "core/src/wire/a.rs", "//! W.\nfn f(s: &dyn Service) {}\n", "a.rs:2"),
         (rules::protocols_in_the_event_loop, "runtime/src/event_loop.rs", "//! Serves HTTP.\n", "must not know http"),
+        (rules::child_processes, "cli/src/a.rs", "//! A.\nCommand::new(pager);\n", "a.rs:2: use `iosdb_net::child"),
         (rules::linter_files, "core/clippy.toml", "", "may have a linter file"),
         (rules::manifests, "sim/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 24] = [
+pub const ALL: [Rule; 25] = [
     headers,
     terse_comments,
     leftovers,
@@ -22,6 +22,7 @@ pub const ALL: [Rule; 24] = [
     std_in_core,
     service_in_the_protocol,
     protocols_in_the_event_loop,
+    child_processes,
     linter_files,
     manifests,
     dependency_graph,
@@ -172,6 +173,24 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
         for (line, number) in text.to_lowercase().lines().zip(1..) {
             let words = ["etcd", "http", "metrics"].into_iter().filter(|word| line.contains(word));
             problems.extend(words.map(|word| format!("{path}:{number}: the event loop must not know {word}")));
+        }
+    }
+    problems
+}
+
+/// The libraries and the program `ios` start processes only through `iosdb_net::child`, which removes secrets.
+pub fn child_processes(tree: &Tree) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (path, text) in tree.files_with_suffix(".rs") {
+        let is_shipped = ["runtime/", "cli/src/", "cli/harness/"].iter().any(|prefix| path.starts_with(prefix));
+        if !is_shipped || path.contains("/tests") || path.ends_with("runtime/net/src/child.rs") {
+            continue;
+        }
+        for (line, number) in text.lines().zip(1..) {
+            // `clap` has a type with the same name.
+            if line.contains("Command::new(") && !line.contains("Command::new(\"ios\").subcommands") {
+                problems.push(format!("{path}:{number}: use `iosdb_net::child::command` to start a process"));
+            }
         }
     }
     problems

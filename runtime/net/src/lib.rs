@@ -22,6 +22,7 @@
 //! ```
 //! [`Stream`] decodes the frames on a pipe.
 
+pub mod child;
 pub mod clock;
 mod listener;
 mod log_limiter;

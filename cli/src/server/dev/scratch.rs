@@ -9,7 +9,10 @@ use crate::{
     process::temp_dir,
 };
 use iosdb_core::{NodeId, Span};
-use iosdb_net::clock::Clock;
+use iosdb_net::{
+    child::{self, Purpose},
+    clock::Clock,
+};
 use iosdb_server::{Directory, DirectoryError, MemberFolder};
 use std::{
     ffi::OsStr,
@@ -17,7 +20,7 @@ use std::{
     io::{self, Read, Write},
     os::unix::{ffi::OsStrExt, process::CommandExt},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
 };
 
 pub const NAME: &str = "ios-dev";
@@ -32,7 +35,7 @@ pub struct Scratch {
 
 impl Scratch {
     pub fn create() -> Result<Self, CommandError> {
-        let mut janitor = Command::new(own_path()?);
+        let mut janitor = child::command(own_path()?, Purpose::Helper);
         let path = temp_dir::create(&std::env::temp_dir(), NAME)?;
         janitor.args(["dev", "janitor"]).process_group(0);
         let janitor = janitor.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();

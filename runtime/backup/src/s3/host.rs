@@ -3,6 +3,7 @@
 
 use super::network::{Network, Route};
 use bytes::Bytes;
+use iosdb_net::child::{self, Purpose};
 use reqsign_core::{
     CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, StaticEnv, crypto::CryptoProvider,
 };
@@ -107,7 +108,7 @@ struct Programs;
 
 impl CommandExecute for Programs {
     async fn command_execute<'a>(&'a self, program: &'a str, arguments: &'a [&'a str]) -> Result<CommandOutput> {
-        execute(Command::new(program).args(arguments))
+        execute(child::command(program, Purpose::CredentialProcess).args(arguments))
             .map_err(|error| Error::unexpected(format!("cannot run the credential_process {program}: {error}")))
     }
 }
