@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_core::{
     NodeId, Note, Output, Time, View,
-    message::{Host, PeerMessage, Storage, Utilization},
+    message::{Host, ListenerReport, PeerMessage, Storage, Utilization},
 };
 use iosdb_net::{
     clock::{process_processor_time, unix_ns},
@@ -88,6 +88,7 @@ pub(crate) struct HostInfo {
     pub(crate) is_for_tests: bool,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,
+    pub(crate) listeners: Vec<ListenerReport>,
     /// How many open files the member needs when it has the maximum number of connections.
     pub(crate) open_files_needed: u64,
     /// When the node was started.
@@ -164,6 +165,7 @@ impl HostInfo {
             unix_ns: unix_ns(),
             recent_elections: recent.count() as u64,
             peer_addresses: self.peers.clone(),
+            listeners: self.listeners.clone(),
             durable: self.is_durable,
             configured_role: self.configured_role,
             sync_p99: sync_times.p99(),
@@ -315,6 +317,7 @@ mod tests {
     #[test]
     fn reported_facts_are_plausible() {
         let mut host_info = HostInfo {
+            listeners: Vec::new(),
             usage_sampler: UsageSampler::start(&std::env::temp_dir()).unwrap(),
             is_durable: true,
             configured_role: Default::default(),

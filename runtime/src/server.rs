@@ -27,6 +27,7 @@ use iosdb_core::{
     Addresses, Configuration, ConfigurationDraft, Node, NodeConfig, NodeId, OpenError, Options, Time, UnixTime,
     backup::{Origin, clock_number},
     lifecycle::Metadata,
+    message::{ListenerKind, ListenerReport},
     recover::identity_in,
     service::Service,
 };
@@ -326,6 +327,7 @@ fn open<S: Service + Send>(
         configured_role: config.configuration.role(config.node),
         is_for_tests: Directory::is_for_tests(&config.data),
         peers: config.peers.clone(),
+        listeners: describe_listeners(config, &certificates)?,
         open_files_needed: open_files::needed(config.limits),
         started_at: clock.now(),
         elections: ElectionCounter::new(&metrics),
@@ -411,10 +413,46 @@ fn dialing_files(tls: &TlsSettings) -> Option<[String; 3]> {
     Some([text(certificate)?, text(key)?, tls.ca.as_ref().map_or(Some(String::new()), text)?])
 }
 
+fn peer_ports(config: &ServerConfig) -> Result<Vec<Port>, ServerError> {
+    let announced = Port::tcp(config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?);
+    Ok(if config.listen_peers.is_empty() { vec![announced] } else { config.listen_peers.clone() })
+}
+
 pub(crate) fn bind_peers(config: &ServerConfig) -> Result<Vec<BoundSocket>, ServerError> {
-    let announced = [Port::tcp(config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?)];
-    let ports = if config.listen_peers.is_empty() { &announced } else { &config.listen_peers[..] };
-    ports.iter().map(|port| bind(config, port, "peers", &config.peer_tls)).collect()
+    peer_ports(config)?.iter().map(|port| bind(config, port, "peers", &config.peer_tls)).collect()
+}
+
+/// All ports of the member, for `ios doctor --security`.
+fn describe_listeners(
+    config: &ServerConfig,
+    certificates: &PortCertificates,
+) -> Result<Vec<ListenerReport>, ServerError> {
+    // Every field is named, so that a new kind of port cannot be forgotten here.
+    let ClientPorts { client, etcd, metrics, tls: _, root_on_loopback: _ } = &config.clients;
+    let peers = peer_ports(config)?;
+    let mut listeners = Vec::new();
+    for (kind, ports, certificates) in [
+        (ListenerKind::Clients, client, &certificates.clients),
+        (ListenerKind::Clients, etcd, &certificates.clients),
+        (ListenerKind::Monitoring, metrics, &certificates.clients),
+        (ListenerKind::Peers, &peers, &certificates.peers),
+    ] {
+        for port in ports {
+            let required_tls = required_tls(port.scheme, certificates.as_ref());
+            listeners.push(ListenerReport {
+                address: port.address.clone(),
+                kind,
+                requires_tls: required_tls.is_some(),
+                requires_certificate: required_tls.is_some_and(Certificates::needs_certificates),
+            });
+        }
+    }
+    Ok(listeners)
+}
+
+/// The certificates of a port, unless it also accepts plaintext.
+fn required_tls(scheme: Scheme, certificates: Option<&Certificates>) -> Option<&Certificates> {
+    certificates.filter(|certificates| scheme == Scheme::Tls && !certificates.accepts_plaintext())
 }
 
 pub(crate) fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
@@ -501,7 +539,7 @@ pub(crate) fn listen(
 
 /// Listens on a socket from [`bind`]. Warns if remote hosts can connect without a certificate.
 fn listen_at(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Listener, ServerError> {
-    let warning = match certificates.filter(|it| socket.scheme == Scheme::Tls && !it.accepts_plaintext()) {
+    let warning = match required_tls(socket.scheme, certificates) {
         None => Some("without requiring TLS: anyone who reaches it may use it"),
         Some(certificates) if certificates.needs_certificates() => None,
         Some(_) => Some("with TLS, but without an authority such as client_ca: nobody needs a certificate"),

@@ -12,21 +12,30 @@ use iosdb_config::{ClusterFile, MemberConfig};
 use iosdb_core::{Addresses, NodeId, Roster};
 use iosdb_operator::{
     ClusterError,
-    members::ask_all,
+    members::{PolledMember, ask_all},
     security::{Check, Verdict, check_members},
 };
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let file = global.config.as_deref().map(ClusterFile::load).transpose()?;
-    let polled = ask_all(&global.cluster())?;
+    let mut polled = ask_all(&global.cluster())?;
     super::check_access(&polled)?;
     let roster = global.cluster().operator().and_then(|mut operator| Ok(operator.roster()?));
     let reservations = reservations_check(roster.as_ref());
-    let members = match &file {
-        Some(file) => file.members.clone(),
-        None => members_of(roster?),
-    };
+    let mut members = file.as_ref().map_or(Vec::new(), |file| file.members.clone());
+    match roster {
+        Ok(roster) => add_unlisted_members(&mut members, roster),
+        // The check of reservations reports the error.
+        Err(_) if file.is_some() => {}
+        Err(error) => return Err(error.into()),
+    }
+    // `ask_all` finds only the members of the configuration in force, which leaves out learners.
+    for member in &members {
+        if polled.iter().all(|known| known.node != Some(member.id)) {
+            polled.push(PolledMember::ask(member.client.clone(), &global.cluster()));
+        }
+    }
     let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
     let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global)), (None, reservations)];
@@ -51,17 +60,20 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
              are checked only if the member runs on this machine",
         )?;
     }
-    Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
+    Ok(if all.iter().all(|(_, (.., verdict))| verdict.is_pass()) { Exit::Ok } else { Exit::Unhealthy })
 }
 
-/// A cluster that was started with the flags of etcd has no configuration file.
-fn members_of(roster: Roster) -> Vec<MemberConfig> {
-    let members = roster.voters.into_iter().map(|(id, disk)| {
-        let Addresses { peer, client, etcd, .. } = disk.addresses;
-        let [peer, client] = [peer, client].map(Option::unwrap_or_default);
-        MemberConfig { id, peer, client, etcd, ..MemberConfig::default() }
-    });
-    members.collect()
+/// A configuration file may lack the members that have joined later, and a cluster that was started with the flags of
+/// etcd has no such file. Learners count too, because they hold all data.
+fn add_unlisted_members(members: &mut Vec<MemberConfig>, roster: Roster) {
+    for (id, disk) in roster.voters.into_iter().chain(roster.learners) {
+        if members.iter().all(|member| member.id != id) {
+            let Addresses { peer, client, etcd, .. } = disk.addresses;
+            let peer = peer.unwrap_or_default();
+            let client = client.unwrap_or_default();
+            members.push(MemberConfig { id, peer, client, etcd, ..MemberConfig::default() });
+        }
+    }
 }
 
 fn reservations_check(roster: Result<&Roster, &ClusterError>) -> Check {

@@ -30,8 +30,8 @@ pub use peer::{
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown, VoteRequest,
 };
 pub use report::{
-    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, Refusals, Report, Role, ScrubStatus,
-    Status, Storage, Usage, Utilization,
+    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, ListenerKind, ListenerReport, Refusals,
+    Report, Role, ScrubStatus, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};
 pub use survey::{SurveyMessage, Topic};

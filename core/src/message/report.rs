@@ -348,13 +348,38 @@ pub struct Host {
     pub root_on_loopback: bool,
     /// The role in the member's own configuration. A new member gets it by default.
     pub configured_role: crate::Role,
+    /// Every socket at which the member listens, including those that it does not advertise. Empty if the member's
+    /// version does not report them.
+    pub listeners: Vec<ListenerReport>,
 }
 
 tagged!(Host {
     1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
     10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 refusals, 17 certificate,
-    19 root_on_loopback, 30 sync_median, 31 round_trips, 32 configured_role,
+    19 root_on_loopback, 30 sync_median, 31 round_trips, 32 configured_role, 50 listeners,
 });
+
+/// A socket at which a member listens, and what it demands of those who connect.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ListenerReport {
+    /// `host:port`, or the path of a Unix socket.
+    pub address: String,
+    pub kind: ListenerKind,
+    pub requires_tls: bool,
+    pub requires_certificate: bool,
+}
+
+tagged!(ListenerReport { 1 address, 2 kind, 3 requires_tls, 4 requires_certificate });
+
+/// Whom a listener serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum ListenerKind {
+    #[default]
+    Clients,
+    Peers,
+    /// Only health checks and metrics.
+    Monitoring,
+}
 
 /// How many times a member has refused clients because it had reached one of its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

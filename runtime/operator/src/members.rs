@@ -285,7 +285,8 @@ fn ask_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
 }
 
 impl PolledMember {
-    fn ask(endpoint: String, cluster: &Cluster) -> Self {
+    /// Requests the report of the member at `endpoint`.
+    pub fn ask(endpoint: String, cluster: &Cluster) -> Self {
         Self::ask_with(Admin::Report.into(), endpoint, cluster)
     }
 

@@ -1,13 +1,14 @@
 //! Checks a running cluster against the etcd controls of the CIS Kubernetes Benchmark.
 //!
-//! Ports are probed as an unauthenticated client, because a running member's settings may differ from the
-//! configuration file. Data directories and key files are checked only for members on this machine.
+//! The advertised ports are probed as an unauthenticated client, because a running member's settings may differ from
+//! the configuration file. A member may have further listeners that cannot be found or reached from here, so its own
+//! list of listeners is checked too. Data directories and key files are checked only for members on this machine.
 
 use crate::members::PolledMember;
 use iosdb_config::{ClusterFile, MemberConfig};
 use iosdb_core::{
     NodeId, Span,
-    message::{Body, ClientRequest},
+    message::{Body, ClientRequest, ListenerKind, ListenerReport},
 };
 use iosdb_remote::{
     MemberError, Tls, TlsError,
@@ -17,6 +18,8 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 pub enum Verdict {
     Pass,
+    /// A pass, with a fact that the operator should know.
+    PassWithNote(String),
     /// The problem and its remedy.
     Fail(String),
     /// Why the check could not be run. This does not count as a pass.
@@ -28,10 +31,24 @@ impl Verdict {
         if has_failed { Self::Fail(why) } else { Self::Pass }
     }
 
+    pub fn is_pass(&self) -> bool {
+        matches!(self, Self::Pass | Self::PassWithNote(_))
+    }
+
+    /// The verdict of a check with two parts. A failure outranks an unknown result, which outranks a pass.
+    fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (failure @ Self::Fail(_), _) | (_, failure @ Self::Fail(_)) => failure,
+            (unknown @ Self::Unknown(_), _) => unknown,
+            (_, other) => other,
+        }
+    }
+
     /// The result in a word, and its explanation.
     pub fn words(&self) -> (&'static str, &str) {
         match self {
             Self::Pass => ("ok", ""),
+            Self::PassWithNote(note) => ("ok", note),
             Self::Fail(why) => ("error", why),
             Self::Unknown(why) => ("unknown", why),
         }
@@ -60,7 +77,9 @@ pub fn check_members(
             (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
             (None, None) => Vec::new(),
         };
-        let mut ports = port_checks(member, anonymous_tls, timeout);
+        let report = polled.and_then(|polled| polled.answer.as_ref().ok());
+        let listeners = report.map(|report| &report.host.listeners[..]);
+        let mut ports = port_checks(member, listeners, anonymous_tls, timeout);
         if polled
             .and_then(|it| it.answer.as_ref().ok()?.host.certificate.as_ref())
             .is_some_and(|it| it.has_anonymous_peers)
@@ -69,7 +88,8 @@ pub fn check_members(
         }
         let checks = ports.into_iter().chain([login_check(polled)]).chain(files);
         let checks = checks.chain(polled.into_iter().flat_map(identity_checks));
-        all.extend(checks.chain(polled.and_then(authority_check)).map(|check| (member.id, check)));
+        let checks = checks.chain(polled.and_then(authority_check)).chain(listeners.and_then(monitoring_check));
+        all.extend(checks.map(|check| (member.id, check)));
     }
     all
 }
@@ -111,11 +131,15 @@ fn local_data(member: &PolledMember) -> Option<&Path> {
         .map(|start| Path::new(&start.launch.data))
 }
 
-fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>, timeout: Span) -> [Check; 3] {
+fn port_checks(
+    member: &MemberConfig,
+    listeners: Option<&[ListenerReport]>,
+    anonymous_tls: Option<&Tls>,
+    timeout: Span,
+) -> [Check; 3] {
     let at_client_ports = |tls: Option<&Tls>, problem_and_remedy: &str| {
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
-        let mut verdicts = addresses.map(|address| probe(address, tls, timeout, problem_and_remedy));
-        verdicts.find(|verdict| !matches!(verdict, Verdict::Pass)).unwrap_or(Verdict::Pass)
+        addresses.map(|address| probe(address, tls, timeout, problem_and_remedy)).fold(Verdict::Pass, Verdict::and)
     };
     let without_tls = at_client_ports(None, "without TLS; set certificate in [tls], and clients = \"require\"");
     let without_certificate = match (&without_tls, anonymous_tls) {
@@ -125,11 +149,49 @@ fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>, timeout: Span
     };
     let peer =
         probe(&member.peer, None, timeout, "without TLS; set peer_certificate in [tls], and peers = \"require\"");
+    let client_tls = check_listeners(listeners, ListenerKind::Clients, "TLS", |listener| listener.requires_tls);
+    let certificates =
+        |kind| check_listeners(listeners, kind, "TLS and a certificate", |listener| listener.requires_certificate);
     [
-        ("2.1", "clients need TLS", without_tls),
-        ("2.2", "clients need a certificate", without_certificate),
-        ("2.4, 2.5", "members need TLS and a certificate", peer),
+        ("2.1", "clients need TLS", without_tls.and(client_tls)),
+        ("2.2", "clients need a certificate", without_certificate.and(certificates(ListenerKind::Clients))),
+        ("2.4, 2.5", "members need TLS and a certificate", peer.and(certificates(ListenerKind::Peers))),
     ]
+}
+
+/// Passes if all of a member's listeners of this `kind` are secure. `listeners` is `None` without a report.
+fn check_listeners(
+    listeners: Option<&[ListenerReport]>,
+    kind: ListenerKind,
+    requirement: &str,
+    is_secure: fn(&ListenerReport) -> bool,
+) -> Verdict {
+    let listeners = match listeners {
+        None => return Verdict::Unknown("the member has not reported its listeners; see `ios doctor`".to_owned()),
+        Some([]) => return Verdict::Unknown("the member is too old to report its listeners; upgrade it".to_owned()),
+        Some(listeners) => listeners,
+    };
+    let insecure = listeners.iter().filter(|listener| listener.kind == kind && !is_secure(listener));
+    let addresses = addresses_of(insecure);
+    let why = format!("the member does not require {requirement} at {addresses}; require it there, or stop listening");
+    Verdict::fail_if(!addresses.is_empty(), why)
+}
+
+/// The listeners for monitoring give no access to the data, so they may be open. This check names those that are.
+fn monitoring_check(listeners: &[ListenerReport]) -> Option<Check> {
+    let is_open =
+        |listener: &&ListenerReport| listener.kind == ListenerKind::Monitoring && !listener.requires_certificate;
+    let addresses = addresses_of(listeners.iter().filter(is_open));
+    if addresses.is_empty() {
+        return None;
+    }
+    let note = format!("anyone who reaches {addresses} can read health checks and metrics");
+    Some(("-", "open monitoring ports serve no keys", Verdict::PassWithNote(note)))
+}
+
+fn addresses_of<'a>(listeners: impl Iterator<Item = &'a ListenerReport>) -> String {
+    // The text comes from another machine, and must not control the terminal.
+    Vec::from_iter(listeners.map(|listener| listener.address.escape_debug().to_string())).join(", ")
 }
 
 /// Passes if the port rejects a plaintext client or, if `tls` is set, a TLS client without a certificate.
@@ -170,4 +232,18 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
     let keys = [(&clients, "the key for clients is private"), (&peers, "the key for members is private")];
     checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, check_private(&tls.as_ref()?.key)))));
     checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_does_not_report_its_listeners_does_not_pass() {
+        for listeners in [None, Some(&[][..])] {
+            let verdict = || check_listeners(listeners, ListenerKind::Clients, "TLS", |listener| listener.requires_tls);
+            assert_eq!(Verdict::Pass.and(verdict()).words().0, "unknown");
+            assert_eq!(Verdict::Fail(String::new()).and(verdict()).words().0, "error");
+        }
+    }
 }

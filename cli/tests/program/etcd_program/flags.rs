@@ -60,6 +60,54 @@ impl Hosts {
     }
 }
 
+/// The checks of `ios doctor --security` at member 0.
+fn security_checks(hosts: &Hosts, member_count: usize) -> Vec<Value> {
+    let line = format!("doctor --security -o json --timeout 20s --endpoints {}:7200 {CLIENT_TLS}", hosts.hosts[0]);
+    let mut checks = Vec::<Value>::new();
+    eventually("all members report", || {
+        checks = serde_json::from_slice(&hosts.command(&line).output().unwrap().stdout).unwrap_or_default();
+        let has_report = |check: &&Value| check["check"] == "local programs need a login" && check["result"] == "ok";
+        checks.iter().filter(has_report).count() == member_count
+    });
+    checks
+}
+
+#[test]
+fn the_security_check_covers_listeners_that_are_not_advertised() {
+    // Each case has a flag, its insecure URL, and the checks that must name that URL.
+    for (flag, url, expected) in [
+        ("--listen-client-urls https://HOST:7200,", "http://HOST:7400", "2.1 error; 2.2 error"),
+        ("--listen-client-urls https://HOST:7200,", "unix://open.sock", "2.1 error; 2.2 error"),
+        ("--listen-client-http-urls ", "http://HOST:7400", "2.1 error; 2.2 error"),
+        ("--listen-peer-urls https://HOST:7100,", "http://HOST:7400", "2.4, 2.5 error"),
+        ("--listen-metrics-urls ", "http://HOST:7400", "- ok"),
+    ] {
+        let hosts = Hosts::new();
+        let host = hosts.hosts[0].to_string();
+        let flags = format!("--listen-client-urls https://HOST:7200 {flag}{url}").replace("HOST", &host);
+        let _member = hosts.start(0, &[0], &flags);
+        let address = url.split_once("://").unwrap().1.replace("HOST", &host);
+        let mut results = Vec::new();
+        for check in security_checks(&hosts, 1) {
+            let [cis, result, why] = ["cis", "result", "why"].map(|field| check[field].as_str().unwrap());
+            if why.contains(&address) {
+                results.push(format!("{cis} {result}"));
+            }
+        }
+        assert_eq!(results.join("; "), expected, "{flags}");
+    }
+}
+
+#[test]
+fn the_security_check_covers_learners() {
+    let hosts = Hosts::new();
+    let _voter = hosts.start(0, &[0], "");
+    hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"], "isLearner": true}}"#, hosts.peer_url(1)));
+    let _learner = hosts.start(1, &[0, 1], "--initial-cluster-state existing");
+    let address = hosts.plain(1).to_string();
+    assert!(security_checks(&hosts, 2).iter().any(|check| check["why"].as_str().unwrap().contains(&address)));
+}
+
 #[test]
 fn generated_certificates_encrypt_and_the_doctor_says_that_they_identify_nobody() {
     let hosts = Hosts::new();
