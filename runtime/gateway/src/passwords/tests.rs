@@ -95,13 +95,14 @@ fn ten_guesses_per_second_do_not_delay_a_user_at_the_same_address() {
     }
 }
 
-/// Sends `rounds` guesses for a cached password from each of `hosts` addresses, and then the correct one. Returns
-/// how long the attacker waits until it is confirmed.
+/// Sends `rounds` guesses for a cached password from each of `hosts` addresses, and then a last round in which
+/// the last address has the correct one. Returns how long the attacker waits until it is confirmed.
 fn time_to_confirm_a_guess(hosts: u8, rounds: u64, hash_time: Span) -> Option<Span> {
     let mut logins = vec![Login::new(0, 1, "ada", "right")];
     for round in 0..rounds {
         logins.extend((1..=hosts).map(|host| Login::new(2000, host, "ada", &format!("{host} {round}"))));
     }
+    logins.extend((1..hosts).map(|host| Login::new(2000, host, "ada", "last guess")));
     logins.push(Login::new(2000, hosts, "ada", "right"));
     let last = logins.len() - 1;
     simulate(&logins, hash_time).get(&last).map(|accepted_at| accepted_at.since(logins[last].at))
