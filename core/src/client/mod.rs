@@ -258,8 +258,8 @@ impl Client {
         self.operations.limit_retries(operation, operations::Retries::Never);
     }
 
-    /// Ends a read or write as [`Outcome::NotDone`] instead of retrying it: when its open attempt is rejected, or else in
-    /// the next step. A write that may have been executed is not affected, and is retried until its outcome is known.
+    /// Ends a read or write as [`Outcome::NotDone`] instead of retrying it: when its open attempt is rejected, or else
+    /// in the next step. A write that may have been executed is still retried until its outcome is known.
     pub fn withdraw(&mut self, operation: OperationId) {
         self.operations.limit_retries(operation, operations::Retries::IfOutcomeUnknown);
     }

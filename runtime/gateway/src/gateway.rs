@@ -944,6 +944,8 @@ impl Gateway {
             // connection before its first leader.
             let reject = |call: Call| -> CallFuture { Box::pin(async move { Err(call.delayed_rejection().await) }) };
             let call = self.calls.start((caller, false), options, reject);
+            self.allow_decompression(stream, false);
+            self.begin_check(stream.connection, call);
             return self.attach(call, stream, started);
         } else if !self.calls.has_member_started() || (options.needs_leader && !self.calls.has_leader()) {
             options.rejection(error::NO_LEADER)

@@ -91,6 +91,7 @@ impl EtcdCheck {
             Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
             Kind::GatewayTurned { id, has_leader, is_learner, is_available, oldest } => {
+                self.setbacks.entry(id).or_default().is_unavailable = !is_available;
                 if !is_available {
                     self.setbacks.entry(id).or_default().unavailable_at = Some(event.now);
                 }

@@ -35,6 +35,8 @@ pub(super) struct Setbacks {
     pub learner_at: Option<Time>,
     /// When the member last stopped, or reported that it cannot serve.
     pub unavailable_at: Option<Time>,
+    /// Whether the member could not serve at the gateway's last turn.
+    pub is_unavailable: bool,
     /// Since when the gateway has seen no leader: in simulated time, and on the member's clock.
     pub leaderless_since: Option<(Time, Time)>,
 }
@@ -92,7 +94,7 @@ impl EtcdCheck {
         let call = &self.calls[&(client, id)];
         // A new watch stream waits until its member has caught up, or until it is rejected.
         let is_new_watch = matches!(call.question, Question::Watch) && call.replies == 0;
-        let is_excused = is_new_watch && member.unavailability().is_some()
+        let is_excused = is_new_watch && self.setbacks.get(&node).is_some_and(|setbacks| setbacks.is_unavailable)
             || limits_resources(event.scenario)
             || availability.undisturbed_since(node) >= event.now
             || availability.has_request_of_gateway(node)
