@@ -225,12 +225,18 @@ impl Certificate {
     }
 
     pub fn expiry(&self) -> Expiry {
-        let holder = match self.is_ca {
+        let holder = match self.is_authority() {
             true => Holder::Authority,
             false if self.allows(Usage::Server) && !self.names.is_empty() => Holder::Member,
             false => Holder::Client,
         };
         Expiry { holder, name: self.shown_name(), not_before: self.not_before, not_after: self.not_after }
+    }
+
+    /// Whether the certificate may issue others. A version 1 certificate cannot say so. Like etcd and OpenSSL, Ios
+    /// accepts it as a root.
+    pub fn is_authority(&self) -> bool {
+        self.is_ca || (self.is_version_1 && self.is_self_issued())
     }
 
     pub fn is_self_issued(&self) -> bool {

@@ -132,7 +132,8 @@ impl Certificates {
         let issuers = loaded.chain.iter().map(|it| &it.issuer).chain(clients.clone().map(|it| &it.authority));
         let newest = |name| loaded.authorities.iter().filter(|it| &it.subject == name).max_by_key(|it| it.not_after);
         let authorities = std::collections::BTreeSet::from_iter(issuers).into_iter().filter_map(newest);
-        let authorities = authorities.filter(|it| it.is_ca).map(Certificate::expiry).collect();
+        let authorities =
+            authorities.filter(|certificate| certificate.is_authority()).map(Certificate::expiry).collect();
         let clients = clients.take(REPORTED_MAX).map(|client| client.expiry.clone()).collect();
         let most_urgent = |mut all: Vec<Expiry>| {
             all.sort_by_key(Expiry::warn_after);

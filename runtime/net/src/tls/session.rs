@@ -199,9 +199,9 @@ impl Session {
             }
         }
         if self.records.is_over_limit() {
-            let why = "the other side has sent too many TLS records without data, such as key updates";
-            self.failure = Some(why.to_owned());
-            return Err(TlsError::Other(why.to_owned()));
+            let reason = "the other side has sent too many TLS records without data, such as key updates";
+            self.failure = Some(reason.to_owned());
+            return Err(TlsError::Other(reason.to_owned()));
         }
         Ok(())
     }

@@ -198,8 +198,8 @@ impl<'a> Search<'a, '_> {
             let certificate = path[position - 1];
             let issuer = path[position];
             self.verify_signature(certificate, issuer)?;
-            if let Some(why) = issuer_error(issuer, position - 1, self.usages, self.now) {
-                return refuse(format_args!("depends on the issuer {:?}, which {why}", issuer.shown_name()));
+            if let Some(reason) = issuer_error(issuer, position - 1, self.usages, self.now) {
+                return refuse(format_args!("depends on the issuer {:?}, which {reason}", issuer.shown_name()));
             }
             if certificate.depends_on_policies {
                 let name = certificate.shown_name();
@@ -257,7 +257,7 @@ fn check_leaf(leaf: &Certificate, usages: &[Usage], now: UnixTime) -> Result<(),
         return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
     }
     match extension_error(leaf, usages) {
-        Some(why) => refuse(format_args!("{why}. {HOW_TO_ISSUE}")),
+        Some(reason) => refuse(format_args!("{reason}. {HOW_TO_ISSUE}")),
         None => Ok(()),
     }
 }
@@ -267,8 +267,7 @@ fn issuer_error(issuer: &Certificate, intermediates_below: usize, usages: &[Usag
     if let Some(malformation) = issuer.malformation {
         return Some(malformation.to_owned());
     }
-    // A version 1 certificate cannot say whether it is an authority. Like etcd and OpenSSL, Ios accepts it as a root.
-    if !(issuer.is_ca || (issuer.is_version_1 && issuer.is_self_issued())) {
+    if !issuer.is_authority() {
         return Some("is not an authority (CA:true), and so may not issue certificates".to_owned());
     }
     if !issuer.may_sign_certificates {
