@@ -82,10 +82,15 @@ pub fn describe_etcd(data: &Path, variables: &[(String, String)]) -> Option<Laun
     let variables = variables.iter().chain(&settings).map(|(name, value)| quoted(&format!("{name}={value}")));
     let words = variables.chain(env::args_os().map(|word| quoted(&word.to_string_lossy())));
     // The command is offered as a safe way to start the member again, so it must not ask for a takeover.
-    let words: Vec<_> =
-        words.filter(|word| !word.contains("-force-new-cluster") && !word.contains("_FORCE_NEW_CLUSTER=")).collect();
+    let words: Vec<_> = words.filter(|word| !forces_new_cluster(word)).collect();
     let command = format!("env -C {} {}", quoted(env::current_dir().ok()?.to_str()?), words.join(" "));
     describe(command, Launch::ETCD_FLAGS.to_owned(), data, String::new())
+}
+
+/// Whether an argument or a variable, which may be quoted for the shell, sets etcd's flag `--force-new-cluster`.
+fn forces_new_cluster(argument: &str) -> bool {
+    let name = argument.trim_start_matches('\'').split('=').next().unwrap_or_default();
+    matches!(name, "-force-new-cluster" | "--force-new-cluster" | "ETCD_FORCE_NEW_CLUSTER" | "IOS_FORCE_NEW_CLUSTER")
 }
 
 fn describe(command: String, config: String, data: &Path, client: String) -> Option<Launch> {
@@ -166,6 +171,16 @@ mod tests {
         let expected = format!(r" serve --id 3 --config {config} --data '/data/it'\''s n0' --log debug");
         assert!(command.ends_with(&expected), "{command}");
         assert_eq!(ServeCommand { data: Path::new("two\nlines"), ..serve }.text(), None);
+    }
+
+    #[test]
+    fn only_the_flag_itself_counts_as_forcing_a_new_cluster() {
+        for argument in ["--force-new-cluster", "-force-new-cluster=true", "'ETCD_FORCE_NEW_CLUSTER=true'"] {
+            assert!(forces_new_cluster(argument), "{argument}");
+        }
+        for argument in ["--data-dir=after-force-new-cluster", "force-new-cluster"] {
+            assert!(!forces_new_cluster(argument), "{argument}");
+        }
     }
 
     #[test]
