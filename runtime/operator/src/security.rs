@@ -173,8 +173,9 @@ fn check_listeners(
     };
     let insecure = listeners.iter().filter(|listener| listener.kind == kind && !is_secure(listener));
     let addresses = addresses_of(insecure);
-    let why = format!("the member does not require {requirement} at {addresses}; require it there, or stop listening");
-    Verdict::fail_if(!addresses.is_empty(), why)
+    let reason =
+        format!("the member does not require {requirement} at {addresses}; require it there, or stop listening");
+    Verdict::fail_if(!addresses.is_empty(), reason)
 }
 
 /// The listeners for monitoring give no access to the data, so they may be open. This check names those that are.

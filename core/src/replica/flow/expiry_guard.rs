@@ -214,9 +214,9 @@ impl ExpiryGuard {
         just_before(expiry)
     }
 
-    /// Drops the entries that no longer matter because log time has reached `stamp`.
-    pub(super) fn stamped(&mut self, stamp: Time) {
-        let reached = self.executed.partition_point(|executed| just_before(executed.expiry) <= stamp);
+    /// Drops the entries that no longer matter because log time has reached `timestamp`.
+    pub(super) fn log_time_reached(&mut self, timestamp: Time) {
+        let reached = self.executed.partition_point(|executed| just_before(executed.expiry) <= timestamp);
         // Among these, the last one has the longest delay.
         self.executed.drain(..reached.saturating_sub(1));
     }
@@ -257,7 +257,7 @@ mod tests {
         let stamp = just_before(at(5));
         // Growing TTLs keep each entry from being implied by another one.
         for number in 2..100 {
-            guard.stamped(stamp);
+            guard.log_time_reached(stamp);
             guard.proposed(Index(number), stamp, Span::secs(number));
             guard.executed(at(906) + Span::millis(number), Index(number), stamp);
         }

@@ -106,8 +106,8 @@ impl LogClock {
         }
     }
 
-    /// Sets the clock back as far as necessary, so that a stamp issued now expires nothing too early. `queued` yields
-    /// the urgent commands that are not proposed yet, with their times of arrival.
+    /// Sets the clock back as far as necessary, so that a timestamp issued now expires nothing too early. `queued`
+    /// yields the urgent commands that are not proposed yet, with their times of arrival.
     pub(super) fn wait_before_expiry<'q>(
         &mut self,
         now: Time,
@@ -121,7 +121,7 @@ impl LogClock {
             allowed = self.guard.defer_for_queued(now, self.last_stamp, allowed, queued, lifetimes);
         }
         self.waited = self.waited + reading.since(allowed);
-        self.guard.stamped(allowed);
+        self.guard.log_time_reached(allowed);
     }
 
     /// Issues log time for a batch proposed now.
@@ -130,7 +130,7 @@ impl LogClock {
         self.last_stamp
     }
 
-    /// Records the expiries that the batch with the last stamp can set.
+    /// Records the expiries that the batch with the last timestamp can set.
     pub(super) fn proposed(&mut self, index: Index, batch: &Batch, lifetimes: &dyn Lifetimes) {
         // A TTL may be unknown because an earlier batch sets it. Assuming less than one step would slow log time down.
         let assumed = self.guard.shortest_proposed_ttl().unwrap_or(Span::FOREVER).min(self.step_max());

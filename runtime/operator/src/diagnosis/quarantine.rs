@@ -37,9 +37,11 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
             if other.leader.is_none() {
                 text += ". If the older cluster has lost its quorum, first follow `ios doctor` there";
             }
-            let abandon_own = format!("to abandon the writes of this member, up to revision {revision}:");
-            let abandon_older =
-                format!("to abandon the older cluster instead, with its writes up to revision {}", other.revision);
+            let abandon_own = format!("to abandon the writes of this member (up to revision {revision}),");
+            let abandon_older = format!(
+                "to abandon the older cluster instead, with its writes up to revision {}, resume this member",
+                other.revision
+            );
             Advice::from(text)
                 .with_last_resort(join(subject, other).introduced_by(&abandon_own))
                 .with_last_resort(resume(&abandon_older))
@@ -50,8 +52,10 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
                  have writes that the new cluster lacks: {SAVE_WRITES}"
             );
             Advice::from(text)
-                .with_last_resort(join(subject, other).introduced_by("to go on with the new cluster:"))
-                .with_last_resort(resume("only to abandon the new cluster with its writes, stop that cluster and run"))
+                .with_last_resort(join(subject, other).introduced_by("to continue with the new cluster,"))
+                .with_last_resort(resume(
+                    "only to abandon the new cluster with its writes, stop that cluster, and resume this member",
+                ))
         }
     }
 }
@@ -108,8 +112,9 @@ fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Introductio
         _ => format!(" run `{}`,", move_aside(&start.launch.data)),
     };
     let text = format!(
-        "announce it with the following commands. Then stop this member,{empty} and start it with the \
-         --initial-cluster that was printed and --initial-cluster-state=existing"
+        "check with `etcdctl member list` that the endpoint and the id below are still right, and announce it with the \
+         following commands. Then stop this member,{empty} and start it with the --initial-cluster that was printed \
+         and --initial-cluster-state=existing"
     );
     LastResort { text, commands: remove.into_iter().chain([add]).collect() }
 }
