@@ -245,7 +245,8 @@ fn only_a_voter_reports_its_own_votes() {
 fn a_member_that_is_up_to_date_believes_only_a_voter_that_more_is_committed() {
     let far = Index(1 << 40);
     let meta = SnapshotMeta { index: far, state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
-    let claims: [&dyn Fn(&mut Cluster, &Accuser); 3] = [
+    type Claim<'a> = &'a dyn Fn(&mut Cluster, &Accuser);
+    let claims: [Claim<'_>; 3] = [
         &|cluster, accuser| accuser.send(cluster, PeerMessage::SnapshotOffer { meta }),
         &|cluster, accuser| accuser.send(cluster, PeerMessage::SnapshotAsk { above: far }),
         &|cluster, accuser| accuser.send_status(cluster, Epoch(7), far),
