@@ -318,6 +318,10 @@ impl EtcdCheck {
             );
             return Ok(());
         }
+        // The key of an expired lease remains until a later batch deletes it, as in seed 32 of `beyond`.
+        if reply.as_ref().is_err_and(|failure| failure.is(Reason::LeaseNotFound)) {
+            return self.check_lease_ended(event, leader.lease);
+        }
         let ProclaimResponse { header } = or_check_failure!(reply);
         let revision = revision_of(header)?;
         let written = self.revisions.events(revision, revision).first().map(entry_of);

@@ -15,6 +15,7 @@ use crate::{
 use iosdb_core::{
     DiskAction, DiskResult, Input, Node, NodeConfig, NodeId, NodeSet, Output, ReadDisk, Start, Time,
     message::{Hello, PeerMessage},
+    recover::identity_in,
 };
 use std::collections::VecDeque;
 
@@ -97,10 +98,10 @@ impl World {
 
     /// Whether the disk on which `peer` runs counts in the quorums of the clone's configuration.
     fn is_voter_for(&self, clone: &LiveClone, peer: NodeId) -> bool {
-        let listed_disk = |node: &Node<AnyService>| node.roster().voters.get(&peer).map(|disk| disk.nonce);
-        let Some(node) = &self.processes[usize::from(peer.0)].node else { return false };
-        node.votes()
-            && listed_disk(node) == listed_disk(&clone.node)
+        let Some(listed_disk) = clone.node.roster().voters.get(&peer).map(|disk| disk.nonce) else { return false };
+        // The disk decides, and not the peer's own roster: a promoted learner may not have applied its promotion yet.
+        let identity = identity_in(&mut &self.processes[usize::from(peer.0)].disk);
+        identity.ok().is_none_or(|identity| identity.nonce == listed_disk)
             && clone.node.configuration().quorums().voters().contains(peer)
     }
 
