@@ -30,12 +30,15 @@ pub(super) const OTHER_CLIENT_GRACE: Span = Span::secs(3);
 
 /// The Go client gives up after 100 attempts, with almost no backoff between them. If no member can serve, instant
 /// rejections would make a call fail within two seconds, whatever its deadline. So each rejection is delayed by the
-/// call's remaining time divided by this number, within the two bounds below.
+/// call's remaining time divided by this number, within the bounds below.
 const DELAY_DIVISOR: u64 = 50;
 /// With this delay, 100 attempts last as long as [`REQUEST_TIMEOUT`](super::REQUEST_TIMEOUT).
 const DELAY_MIN: Span = Span::millis(70);
 /// While one member is unavailable, the client's other calls should not become much slower.
 const DELAY_MAX: Span = Span::millis(250);
+/// Without a leader, the whole cluster may be unavailable. This longer bound lets a call outlast an outage of more than
+/// a minute, if its deadline permits. It also applies to a call that has no deadline.
+const LEADERLESS_DELAY_MAX: Span = Span::millis(900);
 
 /// How often a new watch stream checks whether the member has caught up.
 const CATCH_UP_POLL_INTERVAL: Span = Span::millis(20);
@@ -47,6 +50,19 @@ impl Call {
 
     fn grace_period(&self) -> Span {
         if self.options.go_client.is_some() { GO_CLIENT_GRACE } else { OTHER_CLIENT_GRACE }
+    }
+
+    /// How long a call waits before it is rejected, even if the grace period is over.
+    fn rejection_delay(&self, reason: Unavailable) -> Span {
+        let share_of_timeout = Span(self.options.timeout.0 / DELAY_DIVISOR);
+        let is_leaderless = matches!(reason, Unavailable::Starting | Unavailable::NoLeader);
+        if !is_leaderless || self.options.go_client.is_none() {
+            share_of_timeout.clamp(DELAY_MIN, DELAY_MAX)
+        } else if self.options.timeout == Span::ZERO {
+            LEADERLESS_DELAY_MAX
+        } else {
+            share_of_timeout.clamp(DELAY_MIN, LEADERLESS_DELAY_MAX)
+        }
     }
 
     /// Permits a rejection although the call has already had an effect. The caller knows that its client repeats only
@@ -62,7 +78,7 @@ impl Call {
             return Some(self.options.rejection(error::STOPPED));
         }
         let Unavailability { reason, since } = self.unavailability()?;
-        let delay = Span(self.options.timeout.0 / DELAY_DIVISOR).clamp(DELAY_MIN, DELAY_MAX);
+        let delay = self.rejection_delay(reason);
         if !self.is_due((since + self.grace_period()).max(waiting_since + delay)) {
             return None;
         }

@@ -20,7 +20,7 @@ use prost::Message;
 
 type Headers = &'static [(&'static str, &'static str)];
 
-const GO_CLIENT: Headers = &[("client-api-version", "3.5")];
+const GO_CLIENT: Headers = &[("client-api-version", "3.5"), ("grpc-timeout", "3500m")];
 const OTHER_CLIENT: Headers = &[];
 const ALL_REASONS: [Unavailable; 4] =
     [Unavailable::Starting, Unavailable::NoLeader, Unavailable::CatchingUp, Unavailable::Lagging];
@@ -92,6 +92,22 @@ fn go_client_is_sent_elsewhere_and_its_write_is_never_executed() {
         world.unavailability = None;
         world.wait_millis(2000);
         assert_eq!(world.range(&range).unwrap().count, 0);
+    }
+}
+
+#[test]
+fn attempts_of_a_patient_go_client_outlast_a_long_outage() {
+    let without_deadline: Headers = &[("client-api-version", "3.5")];
+    let with_long_deadline: Headers = &[("client-api-version", "3.5"), ("grpc-timeout", "60S")];
+    for headers in [without_deadline, with_long_deadline] {
+        let mut world = World::new();
+        world.become_unavailable(Unavailable::NoLeader);
+        world.wait_millis(1000);
+        let mut put = world.start_put(headers);
+        world.wait_millis(800);
+        assert_eq!(world.error_of(&mut put), None, "100 attempts must last for more than a minute");
+        world.wait_millis(200);
+        assert_eq!(world.error_of(&mut put), retry_elsewhere());
     }
 }
 
