@@ -5,8 +5,9 @@
 //! would time out without knowing whether the write was executed. The follower therefore rejects the request before
 //! forwarding it, and names the leader. The client can then safely retry at another member.
 //!
-//! Renewals of leases and sessions are the exception while the follower is merely [lagging](Unavailable::Lagging). A
-//! late response may still keep a lease alive, and the client may be unable to reach any other member.
+//! A follower that is merely [lagging](Unavailable::Lagging) makes two exceptions, because its client may be unable to
+//! reach any other member. It forwards writes for as long as their responses are slow, but not too slow for a typical
+//! client. It always forwards renewals of leases and sessions, because a late response may still keep a lease alive.
 //!
 //! # Why it is safe
 //! Nothing here affects what is proposed or chosen. A request that is rejected with [`Refusal::NotLeader`] has never
@@ -53,7 +54,10 @@ pub(super) enum Progress {
     InTime,
     /// Committed entries wait to be applied, but not for longer than the timeout.
     Pending,
+    /// A read would time out.
     Late,
+    /// The client of a write would probably time out as well.
+    VeryLate,
 }
 
 /// What a member knows about itself after an input.
@@ -71,16 +75,26 @@ pub(super) struct Availability {
     /// Whether the member may have missed a long part of the log. It then has to show that it is up to date, instead of
     /// being presumed up to date until it is late.
     must_catch_up: bool,
+    is_very_late: bool,
 }
 
 impl Availability {
     pub fn starting(now: Time) -> Self {
         let current = Some(Unavailability { reason: Unavailable::Starting, since: now });
-        Self { current, has_served: false, must_catch_up: true }
+        Self { current, has_served: false, must_catch_up: true, is_very_late: false }
     }
 
     fn reason(&self) -> Option<Unavailable> {
         self.current.map(|period| period.reason)
+    }
+
+    /// The reason why the member does not forward writes although it has a leader.
+    fn reason_to_reject_writes(&self) -> Option<Unavailable> {
+        match self.reason()? {
+            Unavailable::CatchingUp => Some(Unavailable::CatchingUp),
+            Unavailable::Lagging if self.is_very_late => Some(Unavailable::Lagging),
+            Unavailable::Lagging | Unavailable::Starting | Unavailable::NoLeader => None,
+        }
     }
 
     #[inline]
@@ -95,11 +109,12 @@ impl Availability {
             Position::Follower { needs_snapshot: true, .. } => self.must_catch_up = true,
             Position::Leaderless | Position::Follower { .. } => {}
         }
+        self.is_very_late = matches!(position, Position::Follower { progress: Progress::VeryLate, .. });
         let reason = match position {
             Position::Leaderless if self.has_served => Unavailable::NoLeader,
             Position::Leaderless => Unavailable::Starting,
             Position::Follower { .. } if self.must_catch_up => Unavailable::CatchingUp,
-            Position::Follower { progress: Progress::Late, .. } => Unavailable::Lagging,
+            Position::Follower { progress: Progress::Late | Progress::VeryLate, .. } => Unavailable::Lagging,
             Position::Leader | Position::Follower { .. } => {
                 self.current = None;
                 self.has_served = true;
@@ -134,10 +149,11 @@ impl<S: Service> Node<S> {
         } else {
             Position::Leaderless
         };
-        let previous_reason = self.availability.reason();
+        let previous_reason = self.availability.reason_to_reject_writes();
         self.availability.update(self.now, position, || member.timeout());
-        if self.availability.reason() != previous_reason && self.is_behind() {
-            let keeps_urgent = self.availability.reason() == Some(Unavailable::Lagging);
+        let reason = self.availability.reason_to_reject_writes();
+        if reason.is_some() && reason != previous_reason {
+            let keeps_urgent = reason == Some(Unavailable::Lagging);
             self.with_turn(out, |replica, turn| replica.forwards.redirect_clients(turn, &replica.member, keeps_urgent));
         }
     }
@@ -151,11 +167,9 @@ impl<S: Service> Node<S> {
     /// Whether this member is too far behind to forward `request`.
     #[inline]
     pub(super) fn is_too_far_behind_for(&self, request: &Request) -> bool {
-        if self.availability.reason() == Some(Unavailable::Lagging) {
-            let is_renewal = request.is_urgent && !matches!(request.command, Command::Register);
-            return !is_renewal;
-        }
-        self.is_behind()
+        let Some(reason) = self.availability.reason_to_reject_writes() else { return false };
+        let is_renewal = request.is_urgent && !matches!(request.command, Command::Register);
+        !(is_renewal && reason == Unavailable::Lagging)
     }
 
     /// The rejection that sends a client to the leader.
@@ -192,6 +206,14 @@ mod tests {
         ]);
         assert_eq!(availability.current.unwrap().since, Time(0));
         check(&[(2, PENDING, Some(Unavailable::CatchingUp)), (3, IN_TIME, None), (4, PENDING, None)]);
+    }
+
+    #[test]
+    fn lagging_member_forwards_writes_until_it_is_very_late() {
+        let lagging = Some(Unavailable::Lagging);
+        let very_late = Position::Follower { progress: Progress::VeryLate, needs_snapshot: false };
+        assert_eq!(check(&[(1, IN_TIME, None), (20, LATE, lagging)]).reason_to_reject_writes(), None);
+        assert_eq!(check(&[(1, IN_TIME, None), (50, very_late, lagging)]).reason_to_reject_writes(), lagging);
     }
 
     #[test]

@@ -34,7 +34,14 @@ pub(super) struct Lag {
     awaited: Option<(Index, Time)>,
     /// Since when every such read would have timed out.
     late_since: Option<Time>,
+    /// Whether the last awaited index was executed only after [`VERY_LATE_TIMEOUTS`].
+    was_very_late: bool,
 }
+
+/// A member stops forwarding writes if it needs more than this many timeouts to execute a commit index. That is 2 s by
+/// default. One index is observed at a time, so a write may wait twice as long, which is still below the 5 s after
+/// which `etcdctl` gives up.
+const VERY_LATE_TIMEOUTS: u64 = 4;
 
 impl Lag {
     #[inline]
@@ -43,12 +50,16 @@ impl Lag {
             *self = Self::default();
             return Progress::InTime;
         }
+        let is_very_late = |due: Time| now > due && now.since(due) > timeout().times(VERY_LATE_TIMEOUTS - 1);
         let reached = self.awaited.take_if(|(index, _)| *index <= applied);
         if let Some((_, due)) = reached {
             self.late_since = (now > due).then(|| self.late_since.unwrap_or(due));
+            self.was_very_late = is_very_late(due);
         }
-        self.awaited.get_or_insert_with(|| (committed, now + timeout()));
-        if self.behind_for(now) > Span::ZERO {
+        let (_, due) = *self.awaited.get_or_insert_with(|| (committed, now + timeout()));
+        if self.was_very_late || is_very_late(due) {
+            Progress::VeryLate
+        } else if self.behind_for(now) > Span::ZERO {
             Progress::Late
         } else if reached.is_some() {
             Progress::InTime
@@ -116,6 +127,20 @@ mod tests {
                 lag.record(Time(now), Index(now - delay), Index(now), || Span(10));
             }
             assert_eq!(lag.behind_for(Time(times.end)), Span(expected));
+        }
+    }
+
+    #[test]
+    fn member_is_very_late_only_while_its_lag_exceeds_four_timeouts() {
+        let mut lag = Lag::default();
+        let periods = [(1000, 39, Progress::Late), (2000, 45, Progress::VeryLate), (3000, 20, Progress::Late)];
+        for (start, delay, expected) in periods {
+            for now in start..start + 1000 {
+                let progress = lag.record(Time(now), Index(now - delay), Index(now), || Span(10));
+                if now > start + 100 {
+                    assert_eq!(progress, expected, "at time {now}");
+                }
+            }
         }
     }
 }

@@ -53,7 +53,8 @@ const RESEND_MAX: u64 = 16;
 /// Bulk data excuses an unanswered command for this many steps after its client's deadline.
 const BULK_WAIT_STEPS: u64 = 32;
 /// A member is far behind if it has not applied an index this many of its timeouts after learning that it is committed.
-const FAR_BEHIND_TIMEOUTS: u64 = 3;
+/// A member that lags by four timeouts rejects writes, and it may need twice that time to notice its lag.
+const FAR_BEHIND_TIMEOUTS: u64 = 9;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
 
