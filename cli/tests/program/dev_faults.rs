@@ -105,6 +105,9 @@ fn a_stale_read_lags_but_never_goes_back() {
         (shown, stale_reads) = (revision, stale_reads + u8::from(revision < written));
         stale_reads == 3
     });
+    // The summary is taken from the log, and a member logs a fault only after it has responded.
+    let log = dev.root().join("n1.log");
+    eventually("n1 has logged the faults", || fs::read_to_string(&log).unwrap().matches("stale-read:").count() >= 3);
     assert!(dev.stop().contains("): 3 stale-read\n"));
 }
 
