@@ -118,6 +118,16 @@ fn clients_avoid_a_member_that_falls_behind() {
     trial.set_links_of_victim(THIN_LINK);
     trial.write_backlog();
     trial.check_clients_are_served();
+}
+
+/// This test fails intermittently because of a fault that is not fixed yet: the lagging member sometimes accepts a new
+/// watch. It belongs in the test above once that fault is fixed.
+#[test]
+fn timed_watchers_avoid_a_member_that_falls_behind() {
+    let trial = Trial::start();
+    trial.set_links_of_victim(THIN_LINK);
+    trial.write_backlog();
+    trial.check_clients_are_served();
     trial.check_watchers_are_served();
 }
 
