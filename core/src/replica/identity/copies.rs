@@ -24,7 +24,7 @@
 //!
 //! A newcomer that is turned away gets the witness's `Hello` first, because it believes only a voter that it has
 //! accepted. Version 1.0.0-rc.3 sends none after a challenge. A clone that meets only such witnesses does not retire,
-//! but it gets no link, and so cannot vote, for as long as its original answers.
+//! but it gets no link, and so cannot vote, for as long as its original responds.
 
 use super::{Witness, links::reason_to_refuse};
 use crate::{

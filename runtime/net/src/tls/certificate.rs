@@ -341,7 +341,8 @@ BxQ9MAUGAytlcANBALA17NKM2aVZG7wlDMKg4MIr5E93kSFQV8b7woOQXnpgC+MV
     #[test]
     fn damaged_certificate_is_refused_or_lacks_a_valid_signature() {
         let der = CertificateDer::from_pem_slice(AUTHORITY).unwrap();
-        let (authority, provider) = (Certificate::parse(&der).unwrap(), provider());
+        let authority = Certificate::parse(&der).unwrap();
+        let provider = provider();
         for position in 0..der.len() {
             let mut damaged = der.to_vec();
             damaged[position] ^= 1 << (position % 8);

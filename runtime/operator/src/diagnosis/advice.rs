@@ -142,7 +142,7 @@ fn id_argument(member: &PolledMember) -> String {
     member.node.map_or("ID".to_owned(), |node| node.0.to_string())
 }
 
-/// Adds to `advice` what to do if the member has no data. If all members that answer are still waiting to bootstrap,
+/// Adds to `advice` what to do if the member has no data. If all members that respond are still waiting to bootstrap,
 /// the member has probably never run, and needs `ios init`. Otherwise its disk has to be replaced.
 pub fn or_without_data(mut advice: Advice, member: &PolledMember, all: &[PolledMember]) -> Advice {
     if !is_new_cluster(all) || member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {

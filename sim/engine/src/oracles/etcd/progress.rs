@@ -1,5 +1,5 @@
 //! The parts of `availability` and `wakeup` that concern a gateway. Those oracles bound the time in which a member
-//! answers its gateway. Three rules extend that to etcd's clients:
+//! responds to its gateway. Three rules extend that to etcd's clients:
 //! - A gateway is not idle while it owes a reply. It is *idle* if it has no request at its member, has no reason to
 //!   back off, and nothing is under way on the call's connection. It owes most calls a reply from the start. It owes a
 //!   watch, an observer or a contender one when its member has executed the change that they await.
