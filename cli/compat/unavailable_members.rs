@@ -2,13 +2,14 @@
 
 use crate::{
     etcdctl::{etcdctl_at, output_of},
-    fixture::{Cluster, Process, assert_success, eventually, http},
+    fixture::{Cluster, Process, assert_success, eventually, eventually_within, http},
 };
 use iosdb_harness::relay::{Delivery, LinkConditions, Relay};
 use std::{
     io::{BufRead, BufReader},
     process::Command,
     thread,
+    time::Duration,
 };
 
 /// Each client picks its first endpoint at random, so at least one of these calls almost surely reaches the member.
@@ -61,6 +62,16 @@ impl Trial {
         let address = self.cluster.http_address(self.victim);
         eventually("the member runs", || self.cluster.status(self.victim).is_some());
         eventually("the member is not ready", || http::get(address, "/readyz").0 == 503);
+    }
+
+    /// Waits until the member has been behind for so long that it must reject writes. It forwards them at first, even
+    /// while it is not ready. Each value of the backlog takes 5 s to arrive, so the second one is late enough.
+    fn await_far_behind_victim(&self) {
+        let stale_read = ["get", "backlog/1", "--keys-only", "--consistency", "s"];
+        eventually_within(Duration::from_secs(60), "the member has applied the second value of the backlog", || {
+            thread::sleep(Duration::from_millis(200));
+            !self.etcdctl(&[self.victim], &stale_read).output().unwrap().stdout.is_empty()
+        });
     }
 
     /// Checks that every call succeeds although the member is not ready, and that an operator can still query it.
@@ -117,18 +128,11 @@ fn clients_avoid_a_member_that_falls_behind() {
     let trial = Trial::start();
     trial.set_links_of_victim(THIN_LINK);
     trial.write_backlog();
-    trial.check_clients_are_served();
-}
-
-/// This test fails intermittently because of a fault that is not fixed yet: the lagging member sometimes accepts a new
-/// watch. It belongs in the test above once that fault is fixed.
-#[test]
-fn timed_watchers_avoid_a_member_that_falls_behind() {
-    let trial = Trial::start();
-    trial.set_links_of_victim(THIN_LINK);
-    trial.write_backlog();
-    trial.check_clients_are_served();
+    let address = trial.cluster.http_address(trial.victim);
+    eventually("the member knows that it is behind", || http::get(address, "/readyz/caught-up").0 == 503);
     trial.check_watchers_are_served();
+    trial.await_far_behind_victim();
+    trial.check_clients_are_served();
 }
 
 #[test]

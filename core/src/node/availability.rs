@@ -45,6 +45,9 @@ pub struct Unavailability {
     pub reason: Unavailable,
     /// When the period began, on the member's clock.
     pub since: Time,
+    /// Whether the member knows of committed entries that it has not applied. This distinguishes a member that has only
+    /// lost its leader from one that has fallen behind as well.
+    pub has_backlog: bool,
 }
 
 /// How a member's applied index compares with the commit index that the member knows of.
@@ -63,7 +66,7 @@ pub(super) enum Progress {
 /// What a member knows about itself after an input.
 #[derive(Clone, Copy, Debug)]
 enum Position {
-    Leaderless,
+    Leaderless { progress: Progress },
     Leader,
     Follower { progress: Progress, needs_snapshot: bool },
 }
@@ -80,7 +83,7 @@ pub(super) struct Availability {
 
 impl Availability {
     pub fn starting(now: Time) -> Self {
-        let current = Some(Unavailability { reason: Unavailable::Starting, since: now });
+        let current = Some(Unavailability { reason: Unavailable::Starting, since: now, has_backlog: false });
         Self { current, has_served: false, must_catch_up: true, is_very_late: false }
     }
 
@@ -99,7 +102,7 @@ impl Availability {
 
     #[inline]
     fn update(&mut self, now: Time, position: Position, timeout: impl FnOnce() -> Span) {
-        if let Some(Unavailability { reason: Unavailable::NoLeader, since }) = self.current
+        if let Some(Unavailability { reason: Unavailable::NoLeader, since, .. }) = self.current
             && now.since(since) > timeout()
         {
             self.must_catch_up = true;
@@ -107,12 +110,12 @@ impl Availability {
         match position {
             Position::Leader | Position::Follower { progress: Progress::InTime, .. } => self.must_catch_up = false,
             Position::Follower { needs_snapshot: true, .. } => self.must_catch_up = true,
-            Position::Leaderless | Position::Follower { .. } => {}
+            Position::Leaderless { .. } | Position::Follower { .. } => {}
         }
         self.is_very_late = matches!(position, Position::Follower { progress: Progress::VeryLate, .. });
         let reason = match position {
-            Position::Leaderless if self.has_served => Unavailable::NoLeader,
-            Position::Leaderless => Unavailable::Starting,
+            Position::Leaderless { .. } if self.has_served => Unavailable::NoLeader,
+            Position::Leaderless { .. } => Unavailable::Starting,
             Position::Follower { .. } if self.must_catch_up => Unavailable::CatchingUp,
             Position::Follower { progress: Progress::Late | Progress::VeryLate, .. } => Unavailable::Lagging,
             Position::Leader | Position::Follower { .. } => {
@@ -122,7 +125,8 @@ impl Availability {
             }
         };
         let since = self.current.map_or(now, |period| period.since);
-        self.current = Some(Unavailability { reason, since });
+        let has_backlog = !matches!(position, Position::Leaderless { progress: Progress::InTime });
+        self.current = Some(Unavailability { reason, since, has_backlog });
     }
 }
 
@@ -141,13 +145,13 @@ impl<S: Service> Node<S> {
     pub(super) fn update_availability(&mut self, out: &mut Vec<Output>, progress: Progress) {
         let member = &self.replica.member;
         let position = if !self.participates() {
-            Position::Leaderless
+            Position::Leaderless { progress }
         } else if member.paxos().is_leader() {
             Position::Leader
         } else if member.forwards_to().is_some() {
             Position::Follower { progress, needs_snapshot: self.replica.catch_up.lacks_state(member) }
         } else {
-            Position::Leaderless
+            Position::Leaderless { progress }
         };
         let previous_reason = self.availability.reason_to_reject_writes();
         self.availability.update(self.now, position, || member.timeout());
@@ -183,6 +187,7 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Span = Span(10);
+    const LEADERLESS: Position = Position::Leaderless { progress: Progress::InTime };
     const IN_TIME: Position = Position::Follower { progress: Progress::InTime, needs_snapshot: false };
     const PENDING: Position = Position::Follower { progress: Progress::Pending, needs_snapshot: false };
     const LATE: Position = Position::Follower { progress: Progress::Late, needs_snapshot: false };
@@ -200,7 +205,7 @@ mod tests {
     #[test]
     fn restarted_member_is_unavailable_until_it_applies_a_commit_index_in_time() {
         let availability = check(&[
-            (1, Position::Leaderless, Some(Unavailable::Starting)),
+            (1, LEADERLESS, Some(Unavailable::Starting)),
             (2, PENDING, Some(Unavailable::CatchingUp)),
             (20, LATE, Some(Unavailable::CatchingUp)),
         ]);
@@ -218,10 +223,19 @@ mod tests {
 
     #[test]
     fn member_serves_at_once_after_a_short_election_but_not_after_a_partition() {
-        let leaderless = (5, Position::Leaderless, Some(Unavailable::NoLeader));
+        let leaderless = (5, LEADERLESS, Some(Unavailable::NoLeader));
         check(&[(1, IN_TIME, None), leaderless, (15, PENDING, None)]);
         check(&[(1, IN_TIME, None), leaderless, (16, PENDING, Some(Unavailable::CatchingUp))]);
         check(&[(1, IN_TIME, None), leaderless, (16, Position::Leader, None)]);
+    }
+
+    #[test]
+    fn lagging_member_still_has_a_backlog_after_it_loses_its_leader() {
+        let late_and_leaderless = Position::Leaderless { progress: Progress::Late };
+        for (position, has_backlog) in [(LEADERLESS, false), (late_and_leaderless, true)] {
+            let availability = check(&[(1, IN_TIME, None), (20, position, Some(Unavailable::NoLeader))]);
+            assert_eq!(availability.current.unwrap().has_backlog, has_backlog);
+        }
     }
 
     #[test]

@@ -34,23 +34,33 @@ pub(super) struct Lag {
     awaited: Option<(Index, Time)>,
     /// Since when every such read would have timed out.
     late_since: Option<Time>,
-    /// Whether the last awaited index was executed only after [`VERY_LATE_TIMEOUTS`].
+    /// Whether the last awaited index was executed more than [`VERY_LATE_TIMEOUTS`] too late.
     was_very_late: bool,
 }
 
-/// A member stops forwarding writes if it needs more than this many timeouts to execute a commit index. That is 2 s by
-/// default. One index is observed at a time, so a write may wait twice as long, which is still below the 5 s after
-/// which `etcdctl` gives up.
-const VERY_LATE_TIMEOUTS: u64 = 4;
+/// A member stops forwarding writes if it executes a commit index more than this many election timeouts too late. That
+/// is a lag of 2 s by default. One index is observed at a time, so a write may wait twice as long, which is still below
+/// the 5 s after which `etcdctl` gives up.
+///
+/// The unit is the configured election timeout, and not the member's current timeout. A congested link lengthens the
+/// current timeout, but it does not make clients more patient.
+const VERY_LATE_TIMEOUTS: u64 = 3;
 
 impl Lag {
     #[inline]
-    fn record(&mut self, now: Time, applied: Index, committed: Index, timeout: impl Fn() -> Span) -> Progress {
+    fn record(
+        &mut self,
+        now: Time,
+        applied: Index,
+        committed: Index,
+        election_timeout: Span,
+        timeout: impl Fn() -> Span,
+    ) -> Progress {
         if applied >= committed {
             *self = Self::default();
             return Progress::InTime;
         }
-        let is_very_late = |due: Time| now > due && now.since(due) > timeout().times(VERY_LATE_TIMEOUTS - 1);
+        let is_very_late = |due: Time| now > due && now.since(due) > election_timeout.times(VERY_LATE_TIMEOUTS);
         let reached = self.awaited.take_if(|(index, _)| *index <= applied);
         if let Some((_, due)) = reached {
             self.late_since = (now > due).then(|| self.late_since.unwrap_or(due));
@@ -82,8 +92,9 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn record_freshness(&mut self) -> Progress {
         let commit_index = self.replica.member.paxos().known_commit_index();
-        let progress =
-            self.freshness.lag.record(self.now, self.applied, commit_index, || self.replica.member.timeout());
+        let election_timeout = self.config.options.election_timeout;
+        let timeout = || self.replica.member.timeout();
+        let progress = self.freshness.lag.record(self.now, self.applied, commit_index, election_timeout, timeout);
         let has_leader = self.replica.member.leader().is_some();
         if has_leader && self.is_catching_up() && !self.replica.member.lacks_batches() {
             self.freshness.has_caught_up_as_learner =
@@ -124,7 +135,7 @@ mod tests {
         // One entry is committed in each unit of time.
         for (times, delay, expected) in [(100..200, 9, 0), (200..300, 12, 91), (300..400, 9, 0)] {
             for now in times.clone() {
-                lag.record(Time(now), Index(now - delay), Index(now), || Span(10));
+                lag.record(Time(now), Index(now - delay), Index(now), Span(10), || Span(10));
             }
             assert_eq!(lag.behind_for(Time(times.end)), Span(expected));
         }
@@ -136,11 +147,20 @@ mod tests {
         let periods = [(1000, 39, Progress::Late), (2000, 45, Progress::VeryLate), (3000, 20, Progress::Late)];
         for (start, delay, expected) in periods {
             for now in start..start + 1000 {
-                let progress = lag.record(Time(now), Index(now - delay), Index(now), || Span(10));
+                let progress = lag.record(Time(now), Index(now - delay), Index(now), Span(10), || Span(10));
                 if now > start + 100 {
                     assert_eq!(progress, expected, "at time {now}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn lengthened_timeout_counts_only_once_before_a_member_is_very_late() {
+        let mut lag = Lag::default();
+        let steps = [(0, Progress::Pending), (51, Progress::Late), (80, Progress::Late), (81, Progress::VeryLate)];
+        for (now, expected) in steps {
+            assert_eq!(lag.record(Time(now), Index(1), Index(2), Span(10), || Span(50)), expected, "at time {now}");
         }
     }
 }

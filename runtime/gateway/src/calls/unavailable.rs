@@ -77,7 +77,7 @@ impl Call {
         if self.shared.borrow().is_stopping {
             return Some(self.options.rejection(error::STOPPED));
         }
-        let Unavailability { reason, since } = self.unavailability()?;
+        let Unavailability { reason, since, .. } = self.unavailability()?;
         let delay = self.rejection_delay(reason);
         if !self.is_due((since + self.grace_period()).max(waiting_since + delay)) {
             return None;
@@ -115,10 +115,12 @@ impl Call {
     /// Waits until this member has caught up with the cluster, or rejects the call. A watch that was opened here any
     /// sooner would deliver no new events, while another member could deliver them.
     ///
-    /// As in etcd, a member that has served before keeps accepting watches if it loses its leader.
+    /// As in etcd, a member that has served before keeps accepting watches if it loses its leader, unless the member
+    /// knows that it is behind.
     pub async fn wait_until_caught_up(&self) -> Result<(), Error> {
         let waiting_since = self.now();
-        while !self.is_stale && self.unavailability().is_some_and(|period| period.reason != Unavailable::NoLeader) {
+        let is_behind = |period: Unavailability| period.reason != Unavailable::NoLeader || period.has_backlog;
+        while !self.is_stale && self.unavailability().is_some_and(is_behind) {
             if let Some(rejection) = self.due_rejection(waiting_since) {
                 return Err(rejection);
             }

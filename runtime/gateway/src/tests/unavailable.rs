@@ -32,7 +32,8 @@ fn retry_elsewhere() -> Option<CodeAndText> {
 
 impl World {
     fn become_unavailable(&mut self, reason: Unavailable) {
-        self.unavailability = Some(Unavailability { reason, since: self.now });
+        let has_backlog = matches!(reason, Unavailable::CatchingUp | Unavailable::Lagging);
+        self.unavailability = Some(Unavailability { reason, since: self.now, has_backlog });
         if matches!(reason, Unavailable::Starting | Unavailable::NoLeader) {
             self.leader = None;
         }
@@ -203,6 +204,17 @@ fn new_watch_is_rejected_if_the_member_has_not_caught_up() {
         assert_eq!(watch.next::<WatchResponse>(&mut world).is_some(), is_served, "{reason:?}");
         assert_eq!(watch.failure(), if is_served { None } else { retry_elsewhere() }, "{reason:?}");
     }
+}
+
+/// Behind a congested link, heartbeats arrive in bursts, so a lagging member loses its leader again and again.
+#[test]
+fn new_watch_is_rejected_if_a_lagging_member_loses_its_leader() {
+    let mut world = World::new();
+    world.become_unavailable(Unavailable::NoLeader);
+    world.unavailability.as_mut().unwrap().has_backlog = true;
+    let mut watch = world.start_watch(1);
+    world.wait_millis(600);
+    assert_eq!(world.error_of(&mut watch), retry_elsewhere());
 }
 
 #[test]
