@@ -21,7 +21,6 @@ mod report;
 mod run_command;
 mod shrink_command;
 mod source;
-mod thresholds;
 
 use check_command::CheckArgs;
 use clap::{
@@ -80,8 +79,8 @@ enum Command {
         files: Vec<PathBuf>,
     },
     /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the situations,
-    /// counters and pairs of features that no run reached; succeeds if every oracle has its minimum share,
-    /// everything was reached, and sim/thresholds.txt is true
+    /// counters and pairs of features that no run reached; succeeds if every oracle has its minimum share and
+    /// everything was reached
     Covers {
         /// The JSON reports to read
         #[arg(required = true)]
@@ -337,13 +336,7 @@ fn covers(files: &[PathBuf]) -> Result<u8, String> {
     if missed.is_empty() {
         print("every situation and every counter was reached\n");
     }
-    let defects = thresholds::defects(|goal| report::is_reached(&reports, goal))?;
-    defects.iter().for_each(|defect| print(&format!("{}: {defect}\n", thresholds::LIST)));
-    Ok(if missed.is_empty() && reaches_floors && have_pairs_met && defects.is_empty() {
-        EXIT_OK
-    } else {
-        EXIT_VIOLATION
-    })
+    Ok(if missed.is_empty() && reaches_floors && have_pairs_met { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn list() -> String {

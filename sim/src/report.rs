@@ -393,7 +393,7 @@ pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
 }
 
 /// Whether some run has reached the coverage goal, or raised the counter, with this name.
-pub fn is_reached(reports: &[Summary], name: &str) -> bool {
+fn is_reached(reports: &[Summary], name: &str) -> bool {
     let count_in = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
     reports.iter().any(|report| count_in(report).is_some_and(|count| count > 0))
 }
