@@ -1,5 +1,4 @@
-//! Varies the scenarios of the *corpus*, which reach code that few seeds reach. `mutants sides --collect` writes the
-//! corpus: see `docs/testing/simulator.md`.
+//! Varies the scenarios of the *corpus*, which reach code that few seeds reach.
 //!
 //! The oracles of progress rely on how the generator has matched timeouts, limits and faults. So a variation keeps all
 //! settings, and brings in no new kind of fault. It only moves, repeats or removes faults that end by themselves.
