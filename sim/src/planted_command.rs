@@ -18,13 +18,13 @@ pub struct PlantedArgs {
     #[arg(long, value_name = "DIR", default_value = "target/planted/tree")]
     scratch: PathBuf,
     /// Only check that every bug can be planted, without building anything
-    #[arg(long, conflicts_with_all = ["scratch", "keep", "sample", "by", "table"])]
+    #[arg(long, conflicts_with_all = ["scratch", "keep", "sample", "by"])]
     check: bool,
     /// Search with only the oracle `refinement`. If no bug is named, run all bugs that break a rule of the proved model
-    #[arg(long, conflicts_with_all = ["table", "keep"])]
+    #[arg(long, conflicts_with = "keep")]
     refinement: bool,
     /// Run no campaigns: check that each witness in `scenarios/` fails with its bug, and passes without it
-    #[arg(long, conflicts_with_all = ["check", "refinement", "campaigns", "table"])]
+    #[arg(long, conflicts_with_all = ["check", "refinement", "campaigns"])]
     witnesses: bool,
     /// Replace each witness that fails this check: search for a failure with the bug on, and shrink it
     #[arg(long, requires = "witnesses")]
@@ -42,9 +42,6 @@ pub struct PlantedArgs {
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u8).range(1..=3))]
     #[arg(conflicts_with_all = ["check", "refinement"])]
     campaigns: u8,
-    /// Write the table to this file instead of standard output; rows of bugs that are not run stay unchanged
-    #[arg(long, value_name = "FILE")]
-    table: Option<PathBuf>,
 }
 
 /// Plants the bugs, and searches for each. Returns whether every bug was found. Some specs describe a harmless change
@@ -126,7 +123,7 @@ fn check_refinement(bench: &Bench, specs: &[Spec], print: &dyn Fn(&str)) -> Resu
     Ok(all_passed)
 }
 
-/// Runs the campaigns of all specs. The table is updated after each bug, because all of them take a long time.
+/// Runs the campaigns of all specs. Prints each result at once, because all of them take a long time.
 fn run_trials(
     args: &PlantedArgs,
     bench: &Bench,
@@ -137,22 +134,12 @@ fn run_trials(
     let mut trials = Vec::new();
     let record = |_: &Spec, trial: Trial| {
         eprintln!("{}", planted::verdict(&trial));
-        update_row(args, &trial).map(|()| trials.push(trial))
+        trials.push(trial);
+        Ok(())
     };
     bench.for_each(specs, |simulator| simulator.trial(root, args.campaigns.into()), record)?;
-    if args.table.is_none() {
-        print(&planted::page(&trials, "", |_| true));
-    }
+    print(&planted::table(&trials));
     Ok(trials.iter().all(|trial| trial.error().is_none()))
-}
-
-/// Updates the row of one bug in the table file.
-fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
-    let Some(file) = &args.table else { return Ok(()) };
-    let exists = |name: &str| args.dir.join(format!("{name}.toml")).is_file();
-    let old_page = std::fs::read_to_string(file).unwrap_or_default();
-    let page = planted::page(std::slice::from_ref(trial), &old_page, exists);
-    std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
 /// The cargo binary that started this program, if any. `cargo` from the search path is only the fallback, because it

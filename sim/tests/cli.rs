@@ -60,7 +60,7 @@ fn unusable_input_is_refused_with_exit_2() {
     for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
-        &["planted", "--check", "--table", "a.md"],
+        &["planted", "--check", "--keep"],
         &["planted", "--refinement", "--keep"],
     ] {
         check(folder, conflicting_args, 2, "cannot be used with");

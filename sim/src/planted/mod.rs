@@ -24,7 +24,7 @@ mod witness;
 pub use bench::Bench;
 pub use search::{Simulator, Trial};
 pub use spec::{Spec, load, sample};
-pub use table::{page, verdict};
+pub use table::{table, verdict};
 pub use tree::Tree;
 pub use witness::scenario_files;
 
