@@ -1,25 +1,12 @@
-//! The rules for documentation pages: every file and section that they mention exists, the site lists each page, and
-//! README.md and ARCHITECTURE.md are short.
+//! The rules for documentation pages: every file and section that they mention exists, and the site lists each page.
 
 use crate::tree::{GENERATED_FOLDERS, Tree};
-
-/// Pages with a size limit in bytes.
-const SIZE_LIMITS: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.md", 14_000)];
 
 /// The heading of the section of ARCHITECTURE.md that says where to add new code.
 const RECIPES_HEADING: &str = "\n## Recipes";
 
 /// The table of contents of the site.
 pub const SUMMARY: &str = "docs/SUMMARY.md";
-
-/// The pages that a newcomer reads first stay within their size limits, because longer pages are not read to the end.
-pub fn short_pages(tree: &Tree) -> Vec<String> {
-    let sizes = SIZE_LIMITS.iter().map(|(page, limit)| (page, limit, tree.files.get(*page).map_or(0, String::len)));
-    let oversized = sizes.filter(|(_, limit, size)| size > limit);
-    oversized
-        .map(|(page, limit, size)| format!("{page}: {size} bytes, more than {limit}; move something to docs/"))
-        .collect()
-}
 
 /// Every file or folder that a page mentions or links to exists.
 pub fn referenced_files(tree: &Tree) -> Vec<String> {

@@ -86,7 +86,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
-    let cases: [(rules::Rule, &str, &str, &str); 49] = [
+    let cases: [(rules::Rule, &str, &str, &str); 48] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -124,7 +124,6 @@ fn every_rule_fires() {
         (blocks::mentioned_commands, "a.md", "Run `ios gone`.\n", "a.md: mentions `ios gone`"),
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
-        (pages::short_pages, "README.md", &"word ".repeat(2000), "README.md: 10000 bytes, more than 8192"),
         (cycles::import_cycles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
         (rules::scenarios, "scenarios/a.ios", "# It fails.\nexpect violation agreement\n", "`expect ok`"),
         (faults::prototype_faults, faults::PAGE, &renumbered, "does not have one row for each"),

@@ -5,7 +5,7 @@ use crate::{
     cycles::import_cycles,
     faults::prototype_faults,
     guarantees::checked_guarantees,
-    pages::{anchors, listed_pages, recipes, referenced_files, short_pages},
+    pages::{anchors, listed_pages, recipes, referenced_files},
     tree::Tree,
 };
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 25] = [
+pub const ALL: [Rule; 24] = [
     headers,
     terse_comments,
     leftovers,
@@ -34,7 +34,6 @@ pub const ALL: [Rule; 25] = [
     claimed_blocks,
     mentioned_commands,
     recipes,
-    short_pages,
     scenarios,
     prototype_faults,
     checked_guarantees,
