@@ -189,9 +189,10 @@ fn with_grouped_help(root: clap::Command) -> clap::Command {
     )
 }
 
-fn warn_if_unoptimised() {
+fn warn_if_unoptimized() {
     if cfg!(debug_assertions) {
-        eprintln!("sim: this build is not optimised, and about 15 times slower than: cargo run --release -p sim");
+        eprintln!("sim: this may take long, because the build is not optimized.");
+        eprintln!("     An optimized build runs about 15 times as fast: cargo run --release -p sim -- ...");
     }
 }
 

@@ -35,6 +35,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const PRINTED_FAILURES_MAX: usize = 20;
 /// Number of seeds in a chunk. A chunk takes about five seconds on one core, and gets one line in a `--resume` file.
 const CHUNK_SEEDS: u64 = 1000;
+/// A sweep of more seeds takes long in an unoptimized build: a hundred seeds of the default profile need about half a
+/// minute of CPU time.
+const UNOPTIMIZED_SEEDS_MAX: u64 = 100;
 /// A drawn seed is below this, so that it is easy to type.
 const DRAWN_SEEDS: u64 = 1_000_000;
 
@@ -88,7 +91,9 @@ pub struct RunArgs {
 /// Executes the command. Returns the exit code.
 pub fn run(args: &RunArgs) -> Result<u8, String> {
     if let Some(seeds) = &args.seeds {
-        crate::warn_if_unoptimised();
+        if args.shard.unwrap_or(Shard::WHOLE).count(seeds) > UNOPTIMIZED_SEEDS_MAX {
+            crate::warn_if_unoptimized();
+        }
         return run_many(args, seeds.clone());
     }
     if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first {

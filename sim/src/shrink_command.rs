@@ -27,7 +27,7 @@ pub struct ShrinkArgs {
 pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     let (name, scenario) = args.seed.load(args.file.as_deref())?;
     if !scenario.is_handwritten() {
-        crate::warn_if_unoptimised();
+        crate::warn_if_unoptimized();
     }
     let shrunk = shrink(&scenario, args.budget, &mut World::default())
         .ok_or_else(|| format!("{name} violates nothing: there is nothing to shrink"))?;

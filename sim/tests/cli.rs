@@ -5,6 +5,8 @@ use std::{
     process::{Command, Output},
 };
 
+const README: &str = include_str!("../../README.md");
+
 fn sim(folder: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_sim")).current_dir(folder).args(args).output().expect("the simulator starts")
 }
@@ -21,7 +23,7 @@ fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
 /// After a change to the generator or the protocol, this test may ask for another seed in the README and in `.ci/run`.
 #[test]
 fn the_seed_of_the_readme_is_worth_showing() {
-    let (_, rest) = include_str!("../../README.md").split_once(" --seed ").unwrap();
+    let (_, rest) = README.split_once(" --seed ").unwrap();
     let (folder, seed) = (tempfile::tempdir().unwrap(), rest.lines().next().unwrap());
     let report: serde_json::Value =
         serde_json::from_slice(&sim(folder.path(), &["--seed", seed, "--json"]).stdout).unwrap();
@@ -32,15 +34,39 @@ fn the_seed_of_the_readme_is_worth_showing() {
     assert!(count("writes_lost") + count("writes_torn") > 0, "seed {seed} loses no write");
     assert!(count("view_changes") > 1 && report["marks"]["shipped_modes"] == 1);
     assert!(count("answered") >= 50 && count("answered") * 2 > report["operations"].as_u64().unwrap());
-    let summary = check(folder.path(), &["--seed", seed], 0, "verdict ok");
-    assert!(rest.contains(summary.split_once("next ").unwrap().0), "the README must show:\n{summary}");
+}
+
+/// The label of each section of a summary, up to the verdict. The lines that continue a section are indented.
+fn section_labels(summary: &str) -> Vec<&str> {
+    let (before_verdict, _) = summary.split_once("verdict ok").expect(summary);
+    let labels = before_verdict.lines().filter_map(|line| line.split(' ').next());
+    labels.filter(|label| !label.is_empty()).collect()
+}
+
+/// The counters and digests in the README are only examples, because every change of the generator changes them.
+#[test]
+fn the_readme_shows_the_sections_of_a_run_and_of_a_sweep() {
+    let folder = tempfile::tempdir().unwrap();
+    let examples: Vec<&str> = README.split("```text\n").skip(1).collect();
+    let run = check(folder.path(), &["--seed", "39", "--profile", "protocol"], 0, "verdict ok (digest ");
+    assert_eq!(section_labels(&run), section_labels(examples[0]));
+    let sweep = check(folder.path(), &["--seeds", "39..41", "--profile", "protocol"], 0, "verdict ok");
+    assert_eq!(section_labels(&sweep), section_labels(examples[1]));
 }
 
 #[test]
-fn only_a_sweep_warns_of_an_unoptimised_build() {
+fn only_a_long_sweep_prints_a_hint_in_an_unoptimized_build() {
     let folder = tempfile::tempdir().unwrap();
-    let warns = |seeds| check(folder.path(), &["--profile", "calm", seeds], 0, "digest").contains("not optimised");
-    assert_eq!((warns("--seed=1"), warns("--seeds=1..2")), (false, cfg!(debug_assertions)));
+    let prints_hint = |arguments: &str| {
+        let arguments: Vec<&str> = arguments.split(' ').collect();
+        let output = sim(folder.path(), &[&["--profile", "calm"], &arguments[..]].concat());
+        assert!(String::from_utf8_lossy(&output.stdout).contains("digest"), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("cargo run --release -p sim")
+    };
+    assert!(!prints_hint("--seed 1"));
+    assert!(!prints_hint("--seeds 0..50 --for 1ms"));
+    assert!(!prints_hint("--seeds 0..1000 --shard 0/1000"));
+    assert_eq!(prints_hint("--seeds 0..1000 --for 1ms"), cfg!(debug_assertions));
 }
 
 #[test]

@@ -71,11 +71,7 @@ pub fn table(trials: &[Trial]) -> String {
         shrunk_median(|(lines, _)| *lines as f64),
         shrunk_median(|(_, seconds)| *seconds)
     );
-    format!(
-        "{summary}\n{LEGEND}\n{TABLE_HEADER}{}{HARMLESS_HEADING}{TABLE_HEADER}{}",
-        lines(&bugs),
-        lines(&harmless)
-    )
+    format!("{summary}\n{LEGEND}\n{TABLE_HEADER}{}{HARMLESS_HEADING}{TABLE_HEADER}{}", lines(&bugs), lines(&harmless))
 }
 
 /// The oracles that fired, without duplicates, in the order of the campaigns. If the trial has an error, such as a
