@@ -145,7 +145,7 @@ impl Trial {
             "go" => (Command::new(&*GO_PROGRAM), None),
             _ => (Command::new(IOS), None),
         };
-        command.args(script.map(|script| format!("{}/../docs/examples/{script}", env!("CARGO_MANIFEST_DIR"))));
+        command.args(script.map(|script| format!("{}/../../docs/examples/{script}", env!("CARGO_MANIFEST_DIR"))));
         let work = "for step in $(seq $0); do echo token $IOS_LOCK_TOKEN, step $step; sleep 1; done";
         match (client, &line.split(' ').collect::<Vec<_>>()[..]) {
             ("ios", ["lock", name, steps]) => command.args(["lock", name, "--", "sh", "-c", work, steps]),

@@ -164,8 +164,10 @@ fn the_import_command_of_the_kubernetes_page_works() {
     let target = cluster();
     let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "/registry/a", "1"]);
-    let line =
-        include_str!("../../docs/recipes/kubernetes.md").lines().find(|line| line.starts_with("ios import")).unwrap();
+    let line = include_str!("../../../docs/recipes/kubernetes.md")
+        .lines()
+        .find(|line| line.starts_with("ios import"))
+        .unwrap();
     let line = line.replace("https://127.0.0.1:2379", &etcd.url).replace("/etc/ios/ios.toml", "../ios.toml");
     let line = line.replace("etcd/ca.crt", "../ca").replace("apiserver-etcd-client.crt", "../cert");
     let line = line.replace("apiserver-etcd-client.key", "../key");

@@ -6,7 +6,7 @@ use crate::{
 };
 use std::process::{Command, Output};
 
-/// The tests that are known to fail, with reasons. `cli/compat/etcd-suites/run` uses the same list.
+/// The tests that are known to fail, with reasons. `cli/ios/compat/etcd-suites/run` uses the same list.
 const KNOWN_FAILURES: &str = include_str!("etcd-suites/exceptions");
 
 fn python(arguments: &[&str]) -> Command {
@@ -40,8 +40,8 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     require_installation();
-    // A test in `cli/tests/program/startup.rs` also derives its port from the process id. Its port is one lower than
-    // the port here, so the two tests do not collide.
+    // A test in `cli/ios/tests/program/startup.rs` also derives its port from the process id. Its port is one lower
+    // than the port here, so the two tests do not collide.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_with_config(1, |addresses| {
         let host = addresses[0];

@@ -1,13 +1,13 @@
 //! The tests that need other programs or root privileges. A test fails if a program that it needs is missing.
 //!
 //! ```text
-//! cli/compat/install
+//! cli/ios/compat/install
 //! cargo test --workspace --test compat
 //! ```
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
 
-#[allow(dead_code, reason = "the tests in cli/tests/program use the rest")]
+#[allow(dead_code, reason = "the tests in cli/ios/tests/program use the rest")]
 #[path = "../tests/fixture/mod.rs"]
 mod fixture;
 

@@ -17,7 +17,7 @@ use std::{
     path::Path,
 };
 
-const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/alerts.yml");
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/alerts.yml");
 
 /// A running Prometheus that scrapes once per second. The process is killed when this value is dropped.
 pub struct Prometheus {
@@ -115,7 +115,8 @@ fn metrics_of_a_member() -> String {
     get(cluster.http_address(0), "/metrics").1
 }
 
-/// This test sets each condition's metric by hand. `cli/tests/program/conditions` tests that members set the metric.
+/// This test sets each condition's metric by hand. `cli/ios/tests/program/conditions` tests that members set the
+/// metric.
 #[test]
 fn each_alert_fires_only_while_its_condition_holds() {
     let page = metrics_of_a_member();

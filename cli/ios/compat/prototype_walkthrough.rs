@@ -7,7 +7,7 @@ use crate::{
 };
 use std::{fs, path::Path, process::Stdio};
 
-const PAGE: &str = include_str!("../../docs/internals/prototype-faults.md");
+const PAGE: &str = include_str!("../../../docs/internals/prototype-faults.md");
 /// The shell prints this line after the output of each command.
 const SEPARATOR: &str = "-- next --";
 

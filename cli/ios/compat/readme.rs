@@ -10,7 +10,7 @@ use crate::{
 };
 use std::{fs, os::unix::fs::symlink, process::Command};
 
-const README: &str = include_str!("../../README.md");
+const README: &str = include_str!("../../../README.md");
 /// The client port of n0 in the README's cluster.
 const DEFAULT_BASE_PORT: u16 = 8080;
 

@@ -22,7 +22,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-const PAGE: &str = include_str!("../../docs/operations/security.md");
+const PAGE: &str = include_str!("../../../docs/operations/security.md");
 const ENDPOINTS: [&str; 3] = ["10.0.0.1:7200", "10.0.0.2:7200", "10.0.0.3:7200"];
 /// Every value and password contains this marker. The tests search the captured packets for it.
 const SECRET: &str = "the-crown-jewels";

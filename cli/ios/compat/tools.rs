@@ -1,4 +1,4 @@
-//! Finds the programs installed by `cli/compat/install`. If one is missing, the panic message names that script.
+//! Finds the programs installed by `cli/ios/compat/install`. If one is missing, the panic message names that script.
 
 use std::{
     env,
@@ -8,9 +8,9 @@ use std::{
     process::Command,
 };
 
-pub const INSTALL_HINT: &str = "To install the tools of these tests: cli/compat/install";
+pub const INSTALL_HINT: &str = "To install the tools of these tests: cli/ios/compat/install";
 /// The directory of the tools that are not system packages.
-const TARGET_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
+const TARGET_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target");
 
 /// The value of `PATH` for tools.
 pub fn search_path() -> OsString {

@@ -1,5 +1,6 @@
 //! Exit codes and user-facing errors. Each error has an exit code for scripts and a message for stderr.
 
+use iosdb_admin::access::access_advice;
 use iosdb_client::{BriefReply, ExecutionError, MemberError, MemberErrors, StoreError, Unreachable};
 use iosdb_core::{
     Fault, OpenError,
@@ -7,7 +8,6 @@ use iosdb_core::{
     message::Refusal,
 };
 use iosdb_harness::LaunchError;
-use iosdb_operator::access::access_advice;
 use iosdb_server::ServerError;
 use iosdb_store::ReplyError;
 use std::{fmt, process::ExitCode};

@@ -8,9 +8,9 @@ use crate::{
     options::{Global, MemberArguments, node},
     server::config::Config,
 };
+use iosdb_admin::{package, serve_command::systemctl};
 use iosdb_config::shell_commands::quoted;
 use iosdb_net::child::{self, Purpose};
-use iosdb_operator::{package, serve_command::systemctl};
 use std::{collections::BTreeMap, env, fs, io::ErrorKind, os::unix::process::CommandExt, path::Path};
 
 type Variables = BTreeMap<String, String>;

@@ -1,6 +1,6 @@
 //! The JSON gateway of etcd: the path of each method, and the JSON form of the messages.
 //!
-//! Both come from the `.proto` files in `runtime/gateway/proto`, where each method has a `google.api.http` rule. As in
+//! Both come from the `.proto` files in `core/gateway/proto`, where each method has a `google.api.http` rule. As in
 //! etcd, answers use the field names of these files, write 64-bit integers as strings and bytes in base64, and omit
 //! fields that have their default value. Requests may also have integers as JSON numbers, and field names in camelCase;
 //! unknown fields are ignored.

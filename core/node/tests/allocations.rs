@@ -5,7 +5,7 @@
 
 #![expect(unsafe_code, reason = "only an allocator can count what is allocated")]
 
-#[path = "../../core/benches/agreement/clusters.rs"]
+#[path = "../benches/agreement/clusters.rs"]
 mod clusters;
 
 use bytes::Bytes;

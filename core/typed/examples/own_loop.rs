@@ -28,7 +28,7 @@ impl StateMachine for Sum {
     }
 }
 
-pub fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> Result<(), Box<dyn Error>> {
     let ids = [0, 1, 2].map(NodeId);
     let draft = ConfigurationDraft { members: ids.into(), application: Sum::NAME.into(), ..Default::default() };
     let configuration = Configuration::new(draft)?;
@@ -76,4 +76,10 @@ pub fn main() -> Result<(), Box<dyn Error>> {
     }
     println!("the sum is 5 at all three nodes");
     Ok(())
+}
+
+/// `docs/recipes/your-own-service.md` describes this example.
+#[test]
+fn nodes_agree_in_a_loop_of_their_own() {
+    main().unwrap();
 }

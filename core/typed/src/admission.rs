@@ -1,4 +1,5 @@
-//! The leader's check that every member can execute a write. `core/src/configuration/program.rs` says how it knows.
+//! The leader's check that every member can execute a write. `core/node/src/configuration/program.rs` says how it
+//! knows.
 
 use crate::{
     machine::StateMachine,

@@ -4,7 +4,7 @@
 //! ```sh
 //! ios dev -n 3                                                    # in another terminal
 //! ios put jobs/1 'sweep the floor'
-//! cargo run -p iosdb-client --example jobs -- ada 127.0.0.1:8080
+//! cargo run -p client-examples --bin jobs -- ada 127.0.0.1:8080
 //! ```
 
 use iosdb_client::{Compare, LeaseId, Operation, Relation, Store, StoreError, Transaction};

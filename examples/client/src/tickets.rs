@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! ios dev -n 3                                                    # in another terminal
-//! cargo run -p iosdb-client --example tickets -- 127.0.0.1:8080
+//! cargo run -p client-examples --bin tickets -- 127.0.0.1:8080
 //! ```
 
 use iosdb_client::{Store, StoreError};

@@ -109,7 +109,7 @@ async fn obey(queue: &Client<Queue>, line: &str) -> Result<Reply, Box<dyn std::e
     Ok(queue.propose_async(command).await?)
 }
 
-pub fn main() -> Result<(), Box<dyn std::error::Error>> {
+pub fn run() -> Result<(), Box<dyn std::error::Error>> {
     let id = env::args().nth(1).ok_or("usage: queue ID START")?.parse()?;
     let start = env::args().nth(2).unwrap_or_default().parse()?;
     let member = Member::<Queue>::start(&Config::load("ios.toml")?, id, format!("n{id}"), start)?;
@@ -126,5 +126,5 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(member.wait()?)
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "simulation"))]
 pub mod simulation;

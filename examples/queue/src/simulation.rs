@@ -1,6 +1,6 @@
 //! Workers that acknowledge their jobs, some of them too late.
 
-use super::{Command, Queue, Reply};
+use super::{Command, Reply};
 use iosdb_embed::{Span, StateMachine, Time};
 use iosdb_sim::{Applied, News, Random, Request, Simulation};
 use std::collections::BTreeMap;
@@ -51,5 +51,5 @@ where
 
 #[test]
 fn each_job_has_one_worker_at_a_time() {
-    simulation::<Queue>().check(0..5);
+    simulation::<super::Queue>().check(0..5);
 }

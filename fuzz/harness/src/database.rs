@@ -84,10 +84,10 @@ mod tests {
     #[test]
     fn the_corpus_is_valid() {
         assert!(samples().iter().all(|(_, input)| read(&expand(input)).unwrap().origin.is_some()));
-        let state = read(&expand(include_bytes!("../corpus/etcd_database/real_database"))).unwrap();
+        let state = read(&expand(include_bytes!("../../corpus/etcd_database/real_database"))).unwrap();
         assert_eq!((state.machine.service().len(), state.machine.service().leases().count()), (7, 1));
         let mut wal = Wal::default();
-        wal.read(&expand(include_bytes!("../corpus/etcd_database/real_wal"))[..]).unwrap();
+        wal.read(&expand(include_bytes!("../../corpus/etcd_database/real_wal"))[..]).unwrap();
         assert_eq!((wal.last_request, wal.initial_cluster.len()), (wal.last_index, 1));
     }
 }

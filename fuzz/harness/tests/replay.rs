@@ -12,7 +12,7 @@ fn target(name: &str) -> Target {
 
 /// The file name and content of each committed input of a target, sorted by file name.
 fn committed_inputs(target: Target) -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target.name);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus").join(target.name);
     let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut inputs: Vec<_> = files
         .map(|file| {
@@ -118,9 +118,9 @@ fn every_sample_has_a_committed_file() {
 
 #[test]
 fn every_target_has_a_libfuzzer_entry() {
-    let manifest = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("cargo-fuzz/Cargo.toml")).unwrap();
+    let manifest = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../cargo-fuzz/Cargo.toml")).unwrap();
     for target in TARGETS {
-        let entry = format!("path = \"../fuzz_targets/{}.rs\"", target.name);
+        let entry = format!("path = \"fuzz_targets/{}.rs\"", target.name);
         assert!(manifest.contains(&entry), "{} is missing in cargo-fuzz/Cargo.toml", target.name);
     }
 }

@@ -1,6 +1,6 @@
 //! Advice for a client that a member does not let in.
 
-use iosdb_remote::{MemberError, TlsError};
+use iosdb_engine_client::{MemberError, TlsError};
 
 /// The hint for a client without TLS at a member that requires it.
 pub const TLS_ADVICE: &str = "for a member with TLS, pass its CA with --cacert, and a certificate with --cert and \

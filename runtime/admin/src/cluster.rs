@@ -5,7 +5,7 @@ use iosdb_core::{
     Span,
     message::{Admin, Body, ClientRequest, ClientResponse, InForce},
 };
-use iosdb_remote::{
+use iosdb_engine_client::{
     ChangeError, MemberError, MemberErrors, Operator, Tls,
     driver::{Race, Target, ask},
 };
@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs may listen
     /// on these ports too. Their addresses must be left out: the client would take them for members that are down, and
-    /// would then refuse to use a one-member cluster (see `core/src/client/cluster.rs`).
+    /// would then refuse to use a one-member cluster (see `core/node/src/client/cluster.rs`).
     fn members_among(&self, listening: Vec<String>) -> Vec<String> {
         let is_member = |address: &String| {
             ask(self.at(address), &ClientRequest::new(0, Body::Members), Self::PROBE_TIMEOUT).is_ok()

@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn current_problems_come_first() {
         let members = [member(0, |report| report.host.durable = false), silent(1)];
-        let commit = Err(NoCommit::Leader { leader: "n0".to_owned(), error: iosdb_remote::MemberError::TimedOut });
+        let commit =
+            Err(NoCommit::Leader { leader: "n0".to_owned(), error: iosdb_engine_client::MemberError::TimedOut });
         let findings = all_findings(&members, &commit, None);
         let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
         text.push_str(&(summary(&findings, &members, &commit) + "\n"));

@@ -1,7 +1,7 @@
 //! Describes what an edit of the configuration has done to the members.
 
 use iosdb_core::{DiskNonce, Edit, NodeId, Place, RosterDisk};
-use iosdb_remote::EditOutcome;
+use iosdb_engine_client::EditOutcome;
 
 /// One line of output for each member that `edit` affects.
 pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {

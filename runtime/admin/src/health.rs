@@ -10,11 +10,11 @@ use iosdb_core::{
     NodeId, Span,
     message::{Body, ClientRequest, ClientResponse, Refusal},
 };
-use iosdb_net::clock::{Clock, until};
-use iosdb_remote::{
+use iosdb_engine_client::{
     MemberError,
     driver::{ask_member, connect},
 };
+use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
 use std::{
     io::{self, ErrorKind, Read, Write},

@@ -17,13 +17,13 @@ use iosdb_core::{
         Admin, Body, ClientRequest, ClientResponse, Launch, Quarantine, Refusal, Report, Role, Status, is_address,
     },
 };
+use iosdb_engine_client::{
+    MemberError,
+    driver::{AskError, Race, ask},
+};
 use iosdb_net::{
     clock::{Clock, unix_ns},
     names,
-};
-use iosdb_remote::{
-    MemberError,
-    driver::{AskError, Race, ask},
 };
 use iosdb_server::{
     Directory, Owner, Silence,

@@ -99,7 +99,7 @@ pub fn silent(id: u8) -> PolledMember {
         endpoint: endpoint(id),
         through: None,
         node: Some(NodeId(id)),
-        answer: Err(iosdb_remote::MemberError::from(std::io::Error::other("refused")).into()),
+        answer: Err(iosdb_engine_client::MemberError::from(std::io::Error::other("refused")).into()),
         latency: Span::ZERO,
         clock_offset_ns: 0,
         is_connected: false,

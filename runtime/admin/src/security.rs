@@ -10,7 +10,7 @@ use iosdb_core::{
     NodeId, Span,
     message::{Body, ClientRequest, ListenerKind, ListenerReport},
 };
-use iosdb_remote::{
+use iosdb_engine_client::{
     MemberError, Tls, TlsError,
     driver::{Target, ask},
 };

@@ -1,10 +1,10 @@
 //! Why a backup cannot be taken or read. Files and folders are named as a person would write them.
 
+use iosdb_admin::backup::NoBackup;
 use iosdb_client::{MemberError, MemberErrors, Refusal, StoreError, Unreachable, WhyNotDone};
 use iosdb_config::ConfigError;
 use iosdb_core::{ClusterId, Revision};
 use iosdb_gateway::database::DatabaseError;
-use iosdb_operator::backup::NoBackup;
 use iosdb_store::{
     archive::{FollowError, Period, Uncovered, Until},
     files::backup::FORMAT,

@@ -7,13 +7,13 @@ use crate::{
     location::Location,
     target::{Checksums, Target, Writer},
 };
+use iosdb_admin::backup::{self, ReadError, Restored, ends_with_checksum};
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId, UnixTime,
     service::{Costs, Machine, Service, Snapshotter},
 };
 use iosdb_gateway::database::{MAGIC_END, State, is_database};
 use iosdb_net::clock::unix_ns;
-use iosdb_operator::backup::{self, ReadError, Restored, ends_with_checksum};
 use iosdb_store::{
     Store,
     files::{

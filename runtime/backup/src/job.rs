@@ -13,12 +13,12 @@ use crate::{
     series::{FOLDER_SERIES, dated_path, delete_oldest},
     target::{Checksums, Target, Writer, remove_abandoned},
 };
-use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
-use iosdb_core::{ClusterId, Revision, Span, UnixTime};
-use iosdb_operator::{
+use iosdb_admin::{
     Cluster,
     backup::{self, SnapshotCopy, Source, not_a_snapshot},
 };
+use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
+use iosdb_core::{ClusterId, Revision, Span, UnixTime};
 use iosdb_store::{
     Operation, Transaction,
     archive::{BackupRequest, Object, Point},

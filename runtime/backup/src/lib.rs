@@ -29,7 +29,7 @@ pub use error::{BackupError, Defect, Mistake, RequestError, S3Mistake};
 pub use follow::{Schedule, follow};
 pub use input::{Decryption, is_backup};
 pub use inspect::{Inspection, PlainBackup};
-pub use iosdb_operator::durable;
+pub use iosdb_admin::durable;
 pub use job::{Job, SERIES_RETRY_DELAY, Taken};
 pub use keys::{Identities, Recipient};
 pub use location::Location;

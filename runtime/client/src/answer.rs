@@ -19,7 +19,7 @@ pub struct Answer {
 
 impl Answer {
     pub(crate) fn of(outcome: Outcome) -> Result<Self, StoreError> {
-        let iosdb_remote::Answer { revision, reply } = iosdb_remote::Answer::of(outcome)?;
+        let iosdb_engine_client::Answer { revision, reply } = iosdb_engine_client::Answer::of(outcome)?;
         Ok(Self { revision, reply })
     }
 

@@ -1,7 +1,7 @@
 //! The errors of calls to the store. Each error also tells whether the failed request took effect.
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
-use iosdb_remote::{CallError, Effect, MemberErrors};
+use iosdb_engine_client::{CallError, Effect, MemberErrors};
 use iosdb_store::{BriefReply, ExecutionError};
 use std::io;
 

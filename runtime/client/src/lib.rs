@@ -28,7 +28,7 @@
 //! prevents a write from being executed twice. After an error, [`StoreError::effect`] gives the outcome of the write:
 //! done, not done, or unknown.
 //!
-//! The lower-level module [`driver`] is for benchmarks. It comes from `iosdb-remote`, which knows no service.
+//! The lower-level module [`driver`] is for benchmarks. It comes from `iosdb-engine-client`, which knows no service.
 
 mod answer;
 #[cfg(any(feature = "tokio", doc))]
@@ -55,13 +55,13 @@ pub use iosdb_core::{
     message::{ReadMode, Refusal},
     rights::Denial,
 };
-#[cfg(feature = "tls")]
-pub use iosdb_net::tls::TlsFileError;
-pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
-pub use iosdb_remote::{
+pub use iosdb_engine_client::{
     ChangeError, EditOutcome, Effect, MemberError, MemberErrors, Operator, Unreachable, WrongPort,
     driver::{self, allow_plaintext_passwords, set_default_credentials},
 };
+#[cfg(feature = "tls")]
+pub use iosdb_net::tls::TlsFileError;
+pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
 pub use iosdb_store::{
     BriefReply, ChangeQuery, ExecutionError, Keys, Metadata, Part, Relation,
     recipes::{Fence, Leader},

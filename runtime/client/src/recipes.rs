@@ -6,15 +6,15 @@ use iosdb_core::{
     Time,
     client::{OperationId, Outcome, WatchId},
 };
-use iosdb_net::random;
-use iosdb_remote::{
+use iosdb_engine_client::{
     driver::{Driver, WatchEvent},
     worker::{TaskId, Tasks},
 };
+use iosdb_net::random;
 use iosdb_store::recipes::{End, Recipe, RecipeInput, RecipeOutput, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub(crate) type Worker = iosdb_remote::worker::Worker<Recipes>;
+pub(crate) type Worker = iosdb_engine_client::worker::Worker<Recipes>;
 
 /// A callback that receives the reports of a recipe. The last report is [`Report::Ended`].
 type OnReport = Box<dyn FnMut(Report) + Send>;

@@ -31,8 +31,10 @@ fn program_that_uses_tokio_needs_few_crates() {
 #[test]
 fn guide_shows_both_examples_and_they_are_short() {
     let guide = include_str!("../../../docs/recipes/rust-client.md");
-    for example in [include_str!("../examples/lock_and_watch.rs"), include_str!("../examples/lock_and_watch_tokio.rs")]
-    {
+    for example in [
+        include_str!("../../../examples/client/src/lock_and_watch.rs"),
+        include_str!("../../../examples/client/src/lock_and_watch_tokio.rs"),
+    ] {
         assert!(example.lines().count() <= 30);
         let (_header, code) = example.split_once("\n\n").unwrap();
         assert!(guide.contains(&format!("```rust\n{code}```")), "docs/recipes/rust-client.md lacks:\n{code}");

@@ -1,4 +1,5 @@
-//! The settings that only a member of the store honours. They are plain values here, and `iosdb-service` applies them.
+//! The settings that only a member of the store honours. They are plain values here, and `iosdb-store-server` applies
+//! them.
 
 use crate::ClusterFile;
 use std::{fmt, ops::RangeInclusive, str::FromStr};

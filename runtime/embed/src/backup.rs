@@ -2,6 +2,11 @@
 
 use crate::error::Error;
 use flate2::{Compression, bufread::MultiGzDecoder, write::GzEncoder};
+use iosdb_admin::{
+    Cluster,
+    backup::{self, CopyError, Sha256, Source, not_a_snapshot},
+    durable::{directory_of, remove_unlocked_parts, sync_parent},
+};
 use iosdb_core::{
     ClusterId, Configuration, Revision,
     service::{
@@ -9,12 +14,7 @@ use iosdb_core::{
         backup_file::{Encoder, HEAD_MAX, Head, other_format},
     },
 };
-use iosdb_operator::{
-    Cluster,
-    backup::{self, CopyError, Sha256, Source, not_a_snapshot},
-    durable::{directory_of, remove_unlocked_parts, sync_parent},
-};
-use iosdb_remote::driver::find_cluster;
+use iosdb_engine_client::driver::find_cluster;
 use iosdb_typed::{StateMachine, Typed};
 use std::{
     fs::{self, File},

@@ -1,10 +1,10 @@
 //! Typed calls to a cluster.
 
 use crate::{backup, config::Config, error::Error};
+use iosdb_admin::Cluster;
 use iosdb_core::{Configuration, Span, service::Access};
+use iosdb_engine_client::{Answer, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
 use iosdb_net::clock::Clock;
-use iosdb_operator::Cluster;
-use iosdb_remote::{Answer, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
 use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
 use std::{
     future::poll_fn,

@@ -1,9 +1,9 @@
 //! The settings that members and clients share.
 
 use crate::error::Error;
+use iosdb_admin::Cluster;
 use iosdb_config::ClusterFile;
-use iosdb_operator::Cluster;
-use iosdb_remote::Tls;
+use iosdb_engine_client::Tls;
 use std::{path::Path, time::Duration};
 
 /// A cluster, and how this process talks to it.

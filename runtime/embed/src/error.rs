@@ -1,9 +1,9 @@
 //! The errors of members and clients.
 
+use iosdb_admin::backup::NoBackup;
 use iosdb_config::ConfigError;
 use iosdb_core::{client::WhyNotDone, message::Refusal};
-use iosdb_operator::backup::NoBackup;
-use iosdb_remote::{CallError, ChangeError, Effect};
+use iosdb_engine_client::{CallError, ChangeError, Effect};
 use iosdb_server::ServerError;
 use iosdb_typed::ReplyError;
 use std::fmt;

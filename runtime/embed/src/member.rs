@@ -6,6 +6,7 @@ use crate::{
     config::Config,
     error::Error,
 };
+use iosdb_admin::{Cluster, doctor, new_disk};
 use iosdb_config::Replace;
 use iosdb_core::{
     Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Span, Time,
@@ -14,9 +15,8 @@ use iosdb_core::{
     message::{Role, Status},
     service::Machine,
 };
+use iosdb_engine_client::{Edit, NodeId, block_on, driver::ask_status, monitor::monitor};
 use iosdb_net::{clock::Clock, tls::TlsMode};
-use iosdb_operator::{Cluster, doctor, new_disk};
-use iosdb_remote::{Edit, NodeId, block_on, driver::ask_status, monitor::monitor};
 use iosdb_server::{
     Directory, End, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
     health::{self, Check},

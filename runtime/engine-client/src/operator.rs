@@ -63,12 +63,12 @@ pub struct EditOutcome {
 /// A client that reads and changes the members and settings of one cluster. Its calls block.
 ///
 /// ```no_run
-/// use iosdb_remote::{Edit, NodeId, Operator};
+/// use iosdb_engine_client::{Edit, NodeId, Operator};
 /// use std::time::Duration;
 ///
 /// let mut operator = Operator::connect(["10.0.0.1:7200"], Duration::from_secs(30))?;
 /// operator.change(&Edit { remove: [NodeId(4)].into_iter().collect(), ..Edit::default() }, false)?;
-/// # Ok::<(), iosdb_remote::ChangeError>(())
+/// # Ok::<(), iosdb_engine_client::ChangeError>(())
 /// ```
 #[derive(Debug)]
 pub struct Operator {

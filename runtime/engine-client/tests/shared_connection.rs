@@ -9,7 +9,7 @@ use iosdb_core::{
     service::Access,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
-use iosdb_remote::driver::{Driver, DriverOptions};
+use iosdb_engine_client::driver::{Driver, DriverOptions};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},

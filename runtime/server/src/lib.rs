@@ -18,7 +18,7 @@
 //! decisions. It is kept small, because the simulator cannot test it.
 //!
 //! It runs any [`Service`](iosdb_core::service::Service), and speaks the native protocol. An [`Extension`] adds further
-//! protocols, as `iosdb-service` adds HTTP and etcd for the store.
+//! protocols, as `iosdb-store-server` adds HTTP and etcd for the store.
 
 mod audit_log;
 mod certificates;
@@ -48,6 +48,8 @@ mod server;
 mod slow;
 mod source;
 mod survey;
+#[doc(hidden)]
+pub mod testing;
 mod usage;
 
 pub use clients::{ClientLimits, THREADS_MAX};
@@ -74,11 +76,3 @@ pub use usage::{Summary, Vocabulary};
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// A member that may fail calls on purpose reports its version with this ending.
 const VERSION_FOR_TESTS: &str = "+faults";
-
-// The tests of the client side need a real gateway. As a dependency, it would fit another copy of this crate.
-#[cfg(test)]
-extern crate self as iosdb_server;
-#[cfg(test)]
-#[allow(dead_code, unused_imports, reason = "only `iosdb-service` uses all of it")]
-#[path = "../service/src/protocols/mod.rs"]
-mod store_protocols;

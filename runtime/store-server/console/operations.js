@@ -1,4 +1,4 @@
-// An operation is all that one command has written. `cli/src/kv_commands/operations.rs` explains its mark.
+// An operation is all that one command has written. `cli/ios/src/kv_commands/operations.rs` explains its mark.
 
 import { call, pages } from "./api.js";
 import { fromBase64 } from "./bytes.js";

@@ -4,8 +4,8 @@
 //! ```no_run
 //! # fn run(file: iosdb_config::ClusterFile) -> Result<(), Box<dyn std::error::Error>> {
 //! let reserved = file.reservations()?;
-//! let config = iosdb_service::server_config(&file, &reserved, iosdb_core::NodeId(0), "n0".into());
-//! let server = iosdb_server::Server::start(config, iosdb_service::store(&reserved))?;
+//! let config = iosdb_store_server::server_config(&file, &reserved, iosdb_core::NodeId(0), "n0".into());
+//! let server = iosdb_server::Server::start(config, iosdb_store_server::store(&reserved))?;
 //! # Ok(())
 //! # }
 //! ```

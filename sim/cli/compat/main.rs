@@ -3,14 +3,9 @@
 //!
 //! If the URL ends in `#selftest`, the page tests itself. It shows all events and counts the drawn elements. Then it
 //! times zooming, filtering and searching, and writes the results into its own DOM.
-//!
-//! This file is a test of the package `sim`, because only that package links the simulator.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
 
-#[allow(dead_code, reason = "the tests of the console use the rest")]
-#[path = "console/chromium.rs"]
-mod chromium;
 mod play;
 
 use chromium::Browser;

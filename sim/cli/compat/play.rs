@@ -1,6 +1,6 @@
-//! `sim play` in Chromium, with the steps of `docs/testing/simulated-run.md`. This file is a module of `browser.rs`.
+//! `sim play` in Chromium, with the steps of `docs/testing/simulated-run.md`.
 
-use crate::chromium::Browser;
+use chromium::Browser;
 use serde_json::json;
 use std::{
     fs,

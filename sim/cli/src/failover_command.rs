@@ -20,7 +20,7 @@ use std::{
 };
 
 /// The path of the reference figures, relative to the root of the workspace.
-pub const FIGURES_FILE: &str = "sim/failover.toml";
+pub const FIGURES_FILE: &str = "sim/cli/failover.toml";
 const FIGURES_HEADER: &str = "\
 # Times of failovers in election timeouts. `.ci/run` compares seeds 0..1500 of the profile failover with them.
 # Written by `cargo run --release -p sim -- failover --update`.

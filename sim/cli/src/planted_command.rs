@@ -12,7 +12,7 @@ pub struct PlantedArgs {
     /// Run only these bugs. A bug's name is the name of its file, without `.toml`
     names: Vec<String>,
     /// Directory of the bug specifications
-    #[arg(long, value_name = "DIR", default_value = "sim/planted")]
+    #[arg(long, value_name = "DIR", default_value = "sim/mutants")]
     dir: PathBuf,
     /// Directory for the copy of the source tree and its build
     #[arg(long, value_name = "DIR", default_value = "target/planted/tree")]

@@ -5,7 +5,7 @@ use std::{
     process::{Command, Output},
 };
 
-const README: &str = include_str!("../../README.md");
+const README: &str = include_str!("../../../README.md");
 
 fn sim(folder: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_sim")).current_dir(folder).args(args).output().expect("the simulator starts")
@@ -120,22 +120,22 @@ fn bug_that_cannot_be_planted_is_reported_with_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let check = |args: &[&str], code, expected: &str| check(folder, &[&["planted"], args].concat(), code, expected);
-    check(&["--check"], 2, "cannot read sim/planted");
-    std::fs::create_dir_all(folder.join("sim/planted")).unwrap();
+    check(&["--check"], 2, "cannot read sim/mutants");
+    std::fs::create_dir_all(folder.join("sim/mutants")).unwrap();
     std::fs::write(folder.join("a.rs"), "one two two").unwrap();
     let write_spec = |find: &str| {
         let head = "about = \"a\"\nhistory = \"h\"\noracles = [\"commit\"]\nseeds = 9\n[[edit]]\nfile = \"a.rs\"\n";
-        std::fs::write(folder.join("sim/planted/bug.toml"), format!("{head}find = \"{find}\"\nreplace = \"\"\n"))
+        std::fs::write(folder.join("sim/mutants/bug.toml"), format!("{head}find = \"{find}\"\nreplace = \"\"\n"))
             .unwrap();
     };
     write_spec("one");
     check(&["--check"], 0, "1 bugs can be planted");
-    check(&["other", "--check"], 2, "no other.toml in sim/planted");
+    check(&["other", "--check"], 2, "no other.toml in sim/mutants");
     check(&["--sample", "1"], 2, "--by");
     check(&["--sample", "1", "--by", "xyz"], 2, "not a hexadecimal number");
     check(&[], 2, "not the root of the workspace: it has no Cargo.toml");
     write_spec("two");
-    check(&["--check"], 2, "sim/planted/bug.toml: its `find` text occurs 2 times in a.rs, not once");
+    check(&["--check"], 2, "sim/mutants/bug.toml: its `find` text occurs 2 times in a.rs, not once");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn situations_that_no_report_has_reached_are_listed() {
     check(folder, &["covers", "apart.json"], 1, "never met: rot+undo");
     apart["marks"]["limit_reached:debt_work"] = 0.into();
     std::fs::write(folder.join("below.json"), apart.to_string()).unwrap();
-    check(folder, &["covers", "below.json"], 1, "no seed crosses core/src/limits.rs debt_work");
+    check(folder, &["covers", "below.json"], 1, "no seed crosses core/node/src/limits.rs debt_work");
     all["counters"]["runs_check_availability"] = 27.into();
     std::fs::write(folder.join("rare.json"), all.to_string()).unwrap();
     check(folder, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
@@ -193,7 +193,7 @@ fn failover_times_are_compared_with_the_recorded_baseline() {
         report["failovers"] = serde_json::from_str(&format!(r#"{{"crash_to_writes":{histogram}}}"#)).unwrap();
         std::fs::write(folder.join(name), report.to_string()).unwrap();
     }
-    check(folder, &["failover", "usual"], 2, "cannot read sim/failover.toml");
+    check(folder, &["failover", "usual"], 2, "cannot read sim/cli/failover.toml");
     check(folder, &["failover", "usual", "--update"], 0, "crash_to_writes = { median = 1.00, p99 = 2.00 }");
     check(folder, &["failover", "similar"], 0, "1.10");
     check(folder, &["failover", "slow"], 1, "1.00  SLOWER");
@@ -492,7 +492,7 @@ fn checking_histories_of_other_systems_sets_the_exit_code() {
 
 #[test]
 fn output_in_docs_matches_real_runs() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let page = std::fs::read_to_string(root.join("docs/testing/simulated-run.md")).unwrap();
     let mut runs = 0;
     for block in page.split("```console\n$ cargo run -p sim -- ").skip(1) {

@@ -23,7 +23,7 @@ fn committed() -> Vec<PathBuf> {
         entries.map(|entry| entry.expect("a folder can be read").path())
     };
     let is_scenario = |file: &PathBuf| file.extension().is_some_and(|found| found == "ios");
-    let folders = list(concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios").into())
+    let folders = list(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios").into())
         .filter(|path| path.is_dir() && !path.ends_with("failing") || is_scenario(path));
     let mut files: Vec<PathBuf> = folders.flat_map(list).filter(is_scenario).collect();
     assert!(!files.is_empty(), "no file ends in .ios");
@@ -56,8 +56,8 @@ fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
 
 #[test]
 fn the_short_scenarios_of_the_reference_fail_when_their_claim_is_reversed() {
-    let watch = include_str!("../../scenarios/clients/watch-misses-nothing-across-a-failover.ios");
-    let holder = include_str!("../../scenarios/leases/key-of-a-dead-holder-expires.ios");
+    let watch = include_str!("../../../scenarios/clients/watch-misses-nothing-across-a-failover.ios");
+    let holder = include_str!("../../../scenarios/leases/key-of-a-dead-holder-expires.ios");
     for (text, claim, reversed) in [
         (watch, " | put k, b", ""),
         (holder, "expect missing", "expect c0"),
@@ -66,7 +66,7 @@ fn the_short_scenarios_of_the_reference_fail_when_their_claim_is_reversed() {
     ] {
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         assert!(lines.len() < 10);
-        assert!(include_str!("../../docs/reference/scenarios.md").contains(&lines[1..].join("\n")));
+        assert!(include_str!("../../../docs/reference/scenarios.md").contains(&lines[1..].join("\n")));
         let violation = world::run(&text.replace(claim, reversed).parse().unwrap()).violation.expect(claim);
         assert!(violation.oracle == Oracle::Assertion && violation.text.contains("is false"), "{violation}");
     }

@@ -1,4 +1,6 @@
-//! Drives Chromium with its DevTools protocol, over two pipes. The tests of the package `sim` use this file too.
+//! Drives Chromium with its DevTools protocol, over two pipes. The browser tests of `ios` and of `sim` use it.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a real process, in real time")]
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
@@ -39,7 +41,8 @@ impl Browser {
     /// hold the browser's settings.
     pub fn open_in(home: TempDir, url: &str) -> Self {
         let program = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
-        let program = program.expect("Chromium is missing. To install the tools of these tests: cli/compat/install");
+        let program =
+            program.expect("Chromium is missing. To install the tools of these tests: cli/ios/compat/install");
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" --user-data-dir="$HOME/profile" 3<&0 4>&1 </dev/null >&2"#, program]);
         command.args(FLAGS.split(' ')).envs([("HOME", home.path()), ("TMPDIR", home.path())]).process_group(0);

@@ -15,7 +15,7 @@ const ETCD_FILES: [&str; 4] = [
 const PACKAGES: [&str; 6] = ["authpb", "etcdserverpb", "iospb", "mvccpb", "v3electionpb", "v3lockpb"];
 
 fn header(package: &str) -> String {
-    format!("//! Generated from the definitions of `{package}` in `runtime/gateway/proto`.\n\n")
+    format!("//! Generated from the definitions of `{package}` in `core/gateway/proto`.\n\n")
 }
 
 fn files(root: &Path) -> Vec<String> {
@@ -27,7 +27,7 @@ fn files(root: &Path) -> Vec<String> {
 }
 
 fn main() {
-    let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../core/gateway");
     check_messages(&gateway);
     check_openapi(&gateway);
 }

@@ -1,10 +1,11 @@
 //! The console through `ios ui`.
 
-use super::{chromium::Browser, users::require_password};
+use super::users::require_password;
 use crate::fixture::{
     Cluster, Process, code_and_text, connect, eventually,
     http::{ask, exchange, split},
 };
+use chromium::Browser;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs,

@@ -1,6 +1,5 @@
 //! The web console in Chromium, against real clusters.
 
-mod chromium;
 mod local;
 mod users;
 

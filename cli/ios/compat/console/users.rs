@@ -1,13 +1,11 @@
 //! Logins and rights in the console.
 
-use super::{
-    chromium::{Browser, Key},
-    console_of,
-};
+use super::console_of;
 use crate::{
     fixture::{Cluster, assert_success, dev::Dev, http::ask},
     tools::tool,
 };
+use chromium::{Browser, Key};
 use serde_json::json;
 use std::fs;
 

@@ -39,7 +39,7 @@ use std::{
 use users::Users;
 use watches::Stream;
 
-const ETCD_PAGE: &str = include_str!("../../../docs/reference/etcd.md");
+const ETCD_PAGE: &str = include_str!("../../../../docs/reference/etcd.md");
 /// The heading in [`ETCD_PAGE`] above the table of the known differences in answers.
 const ANSWERS_HEADING: &str = "## Differences in single answers";
 const RANGE: &str = "KV/Range";

@@ -25,7 +25,7 @@ const BUGS: [(&str, &str, &str); 5] = [
     ("ignored_lease", "expired-lease", "has written after its successor"),
     ("stale_token", "expired-token", "keeps failing: etcdserver: invalid auth token"),
 ];
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// The exit code, the output, and the time that the run takes.
 fn run(options: &str, script: &str) -> (i32, String, Duration) {
@@ -37,7 +37,7 @@ fn run(options: &str, script: &str) -> (i32, String, Duration) {
 }
 
 fn client(arguments: &str) -> String {
-    format!("python3 {ROOT}/cli/compat/faults/clients.py {arguments}")
+    format!("python3 {ROOT}/cli/ios/compat/faults/clients.py {arguments}")
 }
 
 fn assert_passes(options: &str, script: &str) {

@@ -1,9 +1,9 @@
 //! A rolling upgrade of a real cluster, from the binary with the frozen formats to the current one, and its rollback.
-//! `cli/compat/upgrade/run` builds the old binary, and passes its path in `OLD_IOS`.
+//! `cli/ios/compat/upgrade/run` builds the old binary, and passes its path in `OLD_IOS`.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
 
-#[allow(dead_code, reason = "the tests in cli/tests/program use the rest")]
+#[allow(dead_code, reason = "the tests in cli/ios/tests/program use the rest")]
 #[path = "../../tests/fixture/mod.rs"]
 mod fixture;
 
@@ -20,7 +20,7 @@ use std::{
 };
 
 fn old_program() -> PathBuf {
-    let path = std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/compat/upgrade/run");
+    let path = std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/ios/compat/upgrade/run");
     let old_binary = fs::read(&path).unwrap_or_else(|error| panic!("cannot read OLD_IOS={path:?}: {error}"));
     assert!(old_binary != fs::read(IOS).unwrap(), "OLD_IOS is the current binary, so the test would prove nothing");
     path.into()

@@ -114,7 +114,7 @@ fn page_lists_every_command() {
     let mut root = Arguments::command();
     root.build();
     let described = &mut Described::new();
-    let page = include_str!("../../../docs/reference/commands.md");
+    let page = include_str!("../../../../docs/reference/commands.md");
     let mut text = page.split_once(HEADING).expect("the page has the heading").0.to_owned() + HEADING;
     text += "| task | commands |\n| --- | --- |\n";
     for (heading, names) in GROUPS {
@@ -132,7 +132,7 @@ fn page_lists_every_command() {
             }
         }
     }
-    expect_test::expect_file!["../../../docs/reference/commands.md"].assert_eq(&format!("{}\n", text.trim_end()));
+    expect_test::expect_file!["../../../../docs/reference/commands.md"].assert_eq(&format!("{}\n", text.trim_end()));
 }
 
 /// Splits a shell line into simple commands, and each command into words. A substitution `$(...)` is returned as a

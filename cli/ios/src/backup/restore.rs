@@ -11,6 +11,7 @@ use crate::{
         serve::{data, member_id, occupied_advice, report_owner},
     },
 };
+use iosdb_admin::{package, serve_command::ServeCommand};
 use iosdb_backup::{
     Location, etcd,
     file::{Backup, Contents},
@@ -21,7 +22,6 @@ use iosdb_core::{
     service::Rights,
 };
 use iosdb_net::clock::unix_ns;
-use iosdb_operator::{package, serve_command::ServeCommand};
 use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::{Head, utc};
 use std::{net::TcpStream, path::Path, time::Duration};

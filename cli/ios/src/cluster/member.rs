@@ -11,14 +11,14 @@ use crate::{
     process::output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
-use iosdb_core::{
-    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
-    message::{Role, is_wildcard},
-};
-use iosdb_operator::{
+use iosdb_admin::{
     edits::{describe, short_nonce},
     members::ask_all,
     survival::{check_survival, shortfall},
+};
+use iosdb_core::{
+    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
+    message::{Role, is_wildcard},
 };
 use std::collections::BTreeMap;
 

@@ -13,13 +13,13 @@ use crate::{
     process::output::line,
 };
 use clap::Subcommand;
-use iosdb_client::{ChangeError, EditOutcome};
-use iosdb_core::{Edit, EditError, Setting, message::InForce};
-use iosdb_operator::{
+use iosdb_admin::{
     ClusterError,
     members::{ask_all, leader},
     survival::check_survival,
 };
+use iosdb_client::{ChangeError, EditOutcome};
+use iosdb_core::{Edit, EditError, Setting, message::InForce};
 use iosdb_store::{Operation, encode_list};
 
 #[derive(Subcommand, Clone, Debug)]

@@ -11,6 +11,7 @@ use crate::{
         client_tls::{at, tls},
     },
 };
+use iosdb_admin::Cluster;
 use iosdb_client::{
     LeaseId, MemberError, MemberErrors, Store,
     driver::{Race, ask},
@@ -22,7 +23,6 @@ use iosdb_core::{
     message::{Body, ClientRequest},
 };
 use iosdb_net::names;
-use iosdb_operator::Cluster;
 use iosdb_store::ProgramName;
 use std::net::SocketAddr;
 

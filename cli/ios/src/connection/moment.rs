@@ -5,11 +5,11 @@ use crate::{
     options::Global,
     process::output::notice,
 };
+use iosdb_admin::members;
 use iosdb_backup::future;
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
 use iosdb_core::{Revision, UnixTime, units};
 use iosdb_net::clock::unix_ns;
-use iosdb_operator::members;
 use iosdb_store::{ExecutionError, Operation, archive::Until};
 use jiff::{SignedDuration, Timestamp, civil, tz::TimeZone};
 use std::{fmt, str::FromStr};

@@ -2,7 +2,7 @@
 //! many, with the writes of others in between. After its first revision, say 17, such a command puts `#17 ` before the
 //! name of its program. So the authors in the history tell which revisions belong together.
 //!
-//! `runtime/service/console/operations.js` follows the same convention.
+//! `runtime/store-server/console/operations.js` follows the same convention.
 
 use crate::{connection, exit::CommandError, options::Global};
 use iosdb_client::{Author, PastChange, Store, StoreError};

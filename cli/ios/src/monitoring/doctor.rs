@@ -5,7 +5,7 @@ use crate::{
     options::{Format, Global},
     process::output::line,
 };
-use iosdb_operator::{
+use iosdb_admin::{
     diagnosis::last_resorts_section,
     doctor::{check, summary, to_json},
     health::ClusterHealth,

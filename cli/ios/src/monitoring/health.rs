@@ -5,8 +5,8 @@ use crate::{
     options::{Format, Global},
     process::output::{columns, data, line},
 };
+use iosdb_admin::health::{self, HealthLine, ask_readiness};
 use iosdb_core::Span;
-use iosdb_operator::health::{self, HealthLine, ask_readiness};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {

@@ -12,7 +12,7 @@ use crate::{
     options::Global,
     process::output::notice,
 };
-use iosdb_operator::members::PolledMember;
+use iosdb_admin::members::PolledMember;
 
 /// Names the given endpoints that do not work here although their members do. That is no problem of the cluster.
 fn note_detours(global: &Global, members: &[PolledMember]) -> Result<(), CommandError> {

@@ -7,14 +7,14 @@ use crate::{
     process::output::{columns, data, line},
     security::users,
 };
-use iosdb_client::Tls;
-use iosdb_config::{ClusterFile, MemberConfig};
-use iosdb_core::{Addresses, NodeId, Roster};
-use iosdb_operator::{
+use iosdb_admin::{
     ClusterError,
     members::{PolledMember, ask_all},
     security::{Check, Verdict, check_members},
 };
+use iosdb_client::Tls;
+use iosdb_config::{ClusterFile, MemberConfig};
+use iosdb_core::{Addresses, NodeId, Roster};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {

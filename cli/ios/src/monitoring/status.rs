@@ -5,12 +5,12 @@ use crate::{
     options::{Format, Global},
     process::output::{columns, data, format_span, line},
 };
-use iosdb_core::{Index, Place, message::Report};
-use iosdb_operator::{
+use iosdb_admin::{
     diagnosis::{Finding, diagnose, last_resorts_section, merge_shared},
     doctor::last_resorts_to_json,
     members::{PolledMember, ask_all, is_embedded, place, statuses},
 };
+use iosdb_core::{Index, Place, message::Report};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -210,8 +210,8 @@ fn program_versions(member: &PolledMember) -> Option<(u32, u32)> {
 mod tests {
     use super::*;
     use expect_test::expect;
+    use iosdb_admin::sample::{member, silent};
     use iosdb_core::{NodeId, View};
-    use iosdb_operator::sample::{member, silent};
 
     fn exit_code(members: &[PolledMember]) -> Exit {
         exit_code_of(members, &diagnose(members))

@@ -81,7 +81,7 @@ impl Global {
 /// file is the default even if it cannot be read, or if its existence cannot be checked. The command then fails instead
 /// of using another cluster.
 pub fn system_config() -> Option<PathBuf> {
-    let path = PathBuf::from(iosdb_operator::package::CONFIG);
+    let path = PathBuf::from(iosdb_admin::package::CONFIG);
     let is_turned_off = std::env::var_os("IOS_CONFIG").is_some_and(|value| value.is_empty());
     (!is_turned_off && path.try_exists().unwrap_or(true)).then_some(path)
 }

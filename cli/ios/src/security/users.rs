@@ -496,7 +496,7 @@ impl Session<'_> {
 }
 
 fn new_hash(global: &Global, user: &str) -> Result<String, CommandError> {
-    iosdb_service::hash_password(&read_new_password(user)?, crate::connection::file(global)?.bcrypt_cost)
+    iosdb_store_server::hash_password(&read_new_password(user)?, crate::connection::file(global)?.bcrypt_cost)
         .map_err(|error| CommandError::system("hash a password", error))
 }
 

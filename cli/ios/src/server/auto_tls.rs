@@ -2,7 +2,7 @@
 
 use iosdb_net::{clock::unix_seconds, tls::GeneratedPair};
 use iosdb_server::{GuardedPath, MemberFolder};
-use iosdb_service::etcd::AutoTls;
+use iosdb_store_server::etcd::AutoTls;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, date_time_ymd};
 use rustix::fs::OFlags;
 use std::{collections::BTreeSet, io, path::Path, time::Duration};

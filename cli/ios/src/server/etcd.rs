@@ -9,6 +9,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::{nonblocking_output, output, signals, systemd},
 };
+use iosdb_admin::{new_disk::advice, serve_command::describe_etcd};
 use iosdb_config::{ClusterFile, shell_commands::find_listener};
 use iosdb_core::{
     Addresses, ClusterId, Fault, NodeId, Span,
@@ -18,16 +19,15 @@ use iosdb_core::{
 };
 use iosdb_gateway::faults::Plan;
 use iosdb_net::ListenError;
-use iosdb_operator::{new_disk::advice, serve_command::describe_etcd};
 use iosdb_server::{
     Directory, End, Found, ServerConfig, ServerError,
     lifecycle::{self, Place, Program},
 };
-use iosdb_service::{
+use iosdb_store::Store;
+use iosdb_store_server::{
     Protocols,
     etcd::{self, Flags, InitialCluster, Peer, Ports},
 };
-use iosdb_store::Store;
 use signal_hook::consts::SIGINT;
 use std::{env, ffi::OsString, io, path::Path};
 

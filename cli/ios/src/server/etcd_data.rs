@@ -10,8 +10,8 @@ use iosdb_backup::{
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::{Configuration, ConfigurationHistory, NodeId, service::Machine};
 use iosdb_server::{Directory, DirectoryError, Found, GuardedPath, MemberFolder};
-use iosdb_service::etcd::{Flags, InitialCluster};
 use iosdb_store::Store;
+use iosdb_store_server::etcd::{Flags, InitialCluster};
 use rustix::fs::OFlags;
 use std::{
     fs, io,

@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_net::clock::unix_ns;
 use iosdb_server::GuardedPath;
-use iosdb_service::etcd::{LogSettings, Rotation};
+use iosdb_store_server::etcd::{LogSettings, Rotation};
 use rustix::fs::OFlags;
 use serde_json::Value;
 use std::{

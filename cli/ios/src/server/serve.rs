@@ -8,6 +8,12 @@ use crate::{
     options::{Global, MemberArguments, Serve, client_tls::tls},
     process::{allocator, nonblocking_output, output::notice, signals, systemd},
 };
+use iosdb_admin::{
+    Cluster,
+    access::TLS_ADVICE,
+    doctor, new_disk, package,
+    serve_command::{ServeCommand, systemctl},
+};
 use iosdb_config::{
     ClusterFile, DISK_MIN, Listen, Replace, Reservations,
     shell_commands::{absolute_text, find_listener, move_aside, own_command, program, quoted},
@@ -19,18 +25,12 @@ use iosdb_core::{
     service::Machine,
 };
 use iosdb_net::{ListenError, tls::TlsMode};
-use iosdb_operator::{
-    Cluster,
-    access::TLS_ADVICE,
-    doctor, new_disk, package,
-    serve_command::{ServeCommand, systemctl},
-};
 use iosdb_server::{
     Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper,
     lifecycle::{self, Place, Program},
 };
-use iosdb_service::Protocols;
 use iosdb_store::Store;
+use iosdb_store_server::Protocols;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::{self, Read},
@@ -179,7 +179,8 @@ pub(super) fn start(
     stopper: &OnceLock<Stopper>,
     explain: impl FnOnce(ServerError) -> CommandError,
 ) -> Result<Server, CommandError> {
-    let server = Server::start_with_doctor(config, iosdb_service::store(reserved), doctor::examine).map_err(explain)?;
+    let server =
+        Server::start_with_doctor(config, iosdb_store_server::store(reserved), doctor::examine).map_err(explain)?;
     stopper.set(server.stopper()).expect("there is one server");
     spawn_thread("free memory", allocator::return_free_memory)?;
     Ok(server)
@@ -227,7 +228,7 @@ impl Program for ServeProgram<'_> {
     type Error = CommandError;
 
     fn config(&mut self, _: &Contents) -> Result<ServerConfig, CommandError> {
-        Ok(iosdb_service::server_config(
+        Ok(iosdb_store_server::server_config(
             self.file,
             &reservations(self.file)?,
             self.command.id,

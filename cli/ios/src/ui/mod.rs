@@ -137,7 +137,7 @@ impl Console {
             respond_with_text(socket, 403, "only the console's own pages may use this port")
         } else if request.method == "GET" && (matches!(path, "/" | "/ui") || path.starts_with("/ui/")) {
             let mark = |file: bytes::Bytes| String::from_utf8_lossy(&file).replace("<body>", "<body data-local>");
-            respond(socket, &iosdb_service::console_file(path).map(mark))
+            respond(socket, &iosdb_store_server::console_file(path).map(mark))
         } else if request.method == "POST" && path == "/session" {
             self.redeem(socket, &request)
         } else if shows(&request, &self.secret) {

@@ -1,4 +1,4 @@
-//! `ios backup --follow` into a directory, and the commands that read the archive. `cli/compat/archive/` tests
+//! `ios backup --follow` into a directory, and the commands that read the archive. `cli/ios/compat/archive/` tests
 //! archives in S3.
 
 use crate::fixture::{

@@ -21,7 +21,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-const PAGE: &str = include_str!("../../../docs/operations/backup.md");
+const PAGE: &str = include_str!("../../../../docs/operations/backup.md");
 
 fn utf8(path: &Path) -> &str {
     path.to_str().unwrap()

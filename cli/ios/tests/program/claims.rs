@@ -270,7 +270,7 @@ fn lock_name_that_is_a_prefix_of_other_keys_is_refused_without_advice_to_delete_
 fn elections_page_transcripts_match() {
     let (cluster, _) = one_member();
     let mut candidates = Vec::new();
-    let (_, section) = include_str!("../../../docs/recipes/locks.md").split_once("## Elections").unwrap();
+    let (_, section) = include_str!("../../../../docs/recipes/locks.md").split_once("## Elections").unwrap();
     for (command, answer) in transcript(section) {
         let words: Vec<&str> = command.split(' ').collect();
         match words[..] {

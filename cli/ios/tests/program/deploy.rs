@@ -4,7 +4,7 @@ use crate::fixture::{IOS, clean};
 use std::{fs, path::Path, process::Command};
 
 fn read(name: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name)).unwrap()
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(name)).unwrap()
 }
 
 /// The arguments of each `ios serve` and `ios init` command in a file of `deploy/`. Commands in comments count too.

@@ -8,9 +8,8 @@ use crate::{
         http::ask,
     },
     linearizability::{CLIENTS, Clients, assert_linearizable},
-    rust_async::{lock_and_watch, lock_and_watch_tokio},
-    rust_client::{jobs, tickets},
 };
+use client_examples::{jobs, lock_and_watch, lock_and_watch_tokio, tickets};
 use iosdb::EtcdClient;
 use iosdb_checker::history::{Answer, Data, History, LeftOut, Metadata, Outcome, Verb, store::change_count};
 use iosdb_client::{ClientOptions, Credentials, Store, StoreError};

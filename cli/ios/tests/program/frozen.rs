@@ -1,6 +1,6 @@
 //! The formats are frozen: this program reads what earlier versions wrote, and still prints their JSON fields.
 //!
-//! The script `cli/tests/frozen/record` writes a folder of sample files once for each level (format version).
+//! The script `cli/ios/tests/frozen/record` writes a folder of sample files once for each level (format version).
 //! `UPDATE_EXPECT` does not touch these files. If a test here fails, the program has broken a promise of
 //! `docs/internals/formats.md`.
 
@@ -22,7 +22,7 @@ use std::{
 fn folders() -> impl Iterator<Item = PathBuf> {
     (FIRST_LEVEL..=NEWEST_LEVEL).map(|level| {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
-        assert!(folder.exists(), "level {level} is not recorded; run: cli/tests/frozen/record target/debug/ios");
+        assert!(folder.exists(), "level {level} is not recorded; run: cli/ios/tests/frozen/record target/debug/ios");
         folder
     })
 }

@@ -1,4 +1,4 @@
-//! Thousands of badly behaved connections at one real member. `runtime/src/clients/` tests each limit by itself.
+//! Thousands of badly behaved connections at one real member. `runtime/server/src/clients/` tests each limit by itself.
 
 use crate::{
     fixture::{Cluster, TIMEOUT, connect},

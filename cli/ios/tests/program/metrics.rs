@@ -130,7 +130,7 @@ fn manual_lists_all_metrics() {
         format!("| `{name}` | {kind}{by}{} | {help} |\n", labels.join(", "))
     };
     let rows: String = parse_metrics(&page).into_iter().map(row).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations/monitoring.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/monitoring.md");
     let manual = fs::read_to_string(&path).unwrap();
     let (prose, _) = manual.split_once(HEADER).expect("the manual has the table");
     expect_test::expect_file![path].assert_eq(&format!("{prose}{HEADER}{rows}"));
@@ -144,7 +144,7 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn alerts_and_dashboard_use_metrics_that_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
     let page = complete_metrics();
     let families = parse_metrics(&page);

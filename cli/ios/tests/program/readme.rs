@@ -10,12 +10,12 @@ use crate::{
 };
 use std::{path::Path, process::Command};
 
-const README: &str = include_str!("../../../README.md");
-const STORE: &str = include_str!("../../../docs/reference/store.md");
+const README: &str = include_str!("../../../../README.md");
+const STORE: &str = include_str!("../../../../docs/reference/store.md");
 
 #[test]
 fn scenario_of_the_readme_is_that_of_the_gallery() {
-    let (_, script) = include_str!("../../../scenarios/gallery/no-sync.ios").split_once("\nunsafe\n").unwrap();
+    let (_, script) = include_str!("../../../../scenarios/gallery/no-sync.ios").split_once("\nunsafe\n").unwrap();
     assert!(README.contains(&format!("```text\nunsafe\n{script}```")));
 }
 
@@ -36,7 +36,7 @@ fn store_page_transcripts_match() {
 
 #[test]
 fn undo_transcripts_match() {
-    check_transcripts(include_str!("../../../docs/recipes/undo.md"));
+    check_transcripts(include_str!("../../../../docs/recipes/undo.md"));
 }
 
 fn check_transcripts(page: &'static str) {

@@ -10,7 +10,7 @@ use crate::fixture::{
 use rustix::process::Signal;
 use std::{fs, process::Command};
 
-const PAGE: &str = include_str!("../../../docs/operations/recovery.md");
+const PAGE: &str = include_str!("../../../../docs/operations/recovery.md");
 
 /// Runs a line in a shell, and returns its output and exit code.
 fn run(cluster: &Cluster, line: &str) -> (String, i32) {

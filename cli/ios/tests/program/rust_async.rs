@@ -2,14 +2,8 @@
 //! `docs/recipes/rust-client.md` shows the examples. A test in the client's crate checks that the page matches their
 //! source.
 
-#[path = "../../../runtime/client/examples/lock_and_watch.rs"]
-#[allow(dead_code, reason = "the tests do not call `main`")]
-pub mod lock_and_watch;
-#[path = "../../../runtime/client/examples/lock_and_watch_tokio.rs"]
-#[allow(dead_code, reason = "the tests do not call `main`")]
-pub mod lock_and_watch_tokio;
-
 use crate::fixture::{Cluster, eventually};
+use client_examples::{lock_and_watch, lock_and_watch_tokio};
 use futures_core::Stream;
 use iosdb_client::{Effect, asynchronous::Store};
 use rand::{Rng, SeedableRng};

@@ -1,11 +1,7 @@
 //! The Rust client and its example programs, against real members. `docs/recipes/rust-client.md` describes the client.
 
-#[path = "../../../runtime/client/examples/jobs.rs"]
-pub mod jobs;
-#[path = "../../../runtime/client/examples/tickets.rs"]
-pub mod tickets;
-
 use crate::fixture::{Cluster, eventually};
+use client_examples::{jobs, tickets};
 use iosdb_client::{
     Compare, Effect, ExecutionError, Operation, OperationResult, Relation, Revision, Store, StoreError, Transaction,
     Watch, WhyNotDone,

@@ -1,4 +1,4 @@
-//! The ways back from a lost quorum and from a quarantine, only by the commands that Ios prints. `etcd_program.rs` has
+//! The ways back from a lost quorum and from a quarantine, only by the commands that Ios prints. `etcd_program/` has
 //! those for etcd's flags.
 
 use crate::{

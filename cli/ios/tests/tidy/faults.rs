@@ -68,7 +68,7 @@ fn named_after_faults(tree: &Tree) -> Vec<(String, String)> {
     let mut named = Vec::new();
     for (path, text) in &tree.files {
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-        if matches!(folder, "scenarios/prototype" | "core/tests/golden") {
+        if matches!(folder, "scenarios/prototype" | "core/node/tests/golden") {
             named.extend(fault_number(name).map(|number| (number, path.clone())));
         }
         for line in text.lines().filter(|_| path.ends_with(".rs")) {

@@ -1,10 +1,10 @@
-//! `core/src/paxos/` stays beside its proof, and apart from policy.
+//! `core/node/src/paxos/` stays beside its proof, and apart from policy.
 
 use crate::tree::Tree;
 use std::collections::BTreeSet;
 
-const MODEL: &str = include_str!("../../../sim/proof/protocol.model");
-const PAGE: &str = "core/src/paxos/mod.rs";
+const MODEL: &str = include_str!("../../../../sim/proof/protocol.model");
+const PAGE: &str = "core/node/src/paxos/mod.rs";
 
 fn names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
@@ -22,7 +22,7 @@ fn problems(tree: &Tree, page: &str, model: &str) -> Vec<String> {
         };
         problems.extend(names(actions).filter(|it| !unlisted.remove(it)).map(|it| format!("{it} is no action")));
         if file != "the environment" {
-            let code = tree.files.get(&format!("core/src/{}", file.trim_matches('`'))).map_or("", String::as_str);
+            let code = tree.files.get(&format!("core/node/src/{}", file.trim_matches('`'))).map_or("", String::as_str);
             let functions = names(if functions.contains('`') { functions } else { actions });
             let missing = functions.filter(|name| !code.contains(&format!("fn {name}(")));
             problems.extend(missing.map(|name| format!("{file} has no function {name}")));
@@ -46,9 +46,10 @@ fn each_action_of_the_model_has_a_function_or_belongs_to_the_environment() {
 #[test]
 fn paxos_knows_no_time_and_no_options() {
     let tree = Tree::of_this_workspace();
-    let files = tree.files.iter().filter(|(path, _)| path.starts_with("core/src/paxos/") && !path.contains("tests"));
+    let files =
+        tree.files.iter().filter(|(path, _)| path.starts_with("core/node/src/paxos/") && !path.contains("tests"));
     for (path, text) in files {
         let policy = ["Time", "Span", "Options", "Limit"].into_iter().find(|name| text.contains(name));
-        assert_eq!(policy, None, "{path}: that belongs into core/src/replica/");
+        assert_eq!(policy, None, "{path}: that belongs into core/node/src/replica/");
     }
 }

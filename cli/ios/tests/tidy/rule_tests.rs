@@ -14,19 +14,22 @@ fn manifest(name: &str, dependencies: &[&str]) -> String {
 /// A tree without violations.
 fn tidy_tree() -> Tree {
     let mut tree = Tree::synthetic(&[
-        ("core/Cargo.toml", CORE_MANIFEST),
-        ("core/src/lib.rs", "//! The core.\n#![no_std]\n#![forbid(unsafe_code)]\n#[cfg(test)]\nextern crate std;\n"),
+        ("core/node/Cargo.toml", CORE_MANIFEST),
         (
-            "core/src/replica/mod.rs",
+            "core/node/src/lib.rs",
+            "//! The core.\n#![no_std]\n#![forbid(unsafe_code)]\n#[cfg(test)]\nextern crate std;\n",
+        ),
+        (
+            "core/node/src/replica/mod.rs",
             "//! The protocol, which a [`Service`] is not part of.\n// fn f<S: Service>() {}\n",
         ),
-        ("core/src/replica/send.rs", "//! Sends the messages.\nuse crate::wire::encode;\n"),
+        ("core/node/src/replica/send.rs", "//! Sends the messages.\nuse crate::wire::encode;\n"),
         ("clippy.toml", ""),
         (
             "ARCHITECTURE.md",
             "```text\niosdb-core ->\nsim      -> iosdb-core\n```\n\
-             See `core/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
-             ## Recipes\n| to add | go to |\n| - | - |\n| a crate | `core/src/lib.rs`: `extern crate` |\n",
+             See `core/node/src/lib.rs`, `core/` and `scenarios/*.ios`.\n\n\
+             ## Recipes\n| to add | go to |\n| - | - |\n| a crate | `core/node/src/lib.rs`: `extern crate` |\n",
         ),
         ("README.md", "# A `b`, c\n[Up](#a-b-c)\n<!-- test: .ci/run -->\n```sh\ncargo test --workspace\n```\n"),
         (
@@ -36,12 +39,12 @@ fn tidy_tree() -> Tree {
         (".ci/run", "step tests cargo test --workspace\n"),
         ("scenarios/calm.ios", "ios-scenario 1\n# Nothing happens.\nexpect ok   # as always\n"),
     ]);
-    tree.files.insert("sim/Cargo.toml".to_string(), manifest("sim", &["iosdb-core"]));
+    tree.files.insert("sim/cli/Cargo.toml".to_string(), manifest("sim", &["iosdb-core"]));
     let wide = "x".repeat(130);
     let unwrappable = format!("//! What cannot be broken.\n//! | {wide} |\nconst A: &str = r#\"{wide}\n{wide}\"#;\n");
-    tree.files.insert("sim/src/wide.rs".to_string(), unwrappable);
+    tree.files.insert("sim/cli/src/wide.rs".to_string(), unwrappable);
     let fault_test = "//! Of a fault.\n#[test]\nfn f02_it_stays_away() {}\n";
-    tree.files.insert("sim/src/f.rs".to_string(), fault_test.to_string());
+    tree.files.insert("sim/cli/src/f.rs".to_string(), fault_test.to_string());
     tree.files.insert(faults::PAGE.to_string(), page_of_faults());
     tree
 }
@@ -49,8 +52,8 @@ fn tidy_tree() -> Tree {
 /// A valid version of the page that lists the faults (bugs) of the Go prototype, with their regression tests.
 fn page_of_faults() -> String {
     let row = |number| {
-        let extra_test = if number == 2 { ", `sim/src/f.rs::f02_it_stays_away`" } else { "" };
-        format!("| {number} | bad | `scenarios/calm.ios`{extra_test} | in `core/src/lib.rs`: so |\n")
+        let extra_test = if number == 2 { ", `sim/cli/src/f.rs::f02_it_stays_away`" } else { "" };
+        format!("| {number} | bad | `scenarios/calm.ios`{extra_test} | in `core/node/src/lib.rs`: so |\n")
     };
     let rows: String = (1..=faults::FAULT_COUNT).map(row).collect();
     format!("| # | fault | tests | put back |\n| --- | --- | --- | --- |\n{rows}")
@@ -84,55 +87,95 @@ fn every_rule_fires() {
     let unlisted = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
     let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
-    let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
+    let recipe = "## Recipes\n| an item | `core/node/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
     let cases: [(rules::Rule, &str, &str, &str); 48] = [
-        (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
-        (rules::headers, "sim/src/a.rs", "// A comment.\n", "does not begin with"),
-        (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
-        (rules::leftovers, "sim/src/a.rs", half_done, "a.rs:3"),
-        (rules::leftovers, "sim/src/a.rs", skipped, "a.rs:3"),
+        (rules::headers, "sim/cli/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
+        (rules::headers, "sim/cli/src/a.rs", "// A comment.\n", "does not begin with"),
+        (rules::terse_comments, "sim/cli/src/a.rs", &terse, "a.rs: \"Its id.\""),
+        (rules::leftovers, "sim/cli/src/a.rs", half_done, "a.rs:3"),
+        (rules::leftovers, "sim/cli/src/a.rs", skipped, "a.rs:3"),
         (rules::leftovers, "README.md", concat!("run it in /wo", "rk/main\n"), "README.md:1"),
-        (rules::long_lines, "sim/src/a.rs", &long, "a.rs:1: longer than 120"),
-        (rules::long_lines, "sim/src/a.rs", &long_after_raw_string, "a.rs:4: longer than 120"),
-        (rules::vague_names, "sim/src/utils.rs", "", "does not say what is in it"),
-        (rules::vague_names, "sim/src/common/mod.rs", "", "does not say what is in it"),
-        (rules::std_in_core, "core/src/ids.rs", "//! Names.\nextern crate std;\n", "ids.rs:2"),
+        (rules::long_lines, "sim/cli/src/a.rs", &long, "a.rs:1: longer than 120"),
+        (rules::long_lines, "sim/cli/src/a.rs", &long_after_raw_string, "a.rs:4: longer than 120"),
+        (rules::vague_names, "sim/cli/src/utils.rs", "", "does not say what is in it"),
+        (rules::vague_names, "sim/cli/src/common/mod.rs", "", "does not say what is in it"),
+        (rules::std_in_core, "core/node/src/ids.rs", "//! Names.\nextern crate std;\n", "ids.rs:2"),
         (rules::std_in_core, "core/store/src/lib.rs", "//! Store.\n", "`#![no_std]` is missing"),
-        (rules::std_in_core, "core/src/lib.rs", "//! Core.\n#![no_std]\n", "`#![forbid(unsafe_code)]` is missing"),
-        (rules::service_in_the_protocol, "core/src/client/a.rs", "fn f<S: Service>() {}\n", "a.rs:1"),
-        (rules::service_in_the_protocol, "core/src/wire/a.rs", "//! W.\nfn f(s: &dyn Service) {}\n", "a.rs:2"),
-        (rules::protocols_in_the_event_loop, "runtime/src/event_loop.rs", "//! Serves HTTP.\n", "must not know http"),
-        (rules::child_processes, "cli/src/a.rs", "//! A.\nCommand::new(pager);\n", "a.rs:2: use `iosdb_net::child"),
+        (rules::std_in_core, "core/node/src/lib.rs", "//! Core.\n#![no_std]\n", "`#![forbid(unsafe_code)]` is missing"),
+        (rules::service_in_the_protocol, "core/node/src/client/a.rs", "fn f<S: Service>() {}\n", "a.rs:1"),
+        (rules::service_in_the_protocol, "core/node/src/wire/a.rs", "//! W.\nfn f(s: &dyn Service) {}\n", "a.rs:2"),
+        (
+            rules::protocols_in_the_event_loop,
+            "runtime/server/src/event_loop/mod.rs",
+            "//! Serves HTTP.\n",
+            "must not know http",
+        ),
+        (rules::child_processes, "cli/ios/src/a.rs", "//! A.\nCommand::new(pager);\n", "a.rs:2: use `iosdb_net::child"),
         (rules::linter_files, "core/clippy.toml", "", "may have a linter file"),
-        (rules::manifests, "sim/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
-        (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),
-        (rules::manifests, "sim/Cargo.toml", &manifest("sim", &[]).replace("rust-", ""), "workspace's rust-version"),
-        (rules::manifests, "core/Cargo.toml", &CORE_MANIFEST.replace("description", "a"), "without a description"),
-        (rules::manifests, "sim/Cargo.toml", &versioned, "iosdb-core is not taken from the workspace"),
-        (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
-        (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
+        (rules::manifests, "sim/cli/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
+        (
+            rules::manifests,
+            "cli/ios/Cargo.toml",
+            &manifest("cli", &[]).replace("publish = false", ""),
+            "is not `publish",
+        ),
+        (
+            rules::manifests,
+            "sim/cli/Cargo.toml",
+            &manifest("sim", &[]).replace("rust-", ""),
+            "workspace's rust-version",
+        ),
+        (rules::manifests, "core/node/Cargo.toml", &CORE_MANIFEST.replace("description", "a"), "without a description"),
+        (rules::manifests, "sim/cli/Cargo.toml", &versioned, "iosdb-core is not taken from the workspace"),
+        (
+            rules::dependency_graph,
+            "runtime/server/Cargo.toml",
+            &manifest("iosdb-server", &["sim"]),
+            "must not depend on sim",
+        ),
+        (rules::dependency_graph, "runtime/server/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
         (rules::dependency_graph, "ARCHITECTURE.md", "iosdb-core -> sim\n", "shows `iosdb-core -> sim`, which differs"),
         (rules::engine_without_the_service, "runtime/embed/Cargo.toml", &embed, "iosdb-embed -> iosdb-store"),
-        (pages::referenced_files, "README.md", "see `core/src/gone.rs`\n", "mentions core/src/gone.rs"),
+        (pages::referenced_files, "README.md", "see `core/node/src/gone.rs`\n", "mentions core/node/src/gone.rs"),
         (pages::referenced_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
-        (pages::referenced_files, "docs/a.md", "[it]: ../core/src/gone.rs\n", "links to ../core/src/gone.rs"),
+        (pages::referenced_files, "docs/a.md", "[it]: ../core/node/src/gone.rs\n", "links to ../core/node/src/gone.rs"),
         (pages::referenced_files, "docs/a.md", "see `core/gone/`\n", "mentions core/gone/"),
         (pages::anchors, "docs/a.md", "[b](../README.md#a-b-c) [d](SUMMARY.md#d)\n", "a.md: links to #d, which"),
         (pages::listed_pages, "docs/a.md", "# A\n", "does not list docs/a.md"),
         (blocks::claimed_blocks, "a.md", "A\n\n  ```\n  ls\n  ```\n", "a.md:3: no test claims"),
         (blocks::mentioned_commands, "a.md", "Run `ios gone`.\n", "a.md: mentions `ios gone`"),
-        (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
+        (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/node/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
-        (cycles::import_cycles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
+        (
+            cycles::import_cycles,
+            "core/node/src/wire.rs",
+            "use crate::replica::Replica;\n",
+            "replica -> wire -> replica",
+        ),
         (rules::scenarios, "scenarios/a.ios", "# It fails.\nexpect violation agreement\n", "`expect ok`"),
         (faults::prototype_faults, faults::PAGE, &renumbered, "does not have one row for each"),
         (faults::prototype_faults, faults::PAGE, &missing_test, "fault 1 lists scenarios/gone.ios"),
         (faults::prototype_faults, faults::PAGE, &no_tests, "fault 1 has no regression test"),
         (faults::prototype_faults, faults::PAGE, &missing_file, "fault 1 does not say in which"),
-        (faults::prototype_faults, "sim/src/f.rs", not_a_test, "fault 2 lists sim/src/f.rs::f02_it_stays_away, which"),
-        (faults::prototype_faults, "sim/src/g.rs", unlisted, "g.rs::f07_nobody_knows is named after fault 7, whose"),
-        (faults::prototype_faults, "core/tests/golden/f03_a.txt", "So.\n", "golden/f03_a.txt is named after fault 3"),
+        (
+            faults::prototype_faults,
+            "sim/cli/src/f.rs",
+            not_a_test,
+            "fault 2 lists sim/cli/src/f.rs::f02_it_stays_away, which",
+        ),
+        (
+            faults::prototype_faults,
+            "sim/cli/src/g.rs",
+            unlisted,
+            "g.rs::f07_nobody_knows is named after fault 7, whose",
+        ),
+        (
+            faults::prototype_faults,
+            "core/node/tests/golden/f03_a.txt",
+            "So.\n",
+            "golden/f03_a.txt is named after fault 3",
+        ),
         (guarantees::checked_guarantees, "README.md", "\n## Guarantees\n- **A**: b\n", "one row for each"),
         (rules::ci_runs_readme_commands, ".ci/run", "cargo test -p iosdb\n", ".ci/run: does not run"),
     ];
@@ -181,5 +224,5 @@ fn a_guarantee_needs_checks_that_exist() {
     };
     assert!(problems("trust").contains("nothing checks"));
     assert!(problems("`gone`").contains("`gone` is neither"));
-    assert!(!problems("`sim/src/f.rs::f02_it_stays_away`").contains("is neither"));
+    assert!(!problems("`sim/cli/src/f.rs::f02_it_stays_away`").contains("is neither"));
 }

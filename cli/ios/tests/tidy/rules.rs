@@ -126,12 +126,12 @@ pub fn vague_names(tree: &Tree) -> Vec<String> {
     vague.map(|(path, _)| format!("{path}: the name does not say what is in it")).collect()
 }
 
-/// The core and the store stay `no_std`, so that the compiler keeps clocks, threads and files out of them.
+/// The crates in `core/` stay `no_std`, so that the compiler keeps clocks, threads and files out of them. The gateway
+/// is exempt, because its HTTP libraries need the standard library.
 pub fn std_in_core(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (path, text) in
-        tree.files_with_suffix(".rs").filter(|(path, _)| path.starts_with("core/") && path.contains("/src/"))
-    {
+    let is_no_std = |path: &str| path.starts_with("core/") && !path.starts_with("core/gateway/");
+    for (path, text) in tree.files_with_suffix(".rs").filter(|(path, _)| is_no_std(path) && path.contains("/src/")) {
         let mut previous_line = "";
         for (line, number) in text.lines().zip(1..) {
             if line.contains("extern crate std") && previous_line.trim() != "#[cfg(test)]" {
@@ -150,8 +150,13 @@ pub fn std_in_core(tree: &Tree) -> Vec<String> {
 
 /// The protocol treats batches as opaque bytes: only `Node` is generic over a service.
 pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
-    const PROTOCOL_FOLDERS: [&str; 5] =
-        ["core/src/paxos/", "core/src/replica/", "core/src/journal/", "core/src/wire/", "core/src/client/"];
+    const PROTOCOL_FOLDERS: [&str; 5] = [
+        "core/node/src/paxos/",
+        "core/node/src/replica/",
+        "core/node/src/journal/",
+        "core/node/src/wire/",
+        "core/node/src/client/",
+    ];
     const PATTERNS: [&str; 5] = [": Service", "+ Service", "<S>", "<S:", "dyn Service"];
     let mut problems = Vec::new();
     for (path, text) in
@@ -168,7 +173,9 @@ pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
 /// The event loop only exchanges messages with the code that serves clients, and knows none of the client protocols.
 pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (path, text) in tree.files_with_suffix(".rs").filter(|(path, _)| path.starts_with("runtime/src/event_loop")) {
+    for (path, text) in
+        tree.files_with_suffix(".rs").filter(|(path, _)| path.starts_with("runtime/server/src/event_loop"))
+    {
         for (line, number) in text.to_lowercase().lines().zip(1..) {
             let words = ["etcd", "http", "metrics"].into_iter().filter(|word| line.contains(word));
             problems.extend(words.map(|word| format!("{path}:{number}: the event loop must not know {word}")));
@@ -181,7 +188,8 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
 pub fn child_processes(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.files_with_suffix(".rs") {
-        let is_shipped = ["runtime/", "cli/src/", "cli/harness/"].iter().any(|prefix| path.starts_with(prefix));
+        let is_shipped =
+            ["core/gateway/", "runtime/", "cli/ios/src/", "cli/harness/"].iter().any(|prefix| path.starts_with(prefix));
         if !is_shipped || path.contains("/tests") || path.ends_with("runtime/net/src/child.rs") {
             continue;
         }
@@ -201,8 +209,7 @@ pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
     // An example stands for the crate of a user.
-    let nested =
-        nested.filter(|path| !path.starts_with("runtime/embed/bank/") && !path.starts_with("runtime/embed/queue/"));
+    let nested = nested.filter(|path| !path.starts_with("examples/bank/") && !path.starts_with("examples/queue/"));
     nested.map(|path| format!("{path}: only the workspace root may have a linter file")).collect()
 }
 
@@ -310,14 +317,15 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-core" => &[],
         "iosdb-store" | "iosdb-typed" | "iosdb-net" => &["core"],
         "iosdb-checker" | "iosdb-gateway" => &["core", "store"],
-        "iosdb-remote" => &["core", "net"],
-        "iosdb-client" => &["core", "store", "net", "remote"],
+        "iosdb-engine-client" => &["core", "net"],
+        "iosdb-client" => &["core", "store", "net", "engine-client"],
         "iosdb-server" => &["core", "store", "net", "gateway", "client"],
         "iosdb-config" => &["core", "net", "server"],
-        "iosdb-operator" => &["core", "net", "remote", "server", "config"],
-        "iosdb-service" => &["core", "store", "net", "gateway", "server", "config"],
-        "iosdb-backup" => &["core", "store", "net", "gateway", "client", "server", "config", "operator"],
+        "iosdb-admin" => &["core", "net", "engine-client", "server", "config"],
+        "iosdb-store-server" => &["core", "store", "net", "gateway", "server", "config"],
+        "iosdb-backup" => &["core", "store", "net", "gateway", "client", "server", "config", "admin"],
         "iosdb-sim" => &["core", "store", "checker", "gateway", "proof", "typed"],
+        "sim" if to == "chromium" => return true,
         "sim" => &["core", "store", "checker", "sim"],
         // Programs and tests may use every library.
         _ => return true,
@@ -364,7 +372,7 @@ pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
 }
 
 /// Packages that are not members of the workspace.
-const NON_MEMBERS: [&str; 4] = ["bench/", "runtime/embed/bank/", "runtime/embed/queue/", "fuzz/cargo-fuzz/"];
+const NON_MEMBERS: [&str; 2] = ["bench/", "fuzz/cargo-fuzz/"];
 
 /// The name and manifest of each workspace member.
 fn members(tree: &Tree) -> Vec<(String, toml::Table)> {

@@ -8,16 +8,16 @@ const EFFECTS: [&str; 3] = ["exit", "wait", "quarantine"];
 
 /// Each enum with its file, and the variants that only wrap another of these enums, or are no failure.
 const ENUMS: [(&str, &str, &[&str]); 10] = [
-    ("Quarantine", "core/src/message/introduction.rs", &[]),
-    ("LinkRefusal", "core/src/message/peer.rs", &[]),
-    ("NoPlace", "core/src/lifecycle/startup.rs", &[]),
-    ("Fault", "core/src/interface/fault.rs", &[]),
-    ("End", "runtime/src/event_loop.rs", &["Stopped", "Fenced"]),
-    ("StartRefusal", "core/src/lifecycle/startup.rs", &[]),
-    ("DirectoryError", "runtime/src/directory.rs", &[]),
-    ("JournalError", "core/src/journal/error.rs", &[]),
-    ("OpenError", "core/src/node/mod.rs", &["Journal"]),
-    ("ServerError", "runtime/src/server.rs", &["Directory", "Open"]),
+    ("Quarantine", "core/node/src/message/introduction.rs", &[]),
+    ("LinkRefusal", "core/node/src/message/peer.rs", &[]),
+    ("NoPlace", "core/node/src/lifecycle/startup.rs", &[]),
+    ("Fault", "core/node/src/interface/fault.rs", &[]),
+    ("End", "runtime/server/src/event_loop/mod.rs", &["Stopped", "Fenced"]),
+    ("StartRefusal", "core/node/src/lifecycle/startup.rs", &[]),
+    ("DirectoryError", "runtime/server/src/directory/mod.rs", &[]),
+    ("JournalError", "core/node/src/journal/error.rs", &[]),
+    ("OpenError", "core/node/src/node/mod.rs", &["Journal"]),
+    ("ServerError", "runtime/server/src/server.rs", &["Directory", "Open"]),
 ];
 
 fn variants<'a>(source: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
@@ -49,7 +49,7 @@ fn the_reference_has_a_way_back_from_every_stop() {
     }
     let effects = || rows.iter().filter_map(|row| row.split(" | ").nth(2));
     let [exits, waits, quarantines] = EFFECTS.map(|effect| effects().filter(|cell| cell.starts_with(effect)).count());
-    expect_test::expect_file![format!("{}/../{PAGE}", env!("CARGO_MANIFEST_DIR"))].assert_eq(&format!(
+    expect_test::expect_file![format!("{}/../../{PAGE}", env!("CARGO_MANIFEST_DIR"))].assert_eq(&format!(
         "{introduction}{HEADING}There are {exits} exits, {waits} waits and {quarantines} ways into quarantine.\n\n\
          | name | cause | effect | way back | mark, and the test of the way back |\n\
          | --- | --- | --- | --- | --- |\n{}\n",

@@ -16,7 +16,7 @@ pub const GENERATED_FOLDERS: [&str; 6] = [".git", "target", "failing", "artifact
 impl Tree {
     /// The tree this test was built from.
     pub fn of_this_workspace() -> Self {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in the workspace's folder");
+        let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut tree = Tree::default();
         tree.read(root, "");
         tree

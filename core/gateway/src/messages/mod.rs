@@ -1,4 +1,4 @@
-//! The messages of etcd and of Ios, generated from the definitions in `runtime/gateway/proto`.
+//! The messages of etcd and of Ios, generated from the definitions in `core/gateway/proto`.
 //!
 //! `UPDATE_EXPECT=1 cargo run -p codegen --features compiler` regenerates them.
 

@@ -55,7 +55,7 @@ impl<S: Service> Node<S> {
         self.members_response(tag, offer.map(Box::new))
     }
 
-    /// An id that no other client gets: see `core/src/service/session/offers.rs`.
+    /// An id that no other client gets: see `core/node/src/service/session/offers.rs`.
     pub(super) fn offer_session(&mut self) -> Option<SessionOffer> {
         // The incarnation of a node that participates is durable.
         let votes_at_index =

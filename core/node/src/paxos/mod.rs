@@ -52,13 +52,13 @@
 //! guards that one member can know. If a message or a disk can break a guard, the function returns an error. If only a
 //! bug of the caller can, it asserts the guard, also in release builds. A test keeps this table complete.
 //!
-//! | action | file in `core/src` | function |
+//! | action | file in `core/node/src` | function |
 //! | --- | --- | --- |
 //! | `campaign` | `paxos/proposer.rs` | `campaign`, `prepare` |
 //! | `promise` | `paxos/acceptor.rs` | the same name |
 //! | `report`, `report_newest`, `report_empty`, `report_end` | `paxos/acceptor.rs` | `report` |
 //! | `lead` | `paxos/proposer.rs` | the same name |
-//! | `pick`, `pick_nothing` | `paxos/choice.rs` | `pick` |
+//! | `pick`, `pick_nothing` | `paxos/choice/mod.rs` | `pick` |
 //! | `propose`, `delegate`, `count` | `paxos/proposer.rs` | the same name |
 //! | `accept` | `paxos/acceptor.rs` | the same name |
 //! | `commit_chosen`, `commit_by_index`, `fetch` | `paxos/learner.rs` | the same name |

@@ -1,4 +1,4 @@
-//! The quota and the history follow the smallest voter. See `core/src/configuration/capacity.rs`.
+//! The quota and the history follow the smallest voter. See `core/node/src/configuration/capacity.rs`.
 
 use iosdb_core::{
     Capacity, Configuration, ConfigurationDraft, Edit, Fault, NodeId, NodeSet, NodeStep, Note, Options, Output,

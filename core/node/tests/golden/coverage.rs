@@ -29,7 +29,7 @@ names!(NOTES, Note {
     Audit, AuditedRead, Denied,
     // The simulator checks the scrubber.
     Damaged,
-    // The tests in `core/tests/capacities/` count this one.
+    // The tests in `core/node/tests/capacities/` count this one.
     Resized,
     // `scenarios/roles/` has the handovers.
     HandingOver,

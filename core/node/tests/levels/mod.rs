@@ -1,4 +1,4 @@
-//! A rolling upgrade from this program to a synthetic next release. See `core/src/configuration/level.rs`.
+//! A rolling upgrade from this program to a synthetic next release. See `core/node/src/configuration/level.rs`.
 
 use iosdb_core::{
     Batch, Change, DiskAction, FileId, Input, NEWEST_LEVEL as OLD, NodeId, NodeStep, OpenError, Options, Output,

@@ -17,8 +17,8 @@ use iosdb_core::{
     message::{Role, Status},
     service::{SnapshotError, backup_file::Head},
 };
+use iosdb_engine_client::{MemberError, MemberErrors};
 use iosdb_net::clock::Clock;
-use iosdb_remote::{MemberError, MemberErrors};
 use std::{cmp::Reverse, io, thread};
 
 /// Delay before the members are queried again.

@@ -8,11 +8,11 @@ use iosdb_core::{
     journal::checksum,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal},
 };
-use iosdb_net::clock::Clock;
-use iosdb_remote::{
+use iosdb_engine_client::{
     MemberError,
     driver::{DirectConnection, Target},
 };
+use iosdb_net::clock::Clock;
 use std::{io, thread, time::Duration};
 
 /// Polling interval while a member is still taking its snapshot, or is overloaded.

@@ -25,7 +25,7 @@ use iosdb_core::{
     NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
 };
-use iosdb_remote::MemberError;
+use iosdb_engine_client::MemberError;
 use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
 
 /// Clock skew above this value causes a warning. More skew makes it hard to correlate the logs of several members.

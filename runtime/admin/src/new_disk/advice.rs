@@ -7,7 +7,7 @@ use iosdb_config::{
     shell_commands::{absolute_text, move_aside, program, quoted},
 };
 use iosdb_core::{Fault, OpenError, Span, journal::JournalError};
-use iosdb_remote::{
+use iosdb_engine_client::{
     Tls,
     driver::{Target, ask_status},
 };

@@ -1,5 +1,5 @@
 //! A member with an empty data directory asks a running cluster for its place, as a client. Its vote then comes from
-//! the leader: see `core/src/replica/membership/learners.rs`.
+//! the leader: see `core/node/src/replica/membership/learners.rs`.
 
 pub mod advice;
 
@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{NodeId, Span, lifecycle::Joiner};
-use iosdb_remote::{Operator, driver::ask_status};
+use iosdb_engine_client::{Operator, driver::ask_status};
 use iosdb_server::lifecycle::Place;
 
 /// A timeout that suffices for members 2 s away, with TLS and a login.

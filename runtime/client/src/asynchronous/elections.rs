@@ -4,7 +4,7 @@ use super::locks::{Lease, Lock, LockGuard, Proclamation, Progress, RunningRecipe
 use crate::error::{StoreError, WhyNotObtained};
 use bytes::Bytes;
 use iosdb_core::Revision;
-use iosdb_remote::monitor::monitor;
+use iosdb_engine_client::monitor::monitor;
 use iosdb_store::{
     Keys, Operation, OperationReply, Order, Range, SortBy,
     recipes::{Leader, Observer, RecipeInput},

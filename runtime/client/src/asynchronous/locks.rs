@@ -11,11 +11,11 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, Time, client::WhyNotDone};
-use iosdb_net::clock::Clock;
-use iosdb_remote::{
+use iosdb_engine_client::{
     monitor::{Monitor, Publisher, monitor},
     worker::TaskId,
 };
+use iosdb_net::clock::Clock;
 use iosdb_store::recipes::{
     Claim, ClaimOptions, End, Fence, Holding, Leader, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput, Report, Target,
 };

@@ -19,7 +19,7 @@ use iosdb_core::{
     message::ReadMode,
     service::{Access, Service, Watchable},
 };
-use iosdb_remote::{MemberErrors, parse_addresses};
+use iosdb_engine_client::{MemberErrors, parse_addresses};
 use iosdb_store as store;
 use iosdb_store::{
     ChangeQuery, ExecutionError, Keys, List, Operation, OperationReply, check, encode_list, is_truncated,

@@ -6,7 +6,7 @@ use iosdb_core::{
     Revision,
     client::{WatchEnd, WhyNotDone},
 };
-use iosdb_remote::{driver::WatchEvent, monitor::Monitor, worker::TaskId};
+use iosdb_engine_client::{driver::WatchEvent, monitor::Monitor, worker::TaskId};
 use iosdb_store::{Event, List};
 use std::{
     collections::VecDeque,

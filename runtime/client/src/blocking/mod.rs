@@ -9,4 +9,4 @@ pub use locks::{Election, Leaders, Leadership, Lease, Lock, LockGuard};
 pub use range::{HistoryPages, Pages, Range, Watch};
 pub use store::Store;
 
-use iosdb_remote::{block_on, park_once_for};
+use iosdb_engine_client::{block_on, park_once_for};

@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ClientOptions, message::ReadMode};
-use iosdb_remote::MemberErrors;
+use iosdb_engine_client::MemberErrors;
 use iosdb_store::{
     self as store, ChangeQuery, Keys,
     recipes::{Recipe, Report},

@@ -1,6 +1,7 @@
 //! The engine without the service: what a member compiles, serves and refuses.
 
-use crate::{Site, assert_fails, bank::Bank, eventually, transfer};
+use crate::{Site, assert_fails, eventually, transfer};
+use bank::Bank;
 use iosdb_embed::{ClusterFile, Start};
 use std::{
     collections::BTreeSet,

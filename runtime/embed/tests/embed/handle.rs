@@ -1,6 +1,7 @@
 //! Members inside this process.
 
-use crate::{Site, assert_fails, bank::Bank, eventually, transfer};
+use crate::{Site, assert_fails, eventually, transfer};
+use bank::Bank;
 use iosdb_embed::{Client, ClusterFile, Edit, NodeId, Start, Tls};
 use iosdb_harness::{Addresses, unique_loopback_address};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};

@@ -2,16 +2,6 @@
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests wait, and make a user's mistakes")]
 
-// These crates have their own settings for rustfmt.
-#[rustfmt::skip]
-#[path = "../../bank/src/main.rs"]
-mod bank;
-#[rustfmt::skip]
-#[path = "../../queue/src/main.rs"]
-mod queue;
-#[path = "../../../../core/typed/examples/own_loop.rs"]
-mod own_loop;
-
 mod engine;
 mod handle;
 mod mistakes;

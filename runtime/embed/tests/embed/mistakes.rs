@@ -1,6 +1,7 @@
 //! What users get wrong: changed types, large values, and states that are not deterministic.
 
-use crate::{Site, assert_fails, bank::Bank, transfer};
+use crate::{Site, assert_fails, transfer};
+use bank::Bank;
 use iosdb_core::service::{Access, Service};
 use iosdb_embed::{Client, Context, Effect, REPLY_MAX, REQUEST_MAX, Start, StateMachine, decode, encode};
 use iosdb_sim::{Request, Simulation};

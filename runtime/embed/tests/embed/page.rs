@@ -1,11 +1,10 @@
-//! Follows `docs/recipes/your-own-service.md`. `runtime/embed/bank/try` also builds its bank outside the workspace.
+//! Follows `docs/recipes/your-own-service.md`. `examples/bank/try` also builds its bank outside the workspace.
 
 use crate::{
-    Site, assert_fails, bank,
-    bank::Bank,
-    eventually, own_loop, queue, transfer,
+    Site, assert_fails, eventually, transfer,
     waiting::{Buggy, NO_TIMEOUT},
 };
+use bank::Bank;
 use iosdb_embed::{Client, CodecError, Context, NodeId, Saved, Start, StateMachine, decode, encode};
 use iosdb_sim::{Random, Request, Simulation};
 use serde::{Deserialize, Serialize};
@@ -29,15 +28,10 @@ fn block(text: &str) -> &'static str {
 #[test]
 fn the_page_shows_the_bank_and_it_is_short() {
     let (bank, simulation) = (block("fn main"), block("#[test]"));
-    assert_eq!(bank, include_str!("../../bank/src/main.rs"));
-    assert_eq!(simulation, include_str!("../../bank/src/simulation.rs"));
-    assert_eq!(block("[[member]]"), include_str!("../../bank/ios.toml"));
+    assert_eq!(bank, include_str!("../../../../examples/bank/src/main.rs"));
+    assert_eq!(simulation, include_str!("../../../../examples/bank/src/simulation.rs"));
+    assert_eq!(block("[[member]]"), include_str!("../../../../examples/bank/ios.toml"));
     assert!(bank.lines().count() <= 60 && simulation.lines().count() <= 20);
-}
-
-#[test]
-fn nodes_agree_in_a_loop_of_their_own() {
-    own_loop::main().unwrap();
 }
 
 /// A process of an example. Dropping it kills the process.
@@ -115,7 +109,7 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
 #[test]
 fn a_process_of_the_queue_waits_for_a_job_and_for_its_timeout() {
     if env::var_os(MEMBER_VARIABLE).is_some() {
-        return queue::main().unwrap();
+        return queue::run().unwrap();
     }
     let site = Site::new(1, "");
     let mut member = Process::start(&site, 0, "bootstrap");
@@ -132,7 +126,7 @@ fn a_process_of_the_queue_waits_for_a_job_and_for_its_timeout() {
 
 #[test]
 fn the_page_quotes_the_queue_and_it_is_short() {
-    let queue = include_str!("../../queue/src/main.rs");
+    let queue = include_str!("../../../../examples/queue/src/lib.rs");
     assert!(queue.contains(block("fn deadline")) && queue.contains(block("async fn take")));
     assert!(queue.lines().count() <= 130);
 }

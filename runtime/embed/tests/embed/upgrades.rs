@@ -3,12 +3,12 @@
 use crate::{
     Site, assert_fails, eventually,
     page::{MEMBER_VARIABLE, Process},
-    queue::{self, Queue, Reply},
 };
 use iosdb_core::service::Service;
 use iosdb_embed::{Client, Config, Context, Effect, Member, NodeId, Span, Start, StateMachine, Time};
 use iosdb_sim::{Random, Request, Simulation};
 use iosdb_typed::Typed;
+use queue::{Queue, Reply};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     collections::BTreeMap,
@@ -145,7 +145,7 @@ fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_
             let (id, config) = (env::args().nth(1).unwrap().parse().unwrap(), Config::load("ios.toml").unwrap());
             return Member::<Second>::start(&config, id, format!("n{id}"), Start::Restart).unwrap().wait().unwrap();
         }
-        Ok(_) => return queue::main().unwrap(),
+        Ok(_) => return queue::run().unwrap(),
         Err(_) => {}
     }
     let site = Site::new(3, "");

@@ -1,11 +1,9 @@
 //! Deadlines, waits and local reads, mostly with the job queue.
 
-use crate::{
-    Site, assert_fails, eventually,
-    queue::{Command, Queue, Reply, simulation::simulation},
-};
+use crate::{Site, assert_fails, eventually};
 use iosdb_embed::{Client, Config, Context, Span, Start, StateMachine, Time};
 use iosdb_sim::{Applied, News, Random, Request, Simulation};
+use queue::{Command, Queue, Reply, simulation::simulation};
 use serde::{Deserialize, Serialize};
 use std::{fs, sync::mpsc, thread, time::Duration};
 

@@ -1,5 +1,5 @@
 //! The rules for a single certificate that Go's `crypto/x509` enforces, and our libraries do not. They ensure that Ios
-//! accepts no certificate that etcd rejects. `cli/compat/chains/` compares the two.
+//! accepts no certificate that etcd rejects. `cli/ios/compat/chains/` compares the two.
 
 use x509_parser::{
     asn1_rs::{Any, FromDer, Oid, Tag, oid},

@@ -1,4 +1,4 @@
-//! Tests of what a hostile client or server can achieve with its certificates and records. `cli/compat/chains/` has
+//! Tests of what a hostile client or server can achieve with its certificates and records. `cli/ios/compat/chains/` has
 //! many more chains, and compares the verdicts with those of etcd.
 
 use super::*;

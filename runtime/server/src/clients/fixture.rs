@@ -1,15 +1,10 @@
-//! Tests of a member's client-facing side over loopback. Each test acts as the event loop, with simulated time.
-
-mod http;
-mod native;
-mod protocols;
-mod strangers;
+//! Runs the client side of a member over loopback, for tests. The test acts as the event loop, with simulated time.
+//!
+//! The tests of HTTP and of etcd's protocol need the store's gateway, so they are in `iosdb-store-server`. They reach
+//! this module through [`crate::testing`].
 
 use super::*;
-use crate::{
-    seam::{Diagnostics, MemberStatus},
-    store_protocols::StoreGateway,
-};
+use crate::seam::{Diagnostics, MemberStatus};
 use bytes::Bytes;
 use iosdb_core::{
     ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Span, View,
@@ -25,20 +20,20 @@ use std::{
 };
 
 /// Maximum number of polls before a test fails. Each waits at most ten milliseconds.
-const POLLS_MAX: usize = 500;
+pub const POLLS_MAX: usize = 500;
 
 /// The client-facing side of a follower.
-struct Fixture {
-    poll: Poll,
-    clients: Clients,
-    metrics: Registry,
-    address: SocketAddr,
-    now: Time,
-    inputs: VecDeque<Input>,
-    status: Status,
-    lag: Option<u64>,
-    behind_for: Span,
-    storage: Storage,
+pub struct Fixture {
+    pub poll: Poll,
+    pub(crate) clients: Clients,
+    pub(crate) metrics: Registry,
+    pub address: SocketAddr,
+    pub now: Time,
+    pub inputs: VecDeque<Input>,
+    pub status: Status,
+    pub lag: Option<u64>,
+    pub behind_for: Span,
+    pub storage: Storage,
 }
 
 fn status() -> Status {
@@ -65,12 +60,12 @@ fn status() -> Status {
     }
 }
 
-fn frame<M: Framed>(message: &M) -> Vec<u8> {
+pub fn frame<M: Framed>(message: &M) -> Vec<u8> {
     Encoder::default().encode(message).unwrap().concat()
 }
 
 /// Whether the other end has closed a socket.
-fn is_closed(socket: &mut TcpStream) -> bool {
+pub fn is_closed(socket: &mut TcpStream) -> bool {
     socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
     loop {
         match socket.read(&mut [0; 1024]) {
@@ -82,7 +77,7 @@ fn is_closed(socket: &mut TcpStream) -> bool {
 }
 
 /// The native responses that have arrived on a socket.
-fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
+pub fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
     socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
     let (mut reader, mut responses) = (FrameReader::default(), Vec::new());
     let mut scratch = [0; 1024];
@@ -94,13 +89,9 @@ fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
 }
 
 impl Fixture {
-    fn new(connections: usize) -> Self {
-        Self::with(ClientLimits { connections, idle: Span::ZERO, ..ClientLimits::default() })
-    }
-
-    fn with(limits: ClientLimits) -> Self {
+    pub fn with_gateway(limits: ClientLimits, new_gateway: impl FnOnce(&Registry) -> Box<dyn Gateway>) -> Self {
         let metrics = Registry::default();
-        let gateway = Box::new(StoreGateway::for_tests(&metrics));
+        let gateway = new_gateway(&metrics);
         let mut fixture = Self {
             poll: Poll::new().unwrap(),
             clients: Clients::new(limits, gateway, ClientMetrics::new(&metrics)),
@@ -119,24 +110,65 @@ impl Fixture {
     }
 
     /// Adds a listener. From now on, [`Fixture::connect`] connects to it.
-    fn listen(&mut self, scope: Scope) {
+    pub fn listen(&mut self, scope: Scope) {
         let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         self.address = listener.address().unwrap();
         self.clients.listen(listener, scope, self.poll.registry()).unwrap();
     }
 
-    fn connect(&self) -> TcpStream {
+    pub fn connect(&self) -> TcpStream {
         let socket = TcpStream::connect(self.address).unwrap();
         socket.set_nodelay(true).unwrap();
         socket
     }
 
-    fn connection_count(&self) -> usize {
+    pub fn connection_count(&self) -> usize {
         self.clients.usage().connections.used as usize
     }
 
+    /// The number of connections that belong to the gateway.
+    pub fn http_connection_count(&self) -> usize {
+        let connections = self.clients.table.iter();
+        connections.filter(|(_, connection)| matches!(connection.protocol, Protocol::Http { .. })).count()
+    }
+
+    /// The number of connections from which the member has stopped reading.
+    pub fn backpressured_count(&self) -> usize {
+        self.clients.table.iter().filter(|(_, connection)| connection.has_backpressure()).count()
+    }
+
+    /// Whether the gateway has a call in progress on any connection.
+    pub fn has_call(&self) -> bool {
+        self.clients.table.iter().any(|(id, _)| self.clients.gateway.has_call(id))
+    }
+
+    pub fn has_unsent(&self) -> bool {
+        self.clients.has_unsent()
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.clients.deadline()
+    }
+
+    pub fn memory(&self) -> Utilization {
+        self.clients.usage().memory
+    }
+
+    pub fn refusals(&self) -> Refusals {
+        self.clients.usage().refusals
+    }
+
+    pub fn enable_auth(&mut self) {
+        self.clients.set_auth_enabled(true);
+    }
+
+    /// Returns to the state before the node has opened.
+    pub(crate) fn reset_to_opening(&mut self) {
+        self.clients.is_open = false;
+    }
+
     /// Runs one iteration of the event loop.
-    fn turn(&mut self) {
+    pub fn turn(&mut self) {
         let mut events = Events::with_capacity(1024);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         events.iter().for_each(|event| self.clients.ready(Source::from_token(event.token()), event));
@@ -187,12 +219,12 @@ impl Fixture {
         Diagnostics { report, latencies, refusals, overview: None, activity, compacted, watches }
     }
 
-    fn turns(&mut self, count: usize) {
+    pub fn turns(&mut self, count: usize) {
         (0..count).for_each(|_| self.turn());
     }
 
     #[track_caller]
-    fn turn_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
+    pub fn turn_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
         for _ in 0..POLLS_MAX {
             if done(self) {
                 return;
@@ -204,7 +236,7 @@ impl Fixture {
 
     /// Sends a request in the native protocol, so that the connection counts as identified: the member knows its
     /// protocol, and no longer waits for its first request. Returns the connection's id.
-    fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
+    pub fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
         socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
         self.turn_until(|fixture| !fixture.inputs.is_empty());
         match self.inputs.pop_front() {
@@ -214,14 +246,14 @@ impl Fixture {
     }
 
     /// Queues a native response whose payload is `bytes` long.
-    fn reply(&mut self, to: ConnectionId, bytes: usize) {
+    pub fn reply(&mut self, to: ConnectionId, bytes: usize) {
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from(vec![7; bytes]) };
         self.clients.reply(self.now, to, response, &mut self.inputs);
     }
 
     /// Reads until the connection is closed.
     #[track_caller]
-    fn read_to_end(&mut self, socket: &mut TcpStream) -> String {
+    pub fn read_to_end(&mut self, socket: &mut TcpStream) -> String {
         socket.set_nonblocking(true).unwrap();
         let mut received = Vec::new();
         self.turn_until(|_| match socket.read_to_end(&mut received) {
@@ -232,13 +264,13 @@ impl Fixture {
     }
 
     /// Sends these bytes on a new connection, and returns the whole response.
-    fn ask(&mut self, bytes: impl AsRef<[u8]>) -> String {
+    pub fn ask(&mut self, bytes: impl AsRef<[u8]>) -> String {
         let mut socket = self.connect();
         socket.write_all(bytes.as_ref()).unwrap();
         self.read_to_end(&mut socket)
     }
 
-    fn get(&mut self, path: &str) -> (u16, String) {
+    pub fn get(&mut self, path: &str) -> (u16, String) {
         let response = self.ask(format!("GET {path} HTTP/1.0\r\n\r\n"));
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].parse().unwrap(), body.to_owned())

@@ -13,6 +13,7 @@
 mod certificate_checks;
 mod connection;
 mod deadlines;
+pub(crate) mod fixture;
 mod interception;
 mod native;
 mod pressure;

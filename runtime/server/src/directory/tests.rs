@@ -1,4 +1,4 @@
-//! Tests of formatting, opening and locking data directories. `cli/compat/power_loss/` interrupts every step.
+//! Tests of formatting, opening and locking data directories. `cli/ios/compat/power_loss/` interrupts every step.
 
 use super::*;
 use iosdb_core::{ConfigurationDraft, NodeId, backup::RestoredLeases, service::Machine};

@@ -1,14 +1,22 @@
 //! Tests of how requests and responses become the rows of `ios top`.
 
 use super::*;
-use crate::store_protocols::VOCABULARY;
 use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, NodeId, Revision, Span, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
 };
 use iosdb_gateway::messages::iospb::{TopResponse, Traffic};
-use iosdb_store::{Keys, Operation, encode};
+use iosdb_store::{Keys, Operation, Reply, encode};
+
+/// Decodes the store's requests, which these tests use as examples.
+const VOCABULARY: Vocabulary = Vocabulary { request: summarize, is_refusal: Reply::is_refusal, ..Vocabulary::OPAQUE };
+
+fn summarize(request: &[u8]) -> Option<Summary<'_>> {
+    let iosdb_store::Summary { operation, keys } = iosdb_store::Summary::of_request(request)?;
+    let is_range = matches!(keys, Some(Keys::Between(..) | Keys::From(_)));
+    Some(Summary { operation, key: keys.map(|keys| keys.first()), is_range })
+}
 
 fn at(ms: u64) -> Time {
     Time::ZERO + Span::millis(ms)

@@ -4,12 +4,13 @@
 //! server --> gateway: HTTP/1.1, HTTP/2 --+--> etcd ---+--> inputs of the node
 //!                                        +--> router -+
 //! ```
-//! The tests of `iosdb-server` include this folder, so it must not name the rest of its crate.
 
 mod call_metrics;
 mod gateway_metrics;
 mod http;
 mod passwords;
+#[cfg(test)]
+mod tests;
 
 pub use http::console_file;
 pub use passwords::hash_password;
@@ -108,7 +109,7 @@ fn scheme(tls: &Option<TlsSettings>) -> &'static str {
     if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" }
 }
 
-pub(crate) const VOCABULARY: Vocabulary = Vocabulary {
+const VOCABULARY: Vocabulary = Vocabulary {
     request: |request| iosdb_store::Summary::of_request(request).map(summary),
     watch: |watch| iosdb_store::Summary::of_watch(watch).map(summary),
     is_refusal: Reply::is_refusal,
@@ -129,19 +130,10 @@ fn for_server(traffic: iosdb_gateway::Traffic) -> Traffic {
     }
 }
 
-pub(crate) struct StoreGateway {
+struct StoreGateway {
     etcd: iosdb_gateway::Gateway,
     router: Router,
     passwords: PasswordWorker,
-}
-
-#[cfg(test)]
-impl StoreGateway {
-    #[allow(dead_code, reason = "for the tests of `iosdb-server`")]
-    pub(crate) fn for_tests(metrics: &Registry) -> Self {
-        let router = Router::new(false, Version::default(), GatewayMetrics::new(metrics), 0);
-        Self { etcd: iosdb_gateway::Gateway::new("http", Limits::default(), 1), router, passwords: Default::default() }
-    }
 }
 
 /// Methods that `iosdb_gateway::Gateway` has with the same name and types.

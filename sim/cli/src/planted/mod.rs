@@ -1,6 +1,6 @@
 //! Planted bugs (mutation testing): proves that the simulator finds known bugs.
 //!
-//! Each bug is a file `sim/planted/NAME.toml` ([`Spec`]): a description, the bug's history in real systems, the source
+//! Each bug is a file `sim/mutants/NAME.toml` ([`Spec`]): a description, the bug's history in real systems, the source
 //! text to replace, and the oracles that must find the bug. `core/` therefore needs no hooks for planting bugs. If the
 //! text to replace no longer exists, the spec fails with an error; it cannot silently pass. Some specs are *harmless*:
 //! they change the code without breaking any property. No oracle may fire for them: an oracle that fires for every

@@ -208,8 +208,8 @@ mod tests {
 
     #[test]
     fn every_committed_spec_applies() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("`sim/` is inside the workspace");
-        let specs = load(&root.join("sim/planted"), root, &[]).unwrap_or_else(|error| panic!("{error}"));
+        let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let specs = load(&root.join("sim/mutants"), root, &[]).unwrap_or_else(|error| panic!("{error}"));
         let harmless = specs.iter().filter(|spec| spec.harmless).count();
         assert!(specs.len() - harmless >= 40 && harmless >= 10, "{} specs, {harmless} of them harmless", specs.len());
         for spec in &specs {

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, path::Path};
 /// A file, and the text to append to it, so that the copy has the switches. `IOS_PLANTED` holds the name of the
 /// active bug.
 const SWITCH_MODULE: (&str, &str) = (
-    "core/src/lib.rs",
+    "core/node/src/lib.rs",
     r#"
 extern crate self as iosdb_core;
 pub mod planted {

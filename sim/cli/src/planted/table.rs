@@ -4,7 +4,7 @@ use super::Trial;
 
 const LEGEND: &str = "\
 Seeds and seconds of CPU time are the medians of the campaigns. \"Caught by\" lists the oracles that fired first.
-\"Lines\" is the number of directives in the shrunk scenario, and \"to shrink\" is the CPU time of shrinking, in seconds.
+\"Lines\" is the number of directives in the shrunk scenario, and \"to shrink\" is the CPU time of shrinking.
 ";
 
 const TABLE_HEADER: &str = "\

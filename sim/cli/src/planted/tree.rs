@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Directories that are not copied, because they contain no sources.
-const SKIPPED_FOLDERS: [&str; 4] = ["target", "corpus", "artifacts", "planted"];
+const SKIPPED_FOLDERS: [&str; 4] = ["target", "corpus", "artifacts", "mutants"];
 
 /// Files that the root of a workspace must contain. They are copied too.
 const MANIFESTS: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
@@ -48,7 +48,7 @@ impl Tree {
         }
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
-            if entry.path().join("Cargo.toml").is_file() && is_source_folder(&entry.file_name().to_string_lossy()) {
+            if is_source_folder(&entry.file_name().to_string_lossy()) && is_parent_of_crates(&entry.path()) {
                 self.copy_folder(Path::new(&entry.file_name()), edited)?;
             }
         }
@@ -95,6 +95,11 @@ impl Tree {
     }
 }
 
+fn is_parent_of_crates(directory: &Path) -> bool {
+    let Ok(entries) = fs::read_dir(directory) else { return false };
+    entries.flatten().any(|entry| entry.path().join("Cargo.toml").is_file())
+}
+
 fn is_source_folder(folder: &str) -> bool {
     !folder.starts_with('.') && !SKIPPED_FOLDERS.contains(&folder)
 }
@@ -112,34 +117,36 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
-        for file in ["Cargo.toml", "Cargo.lock", "core/Cargo.toml", "core/src/planted/a.rs", "core/src/b.rs"] {
+        for file in
+            ["Cargo.toml", "Cargo.lock", "core/node/Cargo.toml", "core/node/src/mutants/a.rs", "core/node/src/b.rs"]
+        {
             write(file, file);
         }
-        write("core/target/c", "");
+        write("core/node/target/c", "");
         write("docs/d", "");
         let tree = Tree::new(root.path(), scratch.path()).unwrap();
         tree.update(&BTreeMap::new()).unwrap();
         let copy = |file: &str| scratch.path().join(file);
         let read = |file: &str| fs::read_to_string(copy(file)).unwrap();
-        assert_eq!(read("core/src/planted/a.rs"), "core/src/planted/a.rs");
-        assert!(!copy("core/target").exists() && !copy("docs").exists());
+        assert_eq!(read("core/node/src/mutants/a.rs"), "core/node/src/mutants/a.rs");
+        assert!(!copy("core/node/target").exists() && !copy("docs").exists());
 
-        let mtime = fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap() - Duration::from_secs(9);
-        fs::File::options().write(true).open(copy("core/src/b.rs")).unwrap().set_modified(mtime).unwrap();
-        let edited = BTreeMap::from([("core/src/planted/a.rs".to_string(), "bug".to_string())]);
+        let mtime = fs::metadata(copy("core/node/src/b.rs")).unwrap().modified().unwrap() - Duration::from_secs(9);
+        fs::File::options().write(true).open(copy("core/node/src/b.rs")).unwrap().set_modified(mtime).unwrap();
+        let edited = BTreeMap::from([("core/node/src/mutants/a.rs".to_string(), "bug".to_string())]);
         tree.update(&edited).unwrap();
-        assert_eq!(read("core/src/planted/a.rs"), "bug");
+        assert_eq!(read("core/node/src/mutants/a.rs"), "bug");
         assert_eq!(
-            fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap(),
+            fs::metadata(copy("core/node/src/b.rs")).unwrap().modified().unwrap(),
             mtime,
             "an unchanged file is not written again"
         );
 
-        fs::remove_file(root.path().join("core/src/b.rs")).unwrap();
+        fs::remove_file(root.path().join("core/node/src/b.rs")).unwrap();
         tree.update(&BTreeMap::new()).unwrap();
-        assert_eq!(read("core/src/planted/a.rs"), "core/src/planted/a.rs");
-        assert!(!copy("core/src/b.rs").exists());
+        assert_eq!(read("core/node/src/mutants/a.rs"), "core/node/src/mutants/a.rs");
+        assert!(!copy("core/node/src/b.rs").exists());
         assert!(Tree::new(scratch.path(), root.path()).is_ok());
-        assert!(Tree::new(&root.path().join("core"), scratch.path()).unwrap_err().contains("no Cargo.lock"));
+        assert!(Tree::new(&root.path().join("core/node"), scratch.path()).unwrap_err().contains("no Cargo.lock"));
     }
 }

@@ -44,7 +44,7 @@ const RESUME_TIMEOUTS: u64 = 10;
 /// A client doubles its timeout for an address that does not respond, up to this multiple of `client_retry`.
 const CONNECT_TIMEOUT_FACTOR: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Throttle` in
-/// `core/src/replica/flow/request_queue.rs`.
+/// `core/node/src/replica/flow/request_queue.rs`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
 /// The syncs of a journal for each segment: one for records, one for the seal, and two for the identity.
 const SYNCS_PER_SEGMENT: u64 = 4;

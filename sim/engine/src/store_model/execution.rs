@@ -1,4 +1,4 @@
-//! The meaning of each operation. Replies have the encoding that `core/store/src/reply.rs` documents.
+//! The meaning of each operation. Replies have the encoding that `core/store/src/reply/mod.rs` documents.
 //!
 //! The model ignores the limits on alarms and on work, because a simulated store never comes near them.
 

@@ -83,7 +83,7 @@ pub struct State {
     leader_time: Time,
     /// The stamp (steady time and author) for the next change.
     stamp: ModelStamp,
-    /// The store's own type. `core/tests/clocks/` checks it against the true time.
+    /// The store's own type. `core/node/tests/clocks/` checks it against the true time.
     calendar: iosdb_store::Calendar,
     /// The first steady time that the store learned, and the store's revision at that moment.
     first_time: (UnixTime, Revision),

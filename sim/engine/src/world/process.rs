@@ -29,7 +29,7 @@ pub struct Process {
     pub incarnation: IncarnationNumber,
     /// For each start, the last message that was sent before it.
     pub starts: Vec<MessageId>,
-    /// The highest feature level that the member's binary supports (see `core/src/configuration/level.rs`).
+    /// The highest feature level that the member's binary supports (see `core/node/src/configuration/level.rs`).
     pub level: u32,
     /// What the next start runs, once an operator has installed a program.
     pub has_old_program: Option<bool>,

@@ -5,9 +5,9 @@ use std::{fs, path::Path};
 
 /// The enums of native requests, each with its file and with the words that precede a variant in a request's name.
 const ENUMS: [(&str, &str, &str); 6] = [
-    ("core/src/message/client.rs", "Body", ""),
-    ("core/src/message/client.rs", "Admin", "Admin "),
-    ("core/src/message/survey.rs", "Topic", "Admin Survey "),
+    ("core/node/src/message/client.rs", "Body", ""),
+    ("core/node/src/message/client.rs", "Admin", "Admin "),
+    ("core/node/src/message/survey.rs", "Topic", "Admin Survey "),
     ("core/store/src/request/operation.rs", "Operation", ""),
     ("core/store/src/auth.rs", "AuthRequest", "Auth "),
     ("core/store/src/stream.rs", "BackupRequest", "Backup "),
@@ -25,7 +25,7 @@ fn served() -> Vec<(Door, String)> {
         // `Write` carries the operations that write.
         all.extend(words.filter(|it| !["", "Write"].contains(it)).map(|it| (Door::Native, format!("{group}{it}"))));
     }
-    for file in fs::read_dir(root.join("runtime/service/src/protocols/http")).unwrap() {
+    for file in fs::read_dir(root.join("runtime/store-server/src/protocols/http")).unwrap() {
         let text = fs::read_to_string(file.unwrap().path()).unwrap();
         let literals = text.split("#[cfg(test)]").next().unwrap().split("\"/").skip(1);
         let paths = literals.filter_map(|rest| rest.split(['"', ' ']).next());

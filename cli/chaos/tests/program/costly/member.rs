@@ -50,8 +50,8 @@ impl Member {
         };
         config.clients.metrics = vec![iosdb_server::Port::tcp(ports.metrics.to_string())];
         iosdb_server::format(&config.data, node, &config.configuration).unwrap();
-        let config = iosdb_service::Protocols::of(&file, &reserved).added_to(config);
-        let server = Some(Server::start(config, iosdb_service::store(&reserved)).unwrap());
+        let config = iosdb_store_server::Protocols::of(&file, &reserved).added_to(config);
+        let server = Some(Server::start(config, iosdb_store_server::store(&reserved)).unwrap());
         User::new(None, ports).unwrap().write(&[Operation::Backup(BackupRequest::Follow)]).unwrap();
         add_users(ports, QUOTA, UserLimits::default()).unwrap();
         let senders = Caller::ALL.map(|caller| Sender::new(caller, ports).unwrap());

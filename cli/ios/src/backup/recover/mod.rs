@@ -24,6 +24,10 @@ use crate::{
     server::serve::report_owner,
 };
 use arguments::{Build, Recover};
+use iosdb_admin::{
+    members::{self, PolledMember, leader_of, member_names},
+    package,
+};
 use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, move_aside, own_command, program, quoted};
 use iosdb_core::{
@@ -36,10 +40,6 @@ use iosdb_core::{
     service::Timed,
 };
 use iosdb_net::names::host_of;
-use iosdb_operator::{
-    members::{self, PolledMember, leader_of, member_names},
-    package,
-};
 use iosdb_server::{Directory, DirectoryError, ServerError};
 use iosdb_store::{Store, files::backup::Head};
 use serde_json::{Value, json};

@@ -9,6 +9,7 @@ use crate::{
     server::auto_tls,
     server::serve::report_owner,
 };
+use iosdb_admin::{members::member_names, package};
 use iosdb_config::shell_commands::{move_aside, program, quoted};
 use iosdb_core::{
     Addresses, NodeId,
@@ -20,7 +21,6 @@ use iosdb_net::{
     Port,
     tls::{PeerRules, TlsSettings},
 };
-use iosdb_operator::{members::member_names, package};
 use iosdb_server::{
     Directory, ServerConfig, ServerError,
     lifecycle::{Takeover, TakeoverError},

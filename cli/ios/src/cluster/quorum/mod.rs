@@ -12,8 +12,8 @@ use crate::{
     process::output::{data, line, notice},
 };
 use clap::Args;
+use iosdb_admin::{members::ask_all, survival::Situation};
 use iosdb_core::{Fate, Layout, NodeId, NodeSet, Progress, Span};
-use iosdb_operator::{members::ask_all, survival::Situation};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

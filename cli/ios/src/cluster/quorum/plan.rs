@@ -5,9 +5,9 @@ use crate::{
     exit::{CommandError, Exit},
     options::span_or_zero,
 };
+use iosdb_admin::survival::Situation;
 use iosdb_config::ClusterFile;
 use iosdb_core::{Configuration, ConfigurationDraft, Delays, Layout, NodeId, Options, QuorumSpec, Span};
-use iosdb_operator::survival::Situation;
 use std::path::Path;
 
 const LOCAL_ROUND_TRIP: Span = Span::micros(200);

@@ -1,8 +1,8 @@
 //! Writes a layout as a scenario for the simulator, which loses each zone in turn.
 
 use super::places;
+use iosdb_admin::survival::Situation;
 use iosdb_core::{NodeId, NodeSet, QuorumSpec, Span};
-use iosdb_operator::survival::Situation;
 
 /// In election timeouts: how long each loss lasts, and the time before it.
 const PERIOD_TIMEOUTS: u64 = 20;

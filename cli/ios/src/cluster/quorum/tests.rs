@@ -110,13 +110,14 @@ fn delays_must_fit_the_zones() {
     }
 }
 
-/// `sim/tests/cli.rs` replays the file.
+/// `sim/cli/tests/cli.rs` replays the file.
 #[test]
 fn a_rehearsal_loses_each_zone_in_turn() {
     let members = "west:preferred west:preferred east:voter east:voter rest:tiebreaker";
     let options = "--round-trip east/west=30ms,east/rest=50ms,rest/west=70ms --sync east=3ms";
     let text = scenario::text(&plan("majority", members, options).unwrap()).unwrap();
-    expect_test::expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../sim/tests/rehearsal.ios")].assert_eq(&text);
+    expect_test::expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../sim/cli/tests/rehearsal.ios")]
+        .assert_eq(&text);
 }
 
 #[test]

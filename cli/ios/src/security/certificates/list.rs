@@ -6,9 +6,9 @@ use crate::{
     options::Format,
     process::output::{cell, columns, data, line, notice},
 };
+use iosdb_admin::access::RENEWAL_ADVICE;
 use iosdb_core::{UnixTime, message::Holder};
 use iosdb_net::{clock::unix_seconds, tls::Description};
-use iosdb_operator::access::RENEWAL_ADVICE;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,

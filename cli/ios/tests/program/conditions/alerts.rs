@@ -1,6 +1,6 @@
 //! A condition is a problem that a member reports in the metric `ios_condition`. These tests check that every condition
-//! has a Prometheus alert, and that every alert has a section in the runbook. `cli/compat/prometheus.rs` evaluates the
-//! alerts.
+//! has a Prometheus alert, and that every alert has a section in the runbook. `cli/ios/compat/prometheus.rs` evaluates
+//! the alerts.
 
 use crate::fixture::pages::{alert_of, read};
 

@@ -1,4 +1,5 @@
-//! TLS at every port, with the certificates that `ios tls` makes. `cli/compat/tls.rs` tests those made by `openssl`.
+//! TLS at every port, with the certificates that `ios tls` makes. `cli/ios/compat/tls.rs` tests those made by
+//! `openssl`.
 
 mod clients;
 mod members;

@@ -81,9 +81,9 @@ fn json_paths() -> Vec<(String, String)> {
         "server/etcdserver/api/v3lock/v3lockpb/v3lock",
         "server/etcdserver/api/v3election/v3electionpb/v3election",
     ];
-    let definitions = files.map(|file| pages::read(&format!("runtime/gateway/proto/etcd/{file}.proto"))).concat();
+    let definitions = files.map(|file| pages::read(&format!("core/gateway/proto/etcd/{file}.proto"))).concat();
     let ios_proto_files =
-        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../runtime/gateway/proto/ios")).unwrap();
+        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../core/gateway/proto/ios")).unwrap();
     let definitions =
         ios_proto_files.fold(definitions, |all, file| all + &std::fs::read_to_string(file.unwrap().path()).unwrap());
     let path_of = |text: &str| {

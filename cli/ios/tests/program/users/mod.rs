@@ -72,7 +72,7 @@ fn token(address: SocketAddr, user: &str) -> String {
 fn documented_transcript_matches_the_output() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
-    let (script, expected) = script(&transcript(include_str!("../../../../docs/operations/users.md")));
+    let (script, expected) = script(&transcript(include_str!("../../../../../docs/operations/users.md")));
     let mut shell = Command::new("sh");
     clean(&mut shell);
     let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), std::env::var("PATH").unwrap());

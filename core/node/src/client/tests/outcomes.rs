@@ -1,5 +1,5 @@
-//! Tests of the reported outcomes: every row of the outcome table in `core/src/client/mod.rs`, and all variants of H15
-//! in `docs/internals/protocol.md`: the client reports a write as not done, but another attempt of it is executed
+//! Tests of the reported outcomes: every row of the outcome table in `core/node/src/client/mod.rs`, and all variants of
+//! H15 in `docs/internals/protocol.md`: the client reports a write as not done, but another attempt of it is executed
 //! later.
 
 use super::*;

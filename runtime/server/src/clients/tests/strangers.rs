@@ -9,7 +9,7 @@ use iosdb_core::{
 
 fn fixture() -> Fixture {
     let mut fixture = Fixture::with(ClientLimits { memory: 1 << 20, ..ClientLimits::default() });
-    fixture.clients.set_auth_enabled(true);
+    fixture.enable_auth();
     fixture
 }
 
@@ -39,16 +39,4 @@ fn a_long_native_request_is_denied_and_skipped() {
     assert!(matches!(&fixture.inputs[0], Input::Client { request, .. } if request.body == Body::Hello));
     let refusal = Refusal::Denied(Denial::NoUser);
     assert_eq!(responses(&mut socket), [ClientResponse::Refused { request: RequestKey::Tag(1), refusal }]);
-}
-
-#[test]
-fn strangers_share_a_sixteenth_of_the_memory_and_the_largest_gives_way() {
-    let mut fixture = fixture();
-    let mut sockets = [9000, 15_000, 9000, 9000, 9000, 9000, 9000].map(|length| {
-        let mut socket = fixture.connect();
-        write!(socket, "PUT /keys/a HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<length$}\r\n\r\n", "").unwrap();
-        socket
-    });
-    fixture.turn_until(|_| is_closed(&mut sockets[1]));
-    assert_eq!(fixture.connection_count(), 6);
 }

@@ -1,4 +1,4 @@
-//! Serves the files of the web console, from `runtime/service/console`. The files contain no cluster data, so
+//! Serves the files of the web console, from `runtime/store-server/console`. The files contain no cluster data, so
 //! fetching them needs no login.
 
 use super::response::Response;

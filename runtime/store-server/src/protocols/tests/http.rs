@@ -1,15 +1,28 @@
 //! Tests of HTTP clients: timeouts, connection floods, and the health endpoints of unhealthy members.
 
-use super::*;
-use crate::{VERSION, notes::NoteLog};
-use iosdb_core::{Note, message::ReadMode};
+use super::fixture_with_connections;
+use iosdb_core::{
+    Input, Note, Span,
+    message::{Body, ClientRequest, ReadMode, Role, Storage},
+};
+use iosdb_server::{
+    VERSION,
+    testing::{Fixture, POLLS_MAX},
+};
+use mio::Events;
+use std::{
+    collections::BTreeMap,
+    io::{self, Read, Write},
+    net::TcpStream,
+    time::Duration,
+};
 
 /// The connection limit in these tests. It is low, so that the tests do not run out of file descriptors.
 const CONNECTIONS: usize = 96;
 
 #[test]
 fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let (mut silent, mut slow) = (fixture.connect(), fixture.connect());
     let mut idle = fixture.connect();
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
@@ -20,22 +33,22 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
     fixture.now = fixture.now + Span::secs(10);
     assert_eq!((fixture.read_to_end(&mut slow), fixture.read_to_end(&mut silent)), (String::new(), String::new()));
     assert_eq!(fixture.connection_count(), 1, "only the idle keep-alive connection remains");
-    assert_eq!(fixture.clients.deadline(), None, "it may stay for ever");
+    assert_eq!(fixture.deadline(), None, "it may stay for ever");
     idle.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(fixture.read_to_end(&mut idle).ends_with("\r\n\r\nok\n"));
-    assert!(fixture.connection_count() == 0 && fixture.clients.deadline().is_none());
+    assert!(fixture.connection_count() == 0 && fixture.deadline().is_none());
 }
 
 #[test]
 fn a_refused_client_that_stays_connected_causes_no_work() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     socket.write_all(&[0xff; 100]).unwrap();
     fixture.read_to_end(&mut socket);
     (0..3).for_each(|_| fixture.turn());
     assert_eq!(fixture.connection_count(), 1, "the client gets time to close the connection");
-    assert!(fixture.clients.deadline().is_some_and(|at| at > fixture.now));
+    assert!(fixture.deadline().is_some_and(|at| at > fixture.now));
     let mut events = Events::with_capacity(16);
     fixture.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
     assert!(events.is_empty(), "{events:?}");
@@ -66,7 +79,7 @@ fn fill_connections(fixture: &mut Fixture, first_bytes: &[u8]) -> Vec<TcpStream>
 #[test]
 fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
     for first_bytes in [&b""[..], b"GET /livez HTT", b"PUT /keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nx"] {
-        let mut fixture = Fixture::new(CONNECTIONS);
+        let mut fixture = fixture_with_connections(CONNECTIONS);
         let mut sockets = fill_connections(&mut fixture, first_bytes);
         assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
         assert_eq!(fixture.get("/metrics").0, 200);
@@ -80,7 +93,7 @@ fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
 
 #[test]
 fn health_and_metrics_are_served_while_many_requests_wait_for_the_cluster() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let sockets = fill_connections(&mut fixture, b"GET /request/get/A HTTP/1.1\r\nHost: h\r\n\r\n");
     fixture.now = fixture.now + Span::secs(2);
     assert_eq!(fixture.get("/keys/a").0, 503, "a connection that waits for the cluster is not evicted");
@@ -91,7 +104,7 @@ fn health_and_metrics_are_served_while_many_requests_wait_for_the_cluster() {
 
 #[test]
 fn clients_that_expect_100_continue_get_it_at_once() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     let head = "POST /request HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 7\r\n\r\n";
@@ -114,7 +127,7 @@ fn clients_that_expect_100_continue_get_it_at_once() {
 
 #[test]
 fn pipelined_requests_are_answered_in_order_and_garbage_ends_the_connection() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let two_requests = "GET /version HTTP/1.1\r\nHost: h\r\n\r\nHEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n";
     let response = fixture.ask(format!("{two_requests}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));
     let starts: Vec<usize> = response.match_indices("HTTP/1.1 ").map(|(start, _)| start).collect();
@@ -129,10 +142,10 @@ fn pipelined_requests_are_answered_in_order_and_garbage_ends_the_connection() {
 
 #[test]
 fn a_client_that_sends_but_does_not_read_is_cut_off() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
-    let is_stuck = |fixture: &Fixture| fixture.clients.has_unsent();
+    let is_stuck = |fixture: &Fixture| fixture.has_unsent();
     for _ in 0..10 * POLLS_MAX {
         if is_stuck(&fixture) {
             break;
@@ -151,19 +164,19 @@ fn a_client_that_sends_but_does_not_read_is_cut_off() {
 
 #[test]
 fn disconnect_is_detected_under_backpressure() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     socket.write_all(b"POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n{}").unwrap();
     for _ in 0..POLLS_MAX {
-        if fixture.clients.table.iter().any(|(_, connection)| connection.has_backpressure()) {
+        if fixture.backpressured_count() > 0 {
             break;
         }
         // Errors are ignored, because the socket buffer may be full for a while.
         let _ = socket.write(&[b'G'; 16 << 10]);
         fixture.turn();
     }
-    assert!(fixture.clients.table.iter().all(|(_, connection)| connection.has_backpressure()));
+    assert_eq!(fixture.backpressured_count(), fixture.connection_count());
     drop(socket);
     for _ in 0..POLLS_MAX {
         if fixture.connection_count() == 0 {
@@ -177,7 +190,7 @@ fn disconnect_is_detected_under_backpressure() {
 #[test]
 fn readiness_reports_the_failed_check() {
     let check = |change: fn(&mut Fixture), expected: &str| {
-        let mut fixture = Fixture::new(CONNECTIONS);
+        let mut fixture = fixture_with_connections(CONNECTIONS);
         change(&mut fixture);
         let (code, verbose) = fixture.get("/readyz?verbose");
         assert!(code == 503 && verbose.contains(expected), "{verbose}");
@@ -202,7 +215,7 @@ fn readiness_reports_the_failed_check() {
         |fixture| fixture.storage = Storage::Full,
         "[-]writable failed: its disk is full, so it stores nothing new\n",
     );
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     fixture.lag = Some(5000);
     let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\n\
                    [+]committing ok\nok\n";
@@ -213,7 +226,7 @@ fn readiness_reports_the_failed_check() {
 
 #[test]
 fn probes_accept_the_check_names_and_parameters_of_etcd() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     fixture.status.leader = None;
     for (path, expected) in [
         ("/readyz/linearizable_read", 503),
@@ -244,7 +257,7 @@ fn probes_accept_the_check_names_and_parameters_of_etcd() {
 
 #[test]
 fn a_follower_passes_a_leader_read_to_its_node() {
-    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     socket.write_all(b"GET /keys/A HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
@@ -265,8 +278,8 @@ fn a_follower_passes_a_leader_read_to_its_node() {
 
 #[test]
 fn metrics_show_the_status_of_the_node() {
-    let mut fixture = Fixture::new(CONNECTIONS);
-    NoteLog::new(&fixture.metrics).record(Time(1), &Note::Whole, true);
+    let mut fixture = fixture_with_connections(CONNECTIONS);
+    fixture.count_node_event(&Note::Whole);
     let (_, page) = fixture.get("/metrics");
     let samples: BTreeMap<&str, &str> =
         page.lines().filter(|line| !line.starts_with('#')).map(|line| line.rsplit_once(' ').unwrap()).collect();
@@ -300,7 +313,7 @@ fn metrics_show_the_status_of_the_node() {
 
 #[test]
 fn a_probe_with_a_long_query_is_refused() {
-    let mut fixture = Fixture::new(8);
+    let mut fixture = fixture_with_connections(8);
     for query in ["&".repeat(16), "a".repeat(1025)] {
         assert_eq!(fixture.get(&format!("/readyz?{query}")).0, 414);
     }

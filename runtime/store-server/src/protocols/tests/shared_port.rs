@@ -1,9 +1,20 @@
 //! Tests of several protocols at one address: protocol detection, and the limits that the protocols share.
 
-use super::*;
-use crate::opening::serve_meanwhile;
-use iosdb_core::message::{Refusal, RequestKey};
-use mio::Waker;
+use super::{fixture_with, fixture_with_connections};
+use bytes::Bytes;
+use iosdb_core::{
+    Input, Span,
+    message::{Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+};
+use iosdb_server::{
+    ClientLimits,
+    gateway::Scope,
+    testing::{Fixture, frame, is_closed, responses},
+};
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+};
 
 /// An HTTP/1.1 request, after which the connection stays open.
 const KEEP_ALIVE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n";
@@ -11,26 +22,25 @@ const KEEP_ALIVE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n";
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const RANGE: &str = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
 
-impl Fixture {
-    /// Connects and sends `request` in pieces of `piece_size` bytes. Returns the connection and the first bytes of the
-    /// response.
-    fn exchange(&mut self, request: &[u8], piece_size: usize) -> (TcpStream, [u8; 9]) {
-        let (mut socket, mut response) = (self.connect(), [0; 9]);
-        for piece in request.chunks(piece_size) {
-            socket.write_all(piece).unwrap();
-            self.turn();
-        }
-        socket.set_nonblocking(true).unwrap();
-        self.turn_until(|_| socket.peek(&mut response).is_ok_and(|length| length == response.len()));
-        (socket, response)
+/// Connects and sends `request` in chunks of `chunk_size` bytes. Returns the connection and the first bytes of the
+/// response.
+fn exchange(fixture: &mut Fixture, request: &[u8], chunk_size: usize) -> (TcpStream, [u8; 9]) {
+    let mut socket = fixture.connect();
+    for chunk in request.chunks(chunk_size) {
+        socket.write_all(chunk).unwrap();
+        fixture.turn();
     }
+    socket.set_nonblocking(true).unwrap();
+    let mut response = [0; 9];
+    fixture.turn_until(|_| socket.peek(&mut response).is_ok_and(|length| length == response.len()));
+    (socket, response)
 }
 
 #[test]
 fn protocol_is_detected_when_bytes_arrive_one_at_a_time() {
-    let mut fixture = Fixture::new(10);
-    assert_eq!(&fixture.exchange(KEEP_ALIVE, 1).1, b"HTTP/1.1 ");
-    assert_eq!(fixture.exchange(HTTP2, 1).1[3], 4, "a SETTINGS frame");
+    let mut fixture = fixture_with_connections(10);
+    assert_eq!(&exchange(&mut fixture, KEEP_ALIVE, 1).1, b"HTTP/1.1 ");
+    assert_eq!(exchange(&mut fixture, HTTP2, 1).1[3], 4, "a SETTINGS frame");
     assert!(fixture.inputs.is_empty(), "{:?}", fixture.inputs);
     let (mut native, payload) = (fixture.connect(), Bytes::from_static(KEEP_ALIVE));
     let body = Body::Read { mode: iosdb_core::message::ReadMode::Leader, payload };
@@ -45,7 +55,7 @@ fn protocol_is_detected_when_bytes_arrive_one_at_a_time() {
 
 #[test]
 fn frame_in_an_http_body_is_not_a_native_request() {
-    let mut fixture = Fixture::new(10);
+    let mut fixture = fixture_with_connections(10);
     let (mut socket, hello) = (fixture.connect(), frame(&ClientRequest::new(1, Body::Hello)));
     write!(socket, "POST /nothing HTTP/1.0\r\nContent-Length: {}\r\n\r\n", hello.len()).unwrap();
     fixture.turns(2);
@@ -55,13 +65,13 @@ fn frame_in_an_http_body_is_not_a_native_request() {
 
 #[test]
 fn one_connection_limit_counts_all_protocols_and_addresses() {
-    let mut fixture = Fixture::new(3);
+    let mut fixture = fixture_with_connections(3);
     let mut native = fixture.connect();
     fixture.identify(&mut native);
-    let (mut http1, _) = fixture.exchange(KEEP_ALIVE, 99);
+    let (mut http1, _) = exchange(&mut fixture, KEEP_ALIVE, 99);
     fixture.now = fixture.now + Span::millis(500);
     fixture.listen(Scope::Full);
-    let (mut http2, _) = fixture.exchange(HTTP2, 99);
+    let (mut http2, _) = exchange(&mut fixture, HTTP2, 99);
 
     let mut fourth = fixture.connect();
     fourth.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
@@ -73,7 +83,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
         (200, 200),
         "probes are answered even when the connection limit is reached"
     );
-    assert_eq!((fixture.clients.usage().refusals.connections, fixture.inputs.len()), (5, 0));
+    assert_eq!((fixture.refusals().connections, fixture.inputs.len()), (5, 0));
 
     // The HTTP/1.1 connection is evicted. The native connection is older but stays, because it may be waiting for a
     // watch event.
@@ -82,7 +92,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     fixture.turn_until(|_| is_closed(&mut http1));
     fixture.identify(&mut fifth);
     assert!(!is_closed(&mut native) && !is_closed(&mut http2));
-    assert_eq!(fixture.clients.usage().refusals.connections, 5);
+    assert_eq!(fixture.refusals().connections, 5);
 }
 
 #[test]
@@ -97,7 +107,7 @@ fn one_memory_budget_covers_all_protocols() {
     // Either connection alone fits into the budget, but both together do not. The connection that holds more memory is
     // closed.
     for (native_bytes, http_bytes) in [(1000 * KIB, 500 * KIB), (250 * KIB, 1200 * KIB)] {
-        let mut fixture = Fixture::with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
+        let mut fixture = fixture_with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
         let (mut native, mut http) = (fixture.connect(), fixture.connect());
         fixture.identify(&mut native);
         let payload = vec![0; native_bytes].into();
@@ -109,17 +119,18 @@ fn one_memory_budget_covers_all_protocols() {
         both.sort_by_key(|(_, bytes)| bytes.len());
         let [(small, small_data), (large, large_data)] = both;
         upload(&mut fixture, large, large_data);
-        fixture.turn_until(|fixture| fixture.clients.usage().memory.used as usize >= large_data.len() - KIB);
+        fixture.turn_until(|fixture| fixture.memory().used as usize >= large_data.len() - KIB);
         upload(&mut fixture, small, small_data);
         fixture.turn_until(|_| is_closed(large));
-        let usage = fixture.clients.usage();
-        assert!(!is_closed(small) && !usage.memory.exceeds(100) && usage.refusals.out_of_memory == 1, "{usage:?}");
+        assert!(!is_closed(small));
+        assert!(!fixture.memory().exceeds(100), "{:?}", fixture.memory());
+        assert_eq!(fixture.refusals().out_of_memory, 1);
     }
 }
 
 #[test]
 fn metrics_address_serves_no_keys() {
-    let mut fixture = Fixture::new(10);
+    let mut fixture = fixture_with_connections(10);
     fixture.listen(Scope::Monitoring);
     for path in ["/metrics", "/livez", "/readyz", "/health", "/version"] {
         assert_eq!(fixture.get(path).0, 200, "{path}");
@@ -135,14 +146,9 @@ fn metrics_address_serves_no_keys() {
 /// A member is "opening" while its node is still reading its state from disk.
 #[test]
 fn member_that_is_opening_answers_probes_and_refuses_requests() {
-    let mut fixture = Fixture::new(10);
-    fixture.clients.is_open = false;
-    let waker = Waker::new(fixture.poll.registry(), Source::Waker.token()).unwrap();
+    let mut fixture = fixture_with_connections(10);
     let paths = ["/livez", "/readyz", "/health", "/metrics", "/request/get/A", "/v3/kv/range"];
-    let (pages, native, http2) = serve_meanwhile(&mut fixture.clients, &mut fixture.poll, &waker, |opening| {
-        let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
-        let address = listener.address().unwrap();
-        opening.serve(listener, Scope::Full);
+    let (pages, native, http2) = fixture.serve_while_opening(|address| {
         let ask = |request: &[u8]| {
             let (mut socket, mut response) = (TcpStream::connect(address).unwrap(), Vec::new());
             socket.write_all(request).unwrap();
@@ -151,8 +157,7 @@ fn member_that_is_opening_answers_probes_and_refuses_requests() {
         };
         let get = |path| String::from_utf8(ask(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())).unwrap();
         (paths.map(get), ask(&frame(&ClientRequest::new(3, Body::Members))), ask(HTTP2))
-    })
-    .unwrap();
+    });
     assert_eq!(pages.each_ref().map(|page| &page[9..12]), ["200", "503", "503", "503", "503", "405"]);
     assert!(pages[1].contains("not ready: opening") && pages[4].contains("not done: opening"), "{pages:?}");
     let refusal = ClientResponse::Refused { request: RequestKey::Tag(3), refusal: Refusal::NotReady };
@@ -162,19 +167,19 @@ fn member_that_is_opening_answers_probes_and_refuses_requests() {
 
 #[test]
 fn metrics_address_has_a_small_share_of_the_connections() {
-    let mut fixture = Fixture::new(8);
+    let mut fixture = fixture_with_connections(8);
     let client_address = fixture.address;
     fixture.listen(Scope::Monitoring);
-    let _metrics_connections = [(); 8].map(|()| fixture.exchange(HTTP2, 99));
+    let _metrics_connections = [(); 8].map(|()| exchange(&mut fixture, HTTP2, 99));
     assert_eq!(fixture.get("/livez").0, 200);
     assert_eq!(&fixture.ask("POST /metrics HTTP/1.0\r\nContent-Length: 9999\r\n\r\n")[9..12], "413");
     fixture.address = client_address;
-    assert_eq!((fixture.get("/keys/").0, fixture.clients.usage().refusals.connections), (400, 0));
+    assert_eq!((fixture.get("/keys/").0, fixture.refusals().connections), (400, 0));
 }
 
 #[test]
 fn metrics_connections_are_closed_first_when_memory_is_short() {
-    let mut fixture = Fixture::with(ClientLimits { memory: 20_000, ..ClientLimits::default() });
+    let mut fixture = fixture_with(ClientLimits { memory: 20_000, ..ClientLimits::default() });
     let mut client = fixture.connect();
     write!(client, "PUT /keys/a HTTP/1.0\r\nContent-Length: 99999\r\n\r\n{:15000}", "").unwrap();
     fixture.listen(Scope::Monitoring);
@@ -188,15 +193,14 @@ fn metrics_connections_are_closed_first_when_memory_is_short() {
 /// timeout.
 #[test]
 fn complete_http_head_or_http2_preface_identifies_a_connection() {
-    let mut fixture = Fixture::new(10);
+    let mut fixture = fixture_with_connections(10);
     let mut sockets =
         [&b"GET /livez HT"[..], b"PUT /keys/a HTTP/1.0\r\nContent-Length: 9\r\n\r\nx", HTTP2].map(|first| {
             let mut socket = fixture.connect();
             socket.write_all(first).unwrap();
             socket
         });
-    let is_http = |(_, connection): &(_, &Connection)| matches!(connection.protocol, Protocol::Http { .. });
-    fixture.turn_until(|fixture| fixture.clients.table.iter().filter(is_http).count() == 3);
+    fixture.turn_until(|fixture| fixture.http_connection_count() == 3);
     fixture.now = fixture.now + Span::secs(6);
     fixture.turn_until(|_| is_closed(&mut sockets[0]));
     assert!(!is_closed(&mut sockets[1]) && !is_closed(&mut sockets[2]));
@@ -204,8 +208,8 @@ fn complete_http_head_or_http2_preface_identifies_a_connection() {
 
 #[test]
 fn connection_above_the_limit_evicts_an_idle_connection() {
-    let mut fixture = Fixture::new(1);
-    let (mut idle, _) = fixture.exchange(KEEP_ALIVE, 99);
+    let mut fixture = fixture_with_connections(1);
+    let (mut idle, _) = exchange(&mut fixture, KEEP_ALIVE, 99);
     let mut surplus = fixture.connect();
     fixture.turn_until(|fixture| fixture.connection_count() == 2);
     fixture.now = fixture.now + Span::secs(2);
@@ -220,8 +224,8 @@ fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
     };
     // `:method: POST`, `:scheme: http`, the path and the content type.
     let headers = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
-    let mut fixture = Fixture::with(ClientLimits { memory: 40_000, ..ClientLimits::default() });
-    let (mut socket, _) = fixture.exchange(HTTP2, 99);
+    let mut fixture = fixture_with(ClientLimits { memory: 40_000, ..ClientLimits::default() });
+    let (mut socket, _) = exchange(&mut fixture, HTTP2, 99);
     socket.write_all(&[frame(1, 4, 1, headers), frame(1, 4, 3, headers)].concat()).unwrap();
     // The beginning of a message of 1 MiB.
     socket.write_all(&frame(0, 0, 1, &[0, 0, 16, 0, 0])).unwrap();
@@ -233,8 +237,22 @@ fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
         fixture.get("/metrics").1.contains("ios_limit_refusals_total{limit=\"clients_memory\"} 1\n")
     });
     fixture.turn();
-    let usage = fixture.clients.usage();
-    assert!(!is_closed(&mut socket) && !usage.memory.exceeds(100) && usage.refusals.out_of_memory == 0, "{usage:?}");
-    assert!(fixture.clients.table.iter().any(|(id, _)| fixture.clients.gateway.has_call(id)), "the other call stays");
+    assert!(!is_closed(&mut socket));
+    assert!(!fixture.memory().exceeds(100), "{:?}", fixture.memory());
+    assert_eq!(fixture.refusals().out_of_memory, 0);
+    assert!(fixture.has_call(), "the other call stays");
     assert!(fixture.get("/metrics").1.contains("ios_limit_refusals_total{limit=\"clients_memory\"} 1\n"));
+}
+
+#[test]
+fn strangers_share_a_sixteenth_of_the_memory_and_the_largest_gives_way() {
+    let mut fixture = fixture_with(ClientLimits { memory: 1 << 20, ..ClientLimits::default() });
+    fixture.enable_auth();
+    let mut sockets = [9000, 15_000, 9000, 9000, 9000, 9000, 9000].map(|length| {
+        let mut socket = fixture.connect();
+        write!(socket, "PUT /keys/a HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<length$}\r\n\r\n", "").unwrap();
+        socket
+    });
+    fixture.turn_until(|_| is_closed(&mut sockets[1]));
+    assert_eq!(fixture.connection_count(), 6);
 }

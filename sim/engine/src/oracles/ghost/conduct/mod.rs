@@ -1,5 +1,5 @@
-//! Checks that a process has *received* what each of its steps requires, by the rules in `core/src/paxos/` and
-//! `core/src/replica/`.
+//! Checks that a process has *received* what each of its steps requires, by the rules in `core/node/src/paxos/` and
+//! `core/node/src/replica/`.
 //!
 //! The rest of the ghost knows what is true, and a member that acts without evidence is usually right by luck. These
 //! checks know only what the member can know: its disk at the start, its inputs and its own clock. So they fire at the
