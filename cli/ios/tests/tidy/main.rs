@@ -7,6 +7,7 @@ mod blocks;
 mod cycles;
 mod faults;
 mod guarantees;
+mod layout;
 mod model;
 mod pages;
 mod rules;

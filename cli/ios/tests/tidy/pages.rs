@@ -94,7 +94,7 @@ fn exists(tree: &Tree, path: &str) -> bool {
 }
 
 /// The folder of a page, with a final slash unless it is the root.
-fn folder_of(page: &str) -> &str {
+pub fn folder_of(page: &str) -> &str {
     &page[..page.rfind('/').map_or(0, |slash| slash + 1)]
 }
 
@@ -117,7 +117,7 @@ fn link_targets(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Resolves the link `target` of a page in `folder` to a path relative to the root.
-fn resolve(folder: &str, target: &str) -> String {
+pub fn resolve(folder: &str, target: &str) -> String {
     let mut path: Vec<&str> = folder.split_terminator('/').collect();
     for part in target.split('/') {
         if part == ".." {

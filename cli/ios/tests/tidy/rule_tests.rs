@@ -1,6 +1,6 @@
 //! Each rule fires on a synthetic tree that violates it, and not on a tidy tree.
 
-use crate::{blocks, cycles, faults, guarantees, pages, rules, tree::Tree};
+use crate::{blocks, cycles, faults, guarantees, layout, pages, rules, tree::Tree};
 
 const CORE_MANIFEST: &str = "[package]\nname = \"iosdb-core\"\ndescription = \"A\"\nrust-version.workspace = true\n\
                              [dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
@@ -89,7 +89,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let recipe = "## Recipes\n| an item | `core/node/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
-    let cases: [(rules::Rule, &str, &str, &str); 48] = [
+    let cases: [(rules::Rule, &str, &str, &str); 54] = [
         (rules::headers, "sim/cli/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/cli/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/cli/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -137,6 +137,17 @@ fn every_rule_fires() {
         (rules::dependency_graph, "runtime/server/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
         (rules::dependency_graph, "ARCHITECTURE.md", "iosdb-core -> sim\n", "shows `iosdb-core -> sim`, which differs"),
         (rules::engine_without_the_service, "runtime/embed/Cargo.toml", &embed, "iosdb-embed -> iosdb-store"),
+        (
+            layout::nested_crates,
+            "core/Cargo.toml",
+            "",
+            "core/: is a crate, so it must not contain the crate core/node/",
+        ),
+        (layout::foreign_source_files, "sim/cli/src/a.rs", "#[path = \"../../b/a.rs\"]\n", "compiles ../../b/a.rs"),
+        (layout::foreign_source_files, "sim/cli/src/a.rs", "include!(\"../../b/a.rs\");\n", "compiles ../../b/a.rs"),
+        (layout::foreign_source_files, "sim/cli/Cargo.toml", "[[test]]\npath = \"../a.rs\"\n", "compiles ../a.rs"),
+        (layout::dependencies_of_core, "core/a/Cargo.toml", &manifest("a", &["sim"]), "depends on sim, which is not"),
+        (layout::module_files, "core/node/src/replica.rs", "", "move it to core/node/src/replica/mod.rs"),
         (pages::referenced_files, "README.md", "see `core/node/src/gone.rs`\n", "mentions core/node/src/gone.rs"),
         (pages::referenced_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
         (pages::referenced_files, "docs/a.md", "[it]: ../core/node/src/gone.rs\n", "links to ../core/node/src/gone.rs"),

@@ -5,6 +5,7 @@ use crate::{
     cycles::import_cycles,
     faults::prototype_faults,
     guarantees::checked_guarantees,
+    layout::{dependencies_of_core, foreign_source_files, module_files, nested_crates},
     pages::{anchors, listed_pages, recipes, referenced_files},
     tree::Tree,
 };
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 24] = [
+pub const ALL: [Rule; 28] = [
     headers,
     terse_comments,
     leftovers,
@@ -27,6 +28,10 @@ pub const ALL: [Rule; 24] = [
     manifests,
     dependency_graph,
     engine_without_the_service,
+    nested_crates,
+    foreign_source_files,
+    dependencies_of_core,
+    module_files,
     import_cycles,
     referenced_files,
     anchors,
@@ -388,7 +393,7 @@ fn members(tree: &Tree) -> Vec<(String, toml::Table)> {
 }
 
 /// All dependencies of a package, including dev-dependencies and build-dependencies.
-fn dependencies(manifest: &toml::Table) -> impl Iterator<Item = (String, &toml::Value)> {
+pub fn dependencies(manifest: &toml::Table) -> impl Iterator<Item = (String, &toml::Value)> {
     let kinds = ["dependencies", "dev-dependencies", "build-dependencies"].into_iter();
     let tables = kinds.filter_map(|kind| manifest.get(kind)).filter_map(toml::Value::as_table);
     tables.flatten().map(|(name, spec)| (name.clone(), spec))
