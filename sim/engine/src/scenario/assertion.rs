@@ -1,4 +1,4 @@
-//! Assertions: what a request must return, and who must lead. `world/script.rs` waits for them.
+//! Assertions: what a request must return, and who must lead. `world/script/` waits for them.
 
 use super::{
     Action, Scenario,

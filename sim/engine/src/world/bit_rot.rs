@@ -1,4 +1,4 @@
-//! Bit rot: damages bytes on a disk. The fault budget (`fault_budget.rs`) allows only damage that the protocol promises
+//! Bit rot: damages bytes on a disk. The fault budget (`fault_budget/`) allows only damage that the protocol promises
 //! to survive. This module also tells the ghost, the simulator's record of the truth, what each disk holds durably.
 
 use super::{

@@ -100,7 +100,7 @@ impl World {
 }
 
 impl Fault for WipeDisk {
-    /// Wipes the disk, but only if the cluster must be able to survive that (rule 4 in `fault_budget.rs`).
+    /// Wipes the disk, but only if the cluster must be able to survive that (rule 4 in `fault_budget/`).
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
         if !world.give_up_disk(self.node, node) {

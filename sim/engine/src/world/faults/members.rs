@@ -17,7 +17,7 @@ use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span
 const JOIN_DELAY: Span = Span::millis(10);
 
 impl Fault for Replace {
-    /// Replaces the disk, if the member may lose a whole disk (rule 4 in `fault_budget.rs`). Once the new disk has
+    /// Replaces the disk, if the member may lose a whole disk (rule 4 in `fault_budget/`). Once the new disk has
     /// joined, each later occurrence of this fault asks the leader to make that disk a voter.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
