@@ -16,6 +16,7 @@ pub mod claims;
 mod client_check;
 mod clones;
 mod divergence;
+#[path = "../../../etcd/src/oracles/mod.rs"]
 pub mod etcd;
 mod event;
 #[cfg(test)]
@@ -31,6 +32,7 @@ pub mod model_check;
 mod overload;
 pub mod repairs;
 mod requested_changes;
+#[path = "../../../etcd/src/oracles/retention.rs"]
 mod retention;
 mod rights;
 mod roles;

@@ -62,6 +62,7 @@ mod coverage;
 pub mod determinism;
 pub mod disk;
 mod driver;
+#[path = "../../../etcd/src/driver/mod.rs"]
 mod etcd;
 mod event_queue;
 mod events;
