@@ -1,6 +1,6 @@
 //! `sim check`: checks histories for linearizability, whether they come from Ios or from another system.
 
-use crate::source::SeedArgs;
+use crate::{source::SeedArgs, workloads};
 use clap::Args;
 use iosdb_checker::{
     Verdict, decide,
@@ -10,10 +10,7 @@ use iosdb_checker::{
     },
     picture, shrink_contradiction,
 };
-use iosdb_sim::{
-    Counter, Oracle,
-    internals::{run_catching_panics, world::World},
-};
+use iosdb_sim::{Counter, Oracle, internals::run_catching_panics};
 use std::path::PathBuf;
 
 const FORMATS: &str = r#"A history has one event on each line, in the order of time. An operation begins with `invoke`.
@@ -99,7 +96,7 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, St
 /// violation of another oracle ends the run first.
 fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, String> {
     let (name, scenario) = seed.load(None)?;
-    let mut world = World::default();
+    let mut world = workloads::new_world();
     let outcome = run_catching_panics(&mut |scenario| world.run(scenario), &scenario);
     let is_decided = outcome.checks.get(Oracle::Linearizability) > 0 && outcome.counters.get(Counter::Undecided) == 0;
     let (verdict, counts) = match &outcome.violation {

@@ -1,11 +1,11 @@
 //! `sim diagram`: draws the run of a scenario as an HTML page.
 
-use crate::source::{PeriodArgs, SeedArgs};
-use clap::Args;
-use iosdb_sim::internals::{
-    diagram::{SHOWN_EVENTS_MAX, Window, diagram, html},
-    world::World,
+use crate::{
+    source::{PeriodArgs, SeedArgs},
+    workloads,
 };
+use clap::Args;
+use iosdb_sim::internals::diagram::{SHOWN_EVENTS_MAX, Window, diagram, html};
 use std::path::PathBuf;
 
 #[derive(Args)]
@@ -38,7 +38,7 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
         Some(file) => std::fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?,
         None => scenario.to_string(),
     };
-    let (diagram, _) = diagram(&mut World::default(), &name, &text, &scenario, window);
+    let (diagram, _) = diagram(&mut workloads::new_world(), &name, &text, &scenario, window);
     let stem = args.file.as_ref().and_then(|file| file.file_stem());
     let stem = stem.map_or_else(|| name.replace(' ', "-"), |stem| stem.to_string_lossy().into_owned());
     let path = args.output.clone().unwrap_or_else(|| format!("{stem}.html").into());

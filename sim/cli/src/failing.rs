@@ -1,9 +1,9 @@
 //! Saves failed runs: a scenario file that reproduces the failure, and a shrunk one that explains it.
 
-use crate::report::ViolationRecord;
+use crate::{report::ViolationRecord, workloads};
 use iosdb_sim::{
     FailedRun, Oracle,
-    internals::{SHRINK_BUDGET_EVENTS, shrink, world::World},
+    internals::{SHRINK_BUDGET_EVENTS, shrink},
 };
 use std::{
     collections::BTreeSet,
@@ -51,7 +51,9 @@ impl FailureSaver {
 
 fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, String> {
     // Nondeterminism may not show again.
-    let Some(shrunk) = shrink(&failure.scenario, SHRINK_BUDGET_EVENTS, &mut World::default()) else { return Ok(None) };
+    let Some(shrunk) = shrink(&failure.scenario, SHRINK_BUDGET_EVENTS, &mut workloads::new_world()) else {
+        return Ok(None);
+    };
     write(file, &shrunk.scenario.with_story(&shrunk.story(&format!("seed {}", failure.seed))))?;
     Ok(Some(file.to_path_buf()))
 }

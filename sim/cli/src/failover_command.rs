@@ -5,12 +5,12 @@ use crate::{
     failing::write,
     print, read_report,
     report::{Percentiles, Summary},
+    workloads,
 };
 use clap::Args;
 use iosdb_sim::internals::{
     FailoverTimes, Profile,
     sweep::{Shard, Sweep},
-    world::World,
 };
 use std::{
     collections::BTreeMap,
@@ -70,7 +70,7 @@ pub fn run(args: &FailoverArgs) -> Result<u8, String> {
 fn measure() -> Result<FailoverTimes, String> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let sweep = Sweep { source: Profile::Failover.into(), seeds: SEEDS, shard: Shard::WHOLE, jobs };
-    let campaign = sweep.run(&World::default, &|| false, &|_| {});
+    let campaign = sweep.run(&workloads::new_world, &|| false, &|_| {});
     match campaign.failures.first() {
         Some(failure) => Err(format!("seed {} fails: {}", failure.seed, failure.violation)),
         None => Ok(campaign.failovers),

@@ -21,6 +21,7 @@ mod report;
 mod run_command;
 mod shrink_command;
 mod source;
+mod workloads;
 
 use check_command::CheckArgs;
 use clap::{
@@ -34,7 +35,7 @@ use iosdb_sim::{
     Counter, Oracle, Scenario,
     internals::{
         CounterKind, Profile, coverage, expectation_mismatch, first_ineffective_line, generate, narrate,
-        run_catching_panics, scenario::parse, world::World,
+        run_catching_panics, scenario::parse,
     },
 };
 use planted_command::PlantedArgs;
@@ -144,7 +145,11 @@ fn main() -> ExitCode {
         Some(Command::Covers { files }) => covers(&files),
         Some(Command::Failover(args)) => failover_command::run(&args),
         Some(Command::Show { seed, named_seed, profile }) => {
-            print(&source::with_verdict(generate(profile, seed.or(named_seed).expect("clap requires one of the two"))));
+            print(&source::with_verdict(generate(
+                &workloads::registry(),
+                profile,
+                seed.or(named_seed).expect("clap requires one of the two"),
+            )));
             Ok(EXIT_OK)
         }
         Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXIT_OK),
@@ -236,7 +241,7 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
     };
     let mut code = EXIT_OK;
     for (name, scenario) in scenarios {
-        let mut world = World::default();
+        let mut world = workloads::new_world();
         let outcome = run_catching_panics(&mut |scenario| world.run(scenario), &scenario);
         let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
         let mismatch = expectation_mismatch(&scenario, &outcome).or_else(ineffective_line);
@@ -276,7 +281,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
     let period = period.period()?;
     let (name, scenario) = seed.load(file)?;
     let outcome = if events {
-        let ((), outcome) = World::default().listen(&scenario, (), move |(), time, event| {
+        let ((), outcome) = workloads::new_world().listen(&scenario, (), move |(), time, event| {
             if period.as_ref().is_some_and(|period| !period.contains(&time.0)) {
                 return;
             }
@@ -287,7 +292,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
         print(&report::run(&name, &scenario, &outcome));
         outcome
     } else {
-        let story = narrate(&mut World::default(), &name, &scenario, period.clone());
+        let story = narrate(&mut workloads::new_world(), &name, &scenario, period.clone());
         let end = story.outcome.end_time.0;
         if period.is_some_and(|period| period.start > end) {
             return Err(format!("--from is later than the end of the run, which is at {}ms", end / 1_000_000));

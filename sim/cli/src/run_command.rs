@@ -8,6 +8,7 @@ use crate::{
     print, profile, progress_bar, read,
     report::{self, Summary},
     source::generated,
+    workloads,
 };
 use clap::Args;
 use indicatif::ProgressBar;
@@ -17,7 +18,6 @@ use iosdb_sim::{
         Profile, expectation_mismatch, first_ineffective_line, run_catching_panics,
         scenario::{Refinement, parse},
         sweep::{self, Campaign, ScenarioSource, Shard, Sweep},
-        world::{self, World},
     },
 };
 use std::{
@@ -141,7 +141,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         None => generated(args.profile, seed),
     };
     let scenario = args.with_refinement(scenario);
-    let outcome = run_catching_panics(&mut world::run, &scenario);
+    let outcome = run_catching_panics(&mut workloads::run, &scenario);
     // The arguments that select this run again: first for a subcommand such as `sim explain`, then for plain `sim`.
     let (arguments, run_arguments) = match (&args.scenario, args.profile) {
         (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
@@ -225,7 +225,7 @@ impl SweepProgress {
 /// seeds were run.
 fn run_sweep(sweep: &Sweep, progress: &SweepProgress, saver: &mut FailureSaver) -> Result<(Summary, bool), String> {
     let elapsed_before = progress.began.elapsed();
-    let campaign = sweep.run(&World::default, &|| progress.should_stop(), &|failed| {
+    let campaign = sweep.run(&workloads::new_world, &|| progress.should_stop(), &|failed| {
         progress.bar.inc(1);
         if failed {
             progress.failed.store(true, Ordering::Relaxed);
@@ -295,7 +295,8 @@ fn run_resumable(
 /// the digest of the run of the sweep's first seed.
 fn resume_header(sweep: &Sweep) -> String {
     let Sweep { source, seeds, shard, .. } = sweep;
-    let first_run = run_catching_panics(&mut world::run, &source.scenario(shard.seed(seeds, 0)));
+    let first_run =
+        run_catching_panics(&mut workloads::run, &source.scenario(&workloads::registry(), shard.seed(seeds, 0)));
     let source = match source {
         ScenarioSource::Generated(profile, Refinement::Off) => profile.name().to_string(),
         ScenarioSource::Generated(profile, setting) => format!("{}, refinement {}", profile.name(), setting.name()),

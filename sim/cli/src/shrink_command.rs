@@ -1,10 +1,10 @@
 //! `sim shrink`: reduces a failing scenario to the smallest one that fails in the same way.
 
-use crate::{failing::write, source::SeedArgs};
+use crate::{failing::write, source::SeedArgs, workloads};
 use clap::Args;
 use iosdb_sim::{
     Shrunk,
-    internals::{SHRINK_BUDGET_EVENTS, shrink, world::World},
+    internals::{SHRINK_BUDGET_EVENTS, shrink},
 };
 use std::path::PathBuf;
 
@@ -29,7 +29,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     if !scenario.is_handwritten() {
         crate::warn_if_unoptimized();
     }
-    let shrunk = shrink(&scenario, args.budget, &mut World::default())
+    let shrunk = shrink(&scenario, args.budget, &mut workloads::new_world())
         .ok_or_else(|| format!("{name} violates nothing: there is nothing to shrink"))?;
     eprint!("{}", describe(&shrunk));
     // A comment in the shrunk scenario (its "story") names the original file. The directory is left out, because it

@@ -1,14 +1,13 @@
 //! The scenario that a command works on. It is read from a file, or generated from a seed. If both a file and `--seed`
 //! are given, the file is read, and `--seed` replaces the seed in it.
 
-use crate::{profile, read};
+use crate::{profile, read, workloads};
 use clap::Args;
 use iosdb_sim::{
     Scenario,
     internals::{
         Profile, generate, run_catching_panics,
         scenario::{Expect, parse},
-        world,
     },
 };
 use std::{ops::Range, path::Path};
@@ -77,12 +76,12 @@ impl SeedArgs {
 
 /// The scenario of a seed, and its name for reports.
 pub fn generated(profile: Profile, seed: u64) -> (String, Scenario) {
-    (format!("{} seed {seed}", profile.of_seed(seed).name()), generate(profile, seed))
+    (format!("{} seed {seed}", profile.of_seed(seed).name()), generate(&workloads::registry(), profile, seed))
 }
 
 /// Runs a scenario, and returns its text with the `expect` line that a replay meets.
 pub fn with_verdict(scenario: Scenario) -> String {
-    let violation = run_catching_panics(&mut world::run, &scenario).violation;
+    let violation = run_catching_panics(&mut workloads::run, &scenario).violation;
     Scenario { expect: violation.map_or(Expect::Ok, |it| Expect::Violation(it.oracle)), ..scenario }.to_string()
 }
 

@@ -8,13 +8,20 @@
 use iosdb_sim::{
     Oracle, Scenario,
     internals::{
-        SHRINK_BUDGET_EVENTS, expectation_mismatch, first_ineffective_line, narrate, scenario::Expect, shrink, world,
+        SHRINK_BUDGET_EVENTS, expectation_mismatch, first_ineffective_line, narrate,
+        scenario::Expect,
+        shrink,
+        world::{World, workload::Registry},
     },
 };
 use std::{
     fs,
     path::{Path, PathBuf},
 };
+
+fn new_world() -> World {
+    World::new(Registry::default().with(&iosdb_sim_etcd::Etcd))
+}
 
 /// The scenario files in the folders of `scenarios/`, except `failing`, which is not committed.
 fn committed() -> Vec<PathBuf> {
@@ -47,7 +54,7 @@ fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
         });
         let differences: Vec<_> = failing.iter().zip(&twin).filter(|(one, other)| one != other).collect();
         assert_eq!((differences.len(), failing.len()), (1, twin.len()), "{}", file.display());
-        let world = &mut world::World::default();
+        let world = &mut new_world();
         let shrunk = shrink(&failing.join("\n").parse().unwrap(), SHRINK_BUDGET_EVENTS, world).unwrap();
         let story = narrate(world, "shrunk", &shrunk.scenario, None).text;
         assert!(story.contains(&format!("\n    {}\n", differences[0].0)), "the cause does not matter:\n{story}");
@@ -67,7 +74,7 @@ fn the_short_scenarios_of_the_reference_fail_when_their_claim_is_reversed() {
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         assert!(lines.len() < 10);
         assert!(include_str!("../../../docs/reference/scenarios.md").contains(&lines[1..].join("\n")));
-        let violation = world::run(&text.replace(claim, reversed).parse().unwrap()).violation.expect(claim);
+        let violation = new_world().run(&text.replace(claim, reversed).parse().unwrap()).violation.expect(claim);
         assert!(violation.oracle == Oracle::Assertion && violation.text.contains("is false"), "{violation}");
     }
 }
@@ -89,7 +96,7 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
             is_twin || text.lines().filter(|line| line.starts_with('#')).count() >= 3,
             "{name} lacks a description"
         );
-        let outcome = world::run(&scenario);
+        let outcome = new_world().run(&scenario);
         let mismatch = expectation_mismatch(&scenario, &outcome);
         mismatches.extend(
             mismatch.or_else(|| first_ineffective_line(&scenario, &outcome)).map(|why| format!("{name}: {why}")),

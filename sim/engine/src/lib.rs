@@ -45,16 +45,19 @@ pub use simulation::Simulation;
 pub use subject::{Applied, News, Random, Request};
 pub use sweep::FailedRun;
 
-/// Internals for the `sim` binary. They are not part of the stable API.
+/// Internals for the `sim` binary and for workloads in other crates. They are not part of the stable API.
 #[doc(hidden)]
 pub mod internals {
     pub mod choice {
-        pub use crate::choice::mix;
+        pub use crate::choice::{Stream, mix};
     }
     pub mod coverage {
         pub use crate::coverage::{
             LIFETIMES, Mark, all,
+            etcd_methods::ETCD_METHODS,
             features::{SENSELESS_PAIRS, pair_names},
+            lowered::GATEWAY_PREFIX,
+            sometimes,
         };
     }
     pub mod diagram {
@@ -63,14 +66,26 @@ pub mod internals {
             model::{Counts, Diagram},
         };
     }
+    pub mod oracles {
+        pub use crate::oracles::{Event, Kind, Verdict, WorkloadState, callers, claims, fixture, leaks, view};
+    }
     pub mod scenario {
-        pub use crate::scenario::{Expect, Refinement, parse};
+        pub use crate::scenario::{
+            ClaimKind, EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, MessageKind, Refinement,
+            Retention, check, event, parse,
+        };
+    }
+    pub mod store_model {
+        pub use crate::store_model::{ALARM_MEMBERS, Change, KeyGroup};
     }
     pub mod sweep {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, failure};
     }
+    pub mod words {
+        pub use crate::words::{brief, cited};
+    }
     pub mod world {
-        pub use crate::world::{Moment, World, run};
+        pub use crate::world::{Moment, Phase, World, client, event_queue, network, trace_event, users, workload};
     }
     pub use crate::{
         failover::FailoverTimes,
@@ -78,6 +93,7 @@ pub mod internals {
         guard::run_catching_panics,
         oracles::ghost::refinement::action_names,
         outcome::{CounterKind, MessageCounts, StepCounts, expectation_mismatch, first_ineffective_line},
+        rate::limits_resources,
         shrink::{Runner, SHRINK_BUDGET_EVENTS, shrink},
         story::narrate,
     };

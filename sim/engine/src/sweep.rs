@@ -12,7 +12,7 @@ use crate::{
     outcome::{Counters, MessageCounts, Outcome, StepCounts},
     scenario::{Expect, Refinement, Scenario},
     shrink::Runner,
-    world::determinism,
+    world::{determinism, workload::Registry},
 };
 use std::{
     ops::Range,
@@ -135,14 +135,14 @@ pub enum ScenarioSource {
 }
 
 impl ScenarioSource {
-    pub fn scenario(&self, seed: u64) -> Scenario {
+    pub fn scenario(&self, registry: &Registry, seed: u64) -> Scenario {
         match self {
             ScenarioSource::Generated(profile, refinement) => {
-                Scenario { refinement: *refinement, ..generate(*profile, seed) }
+                Scenario { refinement: *refinement, ..generate(registry, *profile, seed) }
             }
             ScenarioSource::Fixed(scenario) => Scenario { seed, ..Scenario::clone(scenario) },
             ScenarioSource::Service { old_version, version } => {
-                with_operator(&generate(Profile::Service, seed), *old_version, *version)
+                with_operator(&generate(registry, Profile::Service, seed), *old_version, *version)
             }
         }
     }
@@ -224,7 +224,7 @@ impl Sweep {
         seed: u64,
         campaign: &mut Campaign,
     ) -> bool {
-        let scenario = self.source.scenario(seed);
+        let scenario = self.source.scenario(&runner.registry(), seed);
         let outcome = runner.run(&scenario);
         campaign.add(seed, &outcome);
         let rerun = Chooser::new(seed).chance(RERUN_PER_MILLION, Stream::Sample, &[]);

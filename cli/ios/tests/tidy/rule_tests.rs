@@ -89,7 +89,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let recipe = "## Recipes\n| an item | `core/node/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
-    let cases: [(rules::Rule, &str, &str, &str); 54] = [
+    let cases: [(rules::Rule, &str, &str, &str); 55] = [
         (rules::headers, "sim/cli/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/cli/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/cli/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -137,6 +137,7 @@ fn every_rule_fires() {
         (rules::dependency_graph, "runtime/server/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
         (rules::dependency_graph, "ARCHITECTURE.md", "iosdb-core -> sim\n", "shows `iosdb-core -> sim`, which differs"),
         (rules::engine_without_the_service, "runtime/embed/Cargo.toml", &embed, "iosdb-embed -> iosdb-store"),
+        (rules::simulator_without_http, "sim/engine/Cargo.toml", &manifest("iosdb-sim", &["h2"]), "iosdb-sim -> h2"),
         (
             layout::nested_crates,
             "core/Cargo.toml",

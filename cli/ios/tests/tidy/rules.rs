@@ -9,12 +9,12 @@ use crate::{
     pages::{anchors, listed_pages, recipes, referenced_files},
     tree::Tree,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 28] = [
+pub const ALL: [Rule; 29] = [
     headers,
     terse_comments,
     leftovers,
@@ -28,6 +28,7 @@ pub const ALL: [Rule; 28] = [
     manifests,
     dependency_graph,
     engine_without_the_service,
+    simulator_without_http,
     nested_crates,
     foreign_source_files,
     dependencies_of_core,
@@ -298,21 +299,50 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
 
 /// A program that embeds the engine compiles neither the store nor the gateway, not even through a feature.
 pub fn engine_without_the_service(tree: &Tree) -> Vec<String> {
-    let (members, mut problems, mut seen) = (members(tree), Vec::new(), BTreeSet::new());
-    let mut chains = vec![vec!["iosdb-embed"]];
+    let chains = dependency_chains(tree, "iosdb-embed", &["iosdb-store", "iosdb-gateway"]);
+    chains.iter().map(|chain| format!("the engine depends on the service: {chain}")).collect()
+}
+
+/// Someone who simulates their own service compiles neither HTTP nor protobuf. Only `iosdb-sim-etcd` needs them.
+pub fn simulator_without_http(tree: &Tree) -> Vec<String> {
+    let chains = dependency_chains(tree, "iosdb-sim", &["h2", "hyper", "prost"]);
+    chains.iter().map(|chain| format!("the simulator's library depends on HTTP or protobuf: {chain}")).collect()
+}
+
+/// The chains of dependencies that lead from `root` to one of `targets`. The dependencies of tests do not count.
+fn dependency_chains(tree: &Tree, root: &str, targets: &[&str]) -> Vec<String> {
+    let mut graph = locked_dependencies(tree);
+    for (name, manifest) in members(tree) {
+        let tables = ["dependencies", "build-dependencies"].map(|kind| manifest.get(kind)?.as_table());
+        graph.insert(name, tables.into_iter().flatten().flat_map(|table| table.keys().cloned()).collect());
+    }
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut chains = vec![vec![root]];
     while let Some(chain) = chains.pop() {
         let last = chain[chain.len() - 1];
-        if ["iosdb-store", "iosdb-gateway"].contains(&last) {
-            problems.push(format!("the engine depends on the service: {}", chain.join(" -> ")));
-        } else if let Some((_, manifest)) = members.iter().find(|(name, _)| name == last).filter(|_| seen.insert(last))
-        {
-            let tables = ["dependencies", "build-dependencies"].map(|kind| manifest.get(kind)?.as_table());
-            chains.extend(
-                tables.into_iter().flatten().flatten().map(|(name, _)| [&chain[..], &[name.as_str()]].concat()),
-            );
+        if targets.contains(&last) {
+            found.push(chain.join(" -> "));
+        } else if seen.insert(last) {
+            chains.extend(graph.get(last).into_iter().flatten().map(|name| [&chain[..], &[name.as_str()]].concat()));
         }
     }
-    problems
+    found
+}
+
+/// The dependencies of each package in `Cargo.lock`, over all of its versions.
+fn locked_dependencies(tree: &Tree) -> BTreeMap<String, Vec<String>> {
+    let mut graph: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let Some(text) = tree.files.get("Cargo.lock") else { return graph };
+    let lock: toml::Table = text.parse().expect("Cargo.lock is valid");
+    for package in lock["package"].as_array().expect("Cargo.lock lists packages") {
+        let name = package["name"].as_str().expect("a package has a name");
+        let entries = package.get("dependencies").and_then(toml::Value::as_array).into_iter().flatten();
+        // An entry is a name, followed by a version if the package has several.
+        let names = entries.filter_map(|entry| entry.as_str()?.split(' ').next());
+        graph.entry(name.to_owned()).or_default().extend(names.map(str::to_owned));
+    }
+    graph
 }
 
 /// Whether the layering allows `from` to depend on `to`. For example, the client never depends on the server, and the
@@ -329,9 +359,10 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-admin" => &["core", "net", "engine-client", "server", "config"],
         "iosdb-store-server" => &["core", "store", "net", "gateway", "server", "config"],
         "iosdb-backup" => &["core", "store", "net", "gateway", "client", "server", "config", "admin"],
-        "iosdb-sim" => &["core", "store", "checker", "gateway", "proof", "typed"],
+        "iosdb-sim" => &["core", "store", "checker", "proof", "typed"],
+        "iosdb-sim-etcd" => &["core", "store", "checker", "gateway", "sim"],
         "sim" if to == "chromium" => return true,
-        "sim" => &["core", "store", "checker", "sim"],
+        "sim" => &["core", "store", "checker", "sim", "sim-etcd"],
         // Programs and tests may use every library.
         _ => return true,
     };

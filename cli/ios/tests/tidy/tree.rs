@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, fs, path::Path};
 /// The text of each file, keyed by its `/`-separated path relative to the root.
 #[derive(Clone, Default)]
 pub struct Tree {
-    /// Rust, Markdown and TOML files, scenarios, `.txt` files (such as golden scripts) and `.ci/run` are stored with
-    /// their text. All other files are stored as empty strings.
+    /// Rust, Markdown and TOML files, scenarios, `.txt` files (such as golden scripts), `.ci/run` and `Cargo.lock` are
+    /// stored with their text. All other files are stored as empty strings.
     pub files: BTreeMap<String, String>,
 }
 
@@ -32,8 +32,8 @@ impl Tree {
                     self.read(&entry.path(), &format!("{path}/"));
                 }
             } else {
-                let text = if is_handwritten(&path) { fs::read_to_string(entry.path()) } else { Ok(String::new()) };
-                self.files.insert(path, text.expect("handwritten files are text"));
+                let text = if is_read(&path) { fs::read_to_string(entry.path()) } else { Ok(String::new()) };
+                self.files.insert(path, text.expect("these files are text"));
             }
         }
     }
@@ -52,6 +52,7 @@ impl Tree {
     }
 }
 
-fn is_handwritten(path: &str) -> bool {
-    [".rs", ".md", ".toml", ".ios", ".txt"].iter().any(|suffix| path.ends_with(suffix)) || path == ".ci/run"
+fn is_read(path: &str) -> bool {
+    [".rs", ".md", ".toml", ".ios", ".txt"].iter().any(|suffix| path.ends_with(suffix))
+        || [".ci/run", "Cargo.lock"].contains(&path)
 }

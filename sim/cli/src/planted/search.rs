@@ -4,6 +4,7 @@ use super::{Spec, read, spec::FAILOVER};
 use crate::{
     failover_command::{FIGURES_FILE, compare},
     report::Summary,
+    workloads,
 };
 use iosdb_sim::{
     Oracle,
@@ -11,7 +12,6 @@ use iosdb_sim::{
         Profile,
         scenario::Refinement,
         sweep::{Shard, Sweep},
-        world::World,
     },
 };
 use std::{
@@ -184,7 +184,7 @@ fn seconds_of_children(times: &str) -> Option<f64> {
 fn digest_without_bug(profile: Profile, seeds: Range<u64>) -> String {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let sweep = Sweep { source: profile.into(), seeds, shard: Shard::WHOLE, jobs };
-    format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
+    format!("{:016x}", sweep.run(&workloads::new_world, &|| false, &|_| {}).digest)
 }
 
 impl Trial {

@@ -2,10 +2,10 @@
 //! without it. A witness is *blind* once it passes with the bug, usually because the timing of the code has changed.
 
 use super::{Simulator, read};
-use crate::failing::write;
+use crate::{failing::write, workloads};
 use iosdb_sim::{
     Scenario,
-    internals::{expectation_mismatch, first_ineffective_line, run_catching_panics, scenario::Expect, world},
+    internals::{expectation_mismatch, first_ineffective_line, run_catching_panics, scenario::Expect},
 };
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ pub fn scenario_files(root: &Path) -> Result<BTreeMap<String, PathBuf>, String> 
 
 /// Why the scenario does not pass in this process, which has no planted bug.
 fn problem_without_bug(scenario: &Scenario) -> Option<String> {
-    let outcome = run_catching_panics(&mut world::run, scenario);
+    let outcome = run_catching_panics(&mut workloads::run, scenario);
     expectation_mismatch(scenario, &outcome).or_else(|| first_ineffective_line(scenario, &outcome))
 }
 

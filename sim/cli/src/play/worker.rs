@@ -1,5 +1,6 @@
 //! Runs each scenario in a process of its own, so that the kernel stops one that takes too much time or memory.
 
+use crate::workloads;
 use clap::{Args, ValueEnum, value_parser};
 use iosdb_sim::{
     ParseError, Scenario,
@@ -7,7 +8,6 @@ use iosdb_sim::{
         SHRINK_BUDGET_EVENTS,
         diagram::{Window, diagram},
         shrink,
-        world::World,
     },
 };
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
@@ -112,7 +112,7 @@ pub fn work(job: Job, from: u64, limits: Limits) -> io::Result<String> {
         Ok(scenario) => scenario,
         Err(ParseError { line, message }) => return Ok(json!({"error": message, "line": line}).to_string()),
     };
-    let world = &mut World::default();
+    let world = &mut workloads::new_world();
     if job == Job::Run {
         let window = Window { from, ..Window::default() };
         return Ok(serde_json::to_string(&diagram(world, "", &text, &scenario, window).0)?);

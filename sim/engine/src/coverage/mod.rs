@@ -15,6 +15,7 @@
 //! In the descriptions below, the *stable members* are those whose faults end (they are *healed*), and which must then
 //! make progress. A *claim* is a client's hold on a lock, on a permit of a semaphore, or on leadership in an election.
 
+pub mod etcd_methods;
 pub(crate) mod features;
 mod kinds;
 pub(crate) mod limits;
@@ -22,8 +23,8 @@ pub(crate) mod lowered;
 mod store;
 
 use crate::scenario::Scenario;
+use etcd_methods::ETCD_METHODS;
 use iosdb_core::message::{Body, ClientRequest};
-use iosdb_gateway::METHODS;
 use kinds::Kind;
 
 macro_rules! marks {
@@ -274,31 +275,30 @@ pub const LIFETIMES: [Mark; 7] = [
 ];
 
 /// Marks a situation as reached if the condition holds.
-macro_rules! sometimes {
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __sometimes {
     ($outcome:expr, $mark:ident, $condition:expr) => {{
         let covered: bool = $condition;
         if covered {
-            $outcome.marks.insert($crate::coverage::Mark::$mark);
+            $outcome.marks.insert($crate::internals::coverage::Mark::$mark);
         }
     }};
 }
-pub(crate) use sometimes;
+pub use __sometimes as sometimes;
 
-/// The number of etcd methods that are goals. The last three in the gateway's table need the surveys of a real driver.
-const CALLED_METHODS: usize = METHODS.len() - 3;
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = Mark::ALL.len();
-const FIRST_KIND: usize = FIRST_METHOD + CALLED_METHODS;
+const FIRST_KIND: usize = FIRST_METHOD + ETCD_METHODS.len();
 const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
 const FIRST_LOWERED: usize = FIRST_LIMIT + limits::COUNT;
 
 /// The name and description of each coverage goal.
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
     let marks = Mark::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
-    let marks = marks.chain(
-        METHODS[..CALLED_METHODS].iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")),
-    );
+    let marks =
+        marks.chain(ETCD_METHODS.iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")));
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
     let lowered = lowered::LOWERED.iter().map(|limit| (format!("limit_reached:{}", limit.key), "a limit of the code"));
     marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting"))).chain(lowered)
@@ -331,7 +331,7 @@ impl Coverage {
     /// Records that the gateway has answered a call of the etcd method at `path`.
     pub fn record_method(&mut self, path: &str) {
         self.insert(Mark::EtcdAnswered);
-        self.set(FIRST_METHOD + METHODS.iter().position(|other| *other == path).expect("the method is served"));
+        self.set(FIRST_METHOD + ETCD_METHODS.iter().position(|other| *other == path).expect("the method is served"));
     }
 
     /// Records that the run has reached a limit of the code. `key` is the limit's name in a scenario.

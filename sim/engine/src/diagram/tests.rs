@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use crate::{
-    generator::{Profile, generate},
+    generator::{Profile, tests::runnable},
     world::trace_event::TraceEvent,
 };
 
@@ -33,7 +33,7 @@ fn diagram_of(text: &str, window: Window) -> Diagram {
 #[test]
 fn every_message_is_delivered_lost_or_in_flight() {
     for seed in 0..8 {
-        let scenario = generate(Profile::Service, seed);
+        let scenario = runnable(Profile::Service, seed);
         let (counts, outcome) = World::default().listen(&scenario, [0; 3], |counts, _, event| match event {
             TraceEvent::Sent { .. } => counts[0] += 1,
             TraceEvent::Delivered { .. } => counts[1] += 1,

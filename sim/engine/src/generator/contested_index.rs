@@ -6,13 +6,13 @@
 //! next leader proposes at the index. The generator then adds faults that isolate this leader right after its proposal
 //! and delay its `Accept` messages. Up to that proposal, the next dry run is identical to the previous one.
 
-use super::draw::Draw;
+use super::{draw::Draw, dry_run::moments};
 use crate::{
     scenario::{
         Action, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target, Trigger,
         faults::Isolate,
     },
-    world::{Moment, World},
+    world::{Moment, workload::Registry},
 };
 use iosdb_core::{Span, View};
 
@@ -22,18 +22,17 @@ const LEADERS: u64 = 3;
 const TAIL_TIMEOUTS: u64 = 8;
 
 /// Adds the faults that interrupt the leaders. Stops early if the next leader does not propose at the index in time.
-pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout;
     if scenario.cluster.nodes < 3 {
         return;
     }
-    let mut world = World::default();
     let mut last_interrupted: Option<Moment> = None;
     for _ in 0..LEADERS {
         let mut dry_run = scenario.clone();
         dry_run.run = last_interrupted
             .map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
-        let moments = world.moments(&dry_run);
+        let moments = moments(registry, &dry_run);
         let proposals = moments.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
         let next = match last_interrupted {
             None => Some(proposals.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(|all| **draw.pick(&all)),
@@ -90,6 +89,8 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn late_message_arrives_after_three_views() {
-        check_situations(contested_index, &[(Mark::LateAfterThreeViews, 12)]);
+        let add_faults =
+            |draw: &mut Draw, scenario: &mut Scenario| contested_index(&Registry::default(), draw, scenario);
+        check_situations(add_faults, &[(Mark::LateAfterThreeViews, 12)]);
     }
 }

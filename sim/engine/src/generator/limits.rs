@@ -134,7 +134,9 @@ mod tests {
     #[ignore = "nightly"]
     fn seeds_cover_limits_of_all_numeric_settings() {
         let mut runs = [0; COUNT];
-        (0..6000).for_each(|seed| covered(&generate(Profile::Service, seed)).for_each(|limit| runs[limit] += 1));
+        (0..6000).for_each(|seed| {
+            covered(&generate(&Default::default(), Profile::Service, seed)).for_each(|limit| runs[limit] += 1)
+        });
         // The largest cluster is costly, so only one seed in 400 has it.
         let runs_min = |name: &str| if name == format!("nodes={NODES_MAX}") { 7 } else { 21 };
         let rare: Vec<(String, i32)> = names().zip(runs).filter(|(name, runs)| *runs < runs_min(name)).collect();

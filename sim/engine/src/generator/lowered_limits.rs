@@ -6,7 +6,8 @@ use super::{combinations::add, draw::Draw, rare};
 use crate::{
     coverage::lowered::{Cost, GATEWAY_PREFIX, LOWERED},
     scenario::{
-        Action, ClientId, Cluster, Command, Delivery, Endpoint, Order, Override, Percent, Scenario, Target,
+        Action, ClientId, Cluster, Command, Delivery, Endpoint, GatewayLimits, Order, Override, Percent, Scenario,
+        Target,
         faults::{CloseClient, CrashClient, Inspect, Isolate, Partition, Pause, PauseClient, Sides},
         fields::Record,
     },
@@ -101,7 +102,7 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
         // A revision is fragmented only if its events exceed both `reply_bytes` and `watch_response_bytes`.
         limits.watch_response_bytes = limits.watch_response_bytes.min(store_limits.reply_bytes);
     }
-    let default = iosdb_gateway::Limits::default();
+    let default = GatewayLimits::default();
     if gateway_limits.session_requests_max < default.session_requests_max {
         // Each session needs keep-alives, and a scenario's timeouts leave time to keep only a few sessions alive.
         gateway_limits.sessions_max = gateway_limits.sessions_max.min(3);

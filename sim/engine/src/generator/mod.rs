@@ -16,6 +16,7 @@ mod contested_index;
 mod corpus;
 mod faults;
 mod draw;
+pub(crate) mod dry_run;
 mod durations;
 mod handovers;
 mod lifecycle;
@@ -39,7 +40,10 @@ pub(crate) mod upgrades;
 mod users;
 mod zones;
 
-use crate::scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload};
+use crate::{
+    scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload},
+    world::workload::Registry,
+};
 use changes::changes;
 use cluster::{clocks, cluster, disk, has_shipped_modes, links, pipeline, workload};
 use contested_index::contested_index;
@@ -73,9 +77,10 @@ const ROLES_ONE_IN: u64 = 4;
 /// During an election, a client with the shipped backoff causes more events than all members.
 const SLOW_BACKOFF: Span = Span::millis(50);
 
-pub fn generate(profile: Profile, seed: u64) -> Scenario {
+/// The scenario of a seed. It depends on `registry`, because some faults are aimed at the events of a dry run.
+pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let profile = profile.of_seed(seed);
-    let mut scenario = without_roles(profile, seed);
+    let mut scenario = without_roles(registry, profile, seed);
     let roles_draw = &mut Draw::substream(seed, Substream::Roles);
     let is_ordinary = profile == Profile::Protocol || profile == Profile::Service && !is_variation(seed);
     if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
@@ -88,13 +93,13 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     Scenario { is_generated: true, ..scenario }
 }
 
-fn without_roles(profile: Profile, seed: u64) -> Scenario {
+fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     match profile {
-        Profile::Sites => sites(&mut draw, seed),
-        Profile::Mixed => without_roles(profile.of_seed(seed), seed),
+        Profile::Sites => sites(registry, &mut draw, seed),
+        Profile::Mixed => without_roles(registry, profile.of_seed(seed), seed),
         Profile::Protocol => {
-            let mut scenario = protocol::protocol(&mut draw, seed);
+            let mut scenario = protocol::protocol(registry, &mut draw, seed);
             scenario.cluster.is_varied = is_varied(seed);
             scenario
         }
@@ -106,16 +111,16 @@ fn without_roles(profile: Profile, seed: u64) -> Scenario {
         Profile::Long => long::long(&mut draw, seed),
         Profile::Slow => slow::slow_cluster(&mut draw, seed),
         Profile::Service => {
-            let scenario = swarm_or_overload(&mut draw, seed, false);
+            let scenario = swarm_or_overload(registry, &mut draw, seed, false);
             Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(3), ..scenario }
         }
-        Profile::Failover => protocol::timed_failovers(&mut draw, seed),
+        Profile::Failover => protocol::timed_failovers(registry, &mut draw, seed),
         Profile::Beyond => {
-            let mut scenario = swarm_or_overload(&mut draw, seed, false);
+            let mut scenario = swarm_or_overload(registry, &mut draw, seed, false);
             exceed_fault_budget(&mut draw, &mut scenario);
             scenario
         }
-        Profile::Overload => swarm_or_overload(&mut draw, seed, true),
+        Profile::Overload => swarm_or_overload(registry, &mut draw, seed, true),
         Profile::Calm => {
             let cluster = cluster(&mut draw, seed);
             let run = Scenario::default().run;
@@ -138,10 +143,10 @@ fn without_roles(profile: Profile, seed: u64) -> Scenario {
 }
 
 /// The profile `sites`, before it gets its roles. The best role must lead only after a calm stretch, so many have one.
-fn sites(draw: &mut Draw, seed: u64) -> Scenario {
+fn sites(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
     let is_service = draw.one_in(profile::SERVICE_ONE_IN);
-    let service = is_service.then(|| swarm_or_overload(draw, seed, false)).filter(roles::allows_roles);
-    let scenario = service.unwrap_or_else(|| protocol::protocol(draw, seed));
+    let service = is_service.then(|| swarm_or_overload(registry, draw, seed, false)).filter(roles::allows_roles);
+    let scenario = service.unwrap_or_else(|| protocol::protocol(registry, draw, seed));
     Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(3), ..scenario }
 }
 
@@ -156,12 +161,12 @@ fn allows_calm_stretch(scenario: &Scenario) -> bool {
         && scenario.cluster.reach == Reach::All
 }
 
-fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
+fn swarm_or_overload(registry: &Registry, draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     let mut substream = Draw::substream(seed, Substream::Overload);
     let has_load = substream.one_in(OVERLOAD_ONE_IN) || needs_load;
     // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
     let is_overloaded = has_load && substream.range(1, 6) <= if needs_load { 4 } else { 2 };
-    let mut scenario = if is_overloaded { overloaded(draw, seed) } else { swarm(draw, seed) };
+    let mut scenario = if is_overloaded { overloaded(draw, seed) } else { swarm(registry, draw, seed) };
     let limits_draw = &mut Draw::substream(seed, Substream::LoweredLimits);
     if !is_overloaded && has_default_settings(seed) {
         // Boundary values and targeted faults have changed some.
@@ -254,7 +259,7 @@ pub(crate) struct FaultKinds {
     pub queues: bool,
 }
 
-fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
+fn swarm(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
     let calm = draw.one_in(16);
     let has_lease = draws_lease(draw, seed) && !has_default_settings(seed);
     let kinds = fault_kinds(draw, if calm { Eighths::NONE } else { Eighths::SERVICE }, has_lease);
@@ -282,7 +287,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     if draw.coin() {
         cluster.client_backoff = SLOW_BACKOFF;
     }
-    add_faults(draw, &kinds, &mut scenario);
+    add_faults(registry, draw, &kinds, &mut scenario);
     scenario
 }
 
@@ -303,7 +308,7 @@ fn draw_machines(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
 }
 
 /// Plans the faults and the changes of the configuration, and fits the timeouts to them.
-fn add_faults(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+fn add_faults(registry: &Registry, draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     let (seed, calm) = (scenario.seed, kinds.calm);
     plan(draw, kinds, scenario);
     extend_timeouts(scenario, kinds.slow || kinds.order);
@@ -320,12 +325,12 @@ fn add_faults(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     short_queues(draw, kinds, scenario);
     limits::keep_snapshots_short(scenario);
     match draw.range(0, 15) {
-        0 if !calm => faults_at_points(draw, scenario),
+        0 if !calm => faults_at_points(registry, draw, scenario),
         1 | 2 if !calm => late_replies(draw, scenario),
         _ => {}
     }
     if !calm {
-        targeted_faults(&mut substream, seed, scenario);
+        targeted_faults(registry, &mut substream, seed, scenario);
     }
     if scenario.order != Order::Independent {
         // The `order` directive delays messages for the whole run, so heartbeats alone would fill a tiny queue.
@@ -391,15 +396,15 @@ fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
 
 /// Faults that together produce a specific situation. Each kind is drawn from a separate sequence. The rare faults are
 /// added after the others, because some of them exclude other faults.
-fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
+fn targeted_faults(registry: &Registry, rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
-        (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
-        (Substream::Handovers, 8, handovers),
-        (Substream::ContestedIndex, 40, contested_index),
-        (Substream::Gap, 16, gap),
-        (Substream::SplitQuorum, 2, split_quorums::split_quorum),
-        (Substream::SlowPeriod, 20, slow::add_slow_period),
-        (Substream::Buggify, 6, buggify::buggify),
+        (Substream::Repairs, 12, &repairs as &dyn Fn(&mut Draw, &mut Scenario)),
+        (Substream::Handovers, 8, &handovers),
+        (Substream::ContestedIndex, 40, &|draw, scenario| contested_index(registry, draw, scenario)),
+        (Substream::Gap, 16, &gap),
+        (Substream::SplitQuorum, 2, &split_quorums::split_quorum),
+        (Substream::SlowPeriod, 20, &slow::add_slow_period),
+        (Substream::Buggify, 6, &buggify::buggify),
     ] {
         let mut draw = Draw::substream(seed, substream);
         if draw.one_in(one_in) {
@@ -473,7 +478,7 @@ fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::*;
+    use super::{dry_run::without_unregistered, *};
     use crate::{
         coverage::{
             CoverageCounts, Mark,
@@ -483,10 +488,18 @@ pub(super) mod tests {
         scenario::{Line, check, fields::Record},
     };
 
+    /// The scenario of a seed without its etcd clients, which only the tests of `iosdb-sim-etcd` can run.
+    pub(crate) fn runnable(profile: Profile, seed: u64) -> Scenario {
+        let registry = &Registry::default();
+        without_unregistered(registry, generate(registry, profile, seed))
+    }
+
     /// A scenario to which a test adds faults. Some faults bring reads whose clients expect whole replies. So the
     /// generator shortens replies only after it has added all faults, and this function takes that back.
     pub(super) fn with_whole_replies(seed: u64) -> Scenario {
-        let mut scenario = Scenario { is_generated: true, ..without_roles(Profile::Service, seed) };
+        let registry = &Registry::default();
+        let generated = without_unregistered(registry, without_roles(registry, Profile::Service, seed));
+        let mut scenario = Scenario { is_generated: true, ..generated };
         for limit in LOWERED.iter().filter(|limit| matches!(limit.cost, Cost::ShortReplies)) {
             let default = Cluster::default().get(limit.key).unwrap();
             scenario.cluster.set(limit.key, &default).unwrap().unwrap();
@@ -531,14 +544,16 @@ pub(super) mod tests {
 
     #[test]
     fn most_seeds_have_the_shipped_modes() {
-        let shipped = (0..200).filter(|seed| generate(Profile::Mixed, *seed).cluster.has_shipped_modes()).count();
+        let shipped = (0..200)
+            .filter(|seed| generate(&Registry::default(), Profile::Mixed, *seed).cluster.has_shipped_modes())
+            .count();
         assert!(shipped > 100, "{shipped} of 200");
     }
 
     fn check_generated(seeds: u64) {
         for &(profile, ..) in Profile::ALL {
             for seed in 0..seeds {
-                let scenario = generate(profile, seed);
+                let scenario = generate(&Registry::default(), profile, seed);
                 assert_eq!(check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
                 let disconnects =
                     |line: &Line| matches!(line.action, Action::Crash(_) | Action::CrashAll(_) | Action::Isolate(_));
@@ -546,7 +561,7 @@ pub(super) mod tests {
                 assert!(!has_disconnect || !rare::has_long_timeouts(&scenario), "seed {seed}:\n{scenario}");
                 let text = scenario.to_string();
                 assert_eq!(text.parse(), Ok(scenario.clone()), "seed {seed}:\n{text}");
-                assert_eq!(generate(profile, seed), scenario);
+                assert_eq!(generate(&Registry::default(), profile, seed), scenario);
             }
         }
     }
@@ -558,8 +573,9 @@ pub(super) mod tests {
         let mut world = crate::world::World::default();
         for seed in 0..40 {
             let draw = &mut Draw::new(seed);
-            let mut scenario = swarm(draw, seed);
-            faults_at_points(draw, &mut scenario);
+            let registry = &Registry::default();
+            let mut scenario = without_unregistered(registry, swarm(registry, draw, seed));
+            faults_at_points(registry, draw, &mut scenario);
             assert!(world.run(&scenario).fired.contains(&true), "at least the first fault fires: {scenario}");
         }
     }
@@ -569,7 +585,7 @@ pub(super) mod tests {
     fn a_third_of_all_seeds_commit_one_to_three_changes() {
         const SEEDS: u64 = 600;
         let mut world = crate::world::World::default();
-        let changes = |seed| world.run(&generate(Profile::Service, seed)).counters.get(Counter::ChangesCommitted);
+        let changes = |seed| world.run(&runnable(Profile::Service, seed)).counters.get(Counter::ChangesCommitted);
         let runs = (0..SEEDS).map(changes).filter(|changes| (1..=3).contains(changes)).count() as u64;
         assert!(runs * 3 >= SEEDS, "{runs} of {SEEDS}");
     }
@@ -577,7 +593,7 @@ pub(super) mod tests {
     #[test]
     #[ignore = "nightly"]
     fn the_beyond_profile_wipes_disks_and_does_not_require_liveness() {
-        let scenarios: Vec<Scenario> = (0..100).map(|seed| generate(Profile::Beyond, seed)).collect();
+        let scenarios: Vec<Scenario> = (0..100).map(|seed| runnable(Profile::Beyond, seed)).collect();
         let wipes = |scenario: &Scenario| scenario.plan.iter().any(|line| matches!(line.action, Action::WipeDisk(_)));
         assert!(scenarios.iter().any(wipes) && scenarios.iter().any(|scenario| !wipes(scenario)));
         assert!(
@@ -717,7 +733,8 @@ pub(super) mod tests {
     #[test]
     #[ignore = "nightly"]
     fn seeds_cover_all_sizes_quorum_systems_and_actions() {
-        let scenarios: Vec<Scenario> = (0..500).map(|seed| generate(Profile::Service, seed)).collect();
+        let scenarios: Vec<Scenario> =
+            (0..500).map(|seed| generate(&Registry::default(), Profile::Service, seed)).collect();
         for nodes in 1..=7 {
             assert!(scenarios.iter().any(|scenario| scenario.cluster.nodes == nodes), "{nodes} nodes");
         }

@@ -6,13 +6,13 @@
 //! with n points, a fault hits the right one with probability 1/n, as in probabilistic concurrency testing (PCT,
 //! Burckhardt et al. 2010). The final run is identical to the dry run up to the earliest drawn point.
 
-use super::draw::Draw;
+use super::{draw::Draw, dry_run};
 use crate::{
     scenario::{
         Action, Condition, Line, NodeSelector, Scenario, Target, Trigger,
         faults::{Crash, Isolate, Pause, Power},
     },
-    world::{Moment, World},
+    world::{Moment, workload::Registry},
 };
 use iosdb_core::Span;
 
@@ -20,9 +20,9 @@ use iosdb_core::Span;
 const POINTS_MAX: u64 = 4;
 
 /// Replaces the plan by faults at a few points of a dry run.
-pub(super) fn faults_at_points(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn faults_at_points(registry: &Registry, draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.clear();
-    let moments = World::default().moments(scenario);
+    let moments = dry_run::moments(registry, scenario);
     if !moments.is_empty() {
         for _ in 0..draw.range(1, POINTS_MAX) {
             let line = fault_at_point(draw, scenario, &moments);

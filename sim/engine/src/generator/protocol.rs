@@ -9,13 +9,16 @@ use super::{
     draw::Draw,
     draw_machines, draws_lease, fault_kinds,
 };
-use crate::scenario::{Cluster, Scenario, Workload};
+use crate::{
+    scenario::{Cluster, Scenario, Workload},
+    world::workload::Registry,
+};
 use iosdb_core::Span;
 
 /// The messages of a cluster grow with the square of its size. Larger ones are left to the profile `service`.
 const NODES_MAX: u8 = 5;
 
-pub(super) fn protocol(draw: &mut Draw, seed: u64) -> Scenario {
+pub(super) fn protocol(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
     let has_lease = draws_lease(draw, seed);
     let kinds = fault_kinds(draw, Eighths::PROTOCOL, has_lease);
     let mut cluster =
@@ -38,13 +41,13 @@ pub(super) fn protocol(draw: &mut Draw, seed: u64) -> Scenario {
     if draw.range(1, 5) <= 3 {
         pipeline(draw, &mut scenario);
     }
-    add_faults(draw, &kinds, &mut scenario);
+    add_faults(registry, draw, &kinds, &mut scenario);
     Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(32), ..scenario }
 }
 
 /// The profile `failover`.
-pub(super) fn timed_failovers(draw: &mut Draw, seed: u64) -> Scenario {
-    let mut scenario = protocol(draw, seed);
+pub(super) fn timed_failovers(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
+    let mut scenario = protocol(registry, draw, seed);
     scenario.cluster.client_backoff = Cluster::default().client_backoff;
     Scenario { has_calm_stretch: allows_calm_stretch(&scenario), ..scenario }
 }

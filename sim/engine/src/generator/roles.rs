@@ -124,6 +124,6 @@ mod tests {
 
     #[test]
     fn every_seed_of_sites_has_roles() {
-        assert!((0..300).all(|seed| !generate(Profile::Sites, seed).cluster.roles.is_empty()));
+        assert!((0..300).all(|seed| !generate(&Default::default(), Profile::Sites, seed).cluster.roles.is_empty()));
     }
 }

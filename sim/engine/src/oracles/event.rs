@@ -5,7 +5,6 @@ use super::{
     archive::{Archive, ArchiveEvent},
     availability::Availability,
     claims::ClaimLog,
-    etcd,
     health::Injected,
     message_budget::Progress,
     model_check::ModelCheck,
@@ -30,12 +29,14 @@ use iosdb_core::{
     message::{ClientRequest, ClientResponse, DurableSnapshot, PeerMessage, Quarantine},
     service::Machine,
 };
-use iosdb_gateway::messages::etcdserverpb::WatchCreateRequest;
 use iosdb_store::{
     recipes::{End, Fence, Holding, Leader},
     undo::{Scope, Step},
 };
-use std::cell::{RefCell, RefMut};
+use std::{
+    any::Any,
+    cell::{RefCell, RefMut},
+};
 
 /// Something that has happened, and a read-only view of the run at that moment.
 #[derive(Clone, Copy)]
@@ -186,15 +187,9 @@ pub enum Kind<'a> {
     ObserverEnded(u8),
     LeaderObserved { client: u8, leader: Option<&'a Leader> },
 
-    // ---- etcd's protocol.
-    /// What a gateway learns of its member. The store's history begins at `oldest`.
-    GatewayTurned { id: NodeId, has_leader: bool, is_learner: bool, is_available: bool, oldest: Revision },
-    EtcdCalled { context: &'a etcd::Context, question: &'a etcd::Question },
-    EtcdReplied { context: &'a etcd::Context, reply: &'a etcd::Reply<Bytes> },
-    /// Follows a `Sample` for each call whose client runs, and on whose connection nothing is under way.
-    EtcdAwaited(&'a etcd::Context),
-    EtcdWatchRequested { client: u8, request: &'a WatchCreateRequest },
-    EtcdWatchCancelled { client: u8, id: i64 },
+    // ---- Workloads.
+    /// An event that only the oracles of one workload understand. See [`Event::of_workload`].
+    Workload(&'a dyn Any),
 
     // ---- Load.
     LoadBegan(Writes),
@@ -211,6 +206,12 @@ impl<'a> Event<'a> {
     #[cold]
     pub fn violation(&self, oracle: Oracle, text: String) -> Verdict {
         Err(Violation { oracle, time: self.now, text })
+    }
+
+    /// The contents of a [`Kind::Workload`], if they have this type.
+    pub fn of_workload<T: Any>(&self) -> Option<&'a T> {
+        let Kind::Workload(contents) = self.kind else { return None };
+        contents.downcast_ref()
     }
 
     pub fn count(&self, oracle: Oracle) {

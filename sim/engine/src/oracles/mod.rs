@@ -16,11 +16,8 @@ pub mod claims;
 mod client_check;
 mod clones;
 mod divergence;
-#[path = "../../../etcd/src/oracles/mod.rs"]
-pub mod etcd;
 mod event;
-#[cfg(test)]
-mod fixture;
+pub mod fixture;
 pub mod ghost;
 pub mod health;
 mod history_check;
@@ -32,8 +29,6 @@ pub mod model_check;
 mod overload;
 pub mod repairs;
 mod requested_changes;
-#[path = "../../../etcd/src/oracles/retention.rs"]
-mod retention;
 mod rights;
 mod roles;
 mod scrub;
@@ -47,9 +42,15 @@ pub mod watches;
 pub use event::{Earlier, Event, Kind, Tally};
 
 use crate::{oracle::Violation, scenario::Scenario, subject::ServiceUnderTest};
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
-type Verdict = Result<(), Violation>;
+pub type Verdict = Result<(), Violation>;
+
+/// The clients and oracles of a [workload](crate::world::workload) in one run.
+pub trait WorkloadState: Any {
+    /// Passes an event to the workload's oracles. They may build on the model and on the oracle `availability`.
+    fn observe(&mut self, event: &Event<'_>) -> Verdict;
+}
 
 /// Gives `body` a stack frame of its own. That of a rare check holds a whole node, and each call probes all its pages.
 #[inline(never)]
@@ -64,7 +65,6 @@ pub struct Oracles {
     pub rights: rights::Rights,
     allowances: allowances::Allowances,
     lease_duration: lease_duration::LeaseDuration,
-    retention: retention::Retention,
     undos: undo::Undos,
     archive: archive::ArchiveCheck,
     divergence: divergence::Divergence,
@@ -72,7 +72,6 @@ pub struct Oracles {
     clients: client_check::ClientChecks,
     pub watches: watches::Watches,
     pub claims: claims::ClaimLog,
-    pub etcd: etcd::EtcdCheck,
     history: history_check::HistoryCheck,
     pub availability: availability::Availability,
     /// The same promise for the slowest delays of the scenario, if it has slow ones.
@@ -97,14 +96,13 @@ impl Default for Oracles {
 
 impl Oracles {
     /// `subject` is the service that the members run, if it is not the store.
-    pub fn new(scenario: &Scenario, subject: Option<Arc<ServiceUnderTest>>) -> Self {
+    pub(crate) fn new(scenario: &Scenario, subject: Option<Arc<ServiceUnderTest>>) -> Self {
         Self {
             leader_contacts: leader_contact::LeaderContacts::new(scenario),
             model: model_check::ModelCheck::new(scenario, subject.is_none()),
             rights: Default::default(),
             allowances: Default::default(),
             lease_duration: Default::default(),
-            retention: Default::default(),
             undos: Default::default(),
             archive: Default::default(),
             divergence: Default::default(),
@@ -112,7 +110,6 @@ impl Oracles {
             clients: client_check::ClientChecks::new(scenario),
             watches: watches::Watches::new(scenario),
             claims: Default::default(),
-            etcd: etcd::EtcdCheck::new(scenario),
             history: history_check::HistoryCheck { subject },
             availability: availability::Availability::new(scenario),
             slow_availability: availability::Availability::slow(scenario),
@@ -131,13 +128,13 @@ impl Oracles {
 
     /// Returns the first violation. All oracles see the event even then, because a run with `refinement only` goes on.
     #[inline]
-    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+    pub fn observe(&mut self, event: &Event<'_>, workloads: &mut [Box<dyn WorkloadState>]) -> Verdict {
         // Each frequent kind gets its own copy of `pass_on`, from which the compiler drops the oracles that ignore it.
         macro_rules! by_kind {
             ($($kind:ident { $($field:ident),* })*) => {
                 match event.kind {
-                    $(Kind::$kind { $($field),* } => outlined(|| self.pass_on(Kind::$kind { $($field),* }, event)),)*
-                    kind => outlined(|| self.pass_on(kind, event)),
+                    $(Kind::$kind { $($field),* } => outlined(|| self.pass_on(Kind::$kind { $($field),* }, event, workloads)),)*
+                    kind => outlined(|| self.pass_on(kind, event, workloads)),
                 }
             };
         }
@@ -155,7 +152,7 @@ impl Oracles {
     }
 
     #[inline(always)]
-    fn pass_on(&mut self, kind: Kind<'_>, event: &Event<'_>) -> Verdict {
+    fn pass_on(&mut self, kind: Kind<'_>, event: &Event<'_>, workloads: &mut [Box<dyn WorkloadState>]) -> Verdict {
         let (mut event, mut first) = (Event { kind, ..*event }, None);
         let mut keep = |verdict: Verdict| {
             if let Err(violation) = verdict {
@@ -168,7 +165,6 @@ impl Oracles {
         keep(self.rights.observe(&event));
         keep(self.allowances.observe(&event));
         keep(self.lease_duration.observe(&event));
-        keep(self.retention.observe(&event));
         keep(self.undos.observe(&event));
         keep(self.archive.observe(&event));
         keep(backup::Backups.observe(&event));
@@ -187,7 +183,9 @@ impl Oracles {
         }
         event.earlier.availability = Some(&self.availability);
         keep(self.roles.observe(&event));
-        keep(self.etcd.observe(&event));
+        for workload in workloads {
+            keep(workload.observe(&event));
+        }
         keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));
         keep(self.overload.observe(&event));

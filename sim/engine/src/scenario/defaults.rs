@@ -1,6 +1,6 @@
 //! The settings of a scenario that sets nothing: those of a real member and a real client.
 
-use super::{Cluster, NODES_MAX, Reach};
+use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention};
 use iosdb_core::{ConfigurationDraft, JournalOptions, Options, Participant, Role, Span, client::ClientOptions};
 use iosdb_store::WorkLimits;
 
@@ -29,8 +29,8 @@ impl Default for Cluster {
             is_varied: false,
             options: Options { journal, ..Options::default() },
             store_limits: WorkLimits::DEFAULT,
-            gateway_limits: iosdb_gateway::Limits::default(),
-            retention: iosdb_gateway::Retention::default(),
+            gateway_limits: GatewayLimits::default(),
+            retention: Retention::default(),
             clients: 2,
             known_members: NODES_MAX,
             reach: Reach::All,

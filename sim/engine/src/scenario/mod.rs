@@ -36,6 +36,7 @@ mod implied;
 pub mod event;
 pub mod faults;
 pub mod fields;
+mod gateway;
 pub(crate) mod line;
 pub mod operation;
 pub mod order;
@@ -51,6 +52,7 @@ pub use command::{Command, CommandKind};
 pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
+pub use gateway::{GATEWAY_REQUEST_TIMEOUT, GatewayLimits, Retention};
 pub use operation::{ClaimKind, EtcdWorkload, Operation, Verb, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
@@ -184,9 +186,9 @@ pub struct Cluster {
     /// The local settings of every member, unless they are varied.
     pub options: Options,
     pub store_limits: WorkLimits,
-    pub gateway_limits: iosdb_gateway::Limits,
+    pub gateway_limits: GatewayLimits,
     /// When gateways compact the history.
-    pub retention: iosdb_gateway::Retention,
+    pub retention: Retention,
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. If a
@@ -365,6 +367,11 @@ pub enum Liveness {
 }
 
 impl Scenario {
+    /// The names of the workloads that the scenario uses, and that other crates implement.
+    pub(crate) fn required_workloads(&self) -> impl Iterator<Item = &'static str> {
+        (self.workload.etcd.clients > 0).then_some(EtcdWorkload::NAME).into_iter()
+    }
+
     /// Whether the plan has an assertion, a lock or a line without a condition. Every line must then take effect.
     /// No seed generates a script.
     pub fn is_script(&self) -> bool {
@@ -411,7 +418,8 @@ impl Scenario {
 
     /// Whether no member's clock jumps, or runs fast by more than `ppm_max` parts per million. The holder of a lease
     /// can rely on its time to live only then.
-    pub(crate) fn has_steady_clocks(&self, ppm_max: i32) -> bool {
+    #[doc(hidden)]
+    pub fn has_steady_clocks(&self, ppm_max: i32) -> bool {
         let is_steady = |line: &Line| match &line.action {
             Action::Skew(skew) => skew.ppm.0 <= ppm_max,
             action => !matches!(action, Action::Jump(_)),
@@ -420,7 +428,8 @@ impl Scenario {
     }
 
     /// Whether an alarm or the quota may cause every put to be refused for the rest of the run.
-    pub(crate) fn may_refuse_puts(&self) -> bool {
+    #[doc(hidden)]
+    pub fn may_refuse_puts(&self) -> bool {
         self.workload.alarms || self.cluster.quota_bytes < u64::MAX
     }
 }

@@ -254,6 +254,9 @@ pub struct EtcdWorkload {
 }
 
 impl EtcdWorkload {
+    /// The name under which `iosdb-sim-etcd` registers its workload.
+    pub const NAME: &str = "etcd";
+
     /// The number of calls that may write keys without being recorded in the clients' history.
     pub fn unrecorded_calls(&self) -> u64 {
         if self.clients > 0 { [self.calls, self.lease_calls, self.rare_calls].map(u64::from).iter().sum() } else { 0 }

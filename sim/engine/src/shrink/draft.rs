@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn draft_round_trips() {
         for seed in 0..50 {
-            let scenario = crate::generator::generate(crate::generator::Profile::Service, seed);
+            let scenario = crate::generator::generate(&Default::default(), crate::generator::Profile::Service, seed);
             assert_eq!(Draft::of(&scenario).read(), Some(scenario));
         }
     }

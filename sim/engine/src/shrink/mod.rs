@@ -21,7 +21,7 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::Outcome,
     scenario::{Expect, Scenario},
-    world::{Moment, World},
+    world::{Moment, World, workload::Registry},
 };
 use std::collections::BTreeMap;
 
@@ -38,6 +38,10 @@ pub trait Runner {
     fn moments(&mut self, scenario: &Scenario) -> Vec<Moment>;
     /// All events of a run as text.
     fn trace(&mut self, scenario: &Scenario) -> Vec<String>;
+    /// The workloads that the runner supports.
+    fn registry(&self) -> Registry {
+        Registry::default()
+    }
 }
 
 impl Runner for World {
@@ -51,6 +55,10 @@ impl Runner for World {
 
     fn trace(&mut self, scenario: &Scenario) -> Vec<String> {
         self.lines(scenario)
+    }
+
+    fn registry(&self) -> Registry {
+        World::registry(self).clone()
     }
 }
 

@@ -9,9 +9,10 @@
 
 use super::{Draft, FailingDraft, RUN_COST_EVENTS, Shrinker, draft::simpler_values, moments};
 use crate::{
-    generator::{Profile, generate},
+    generator::{Profile, dry_run::without_unregistered, generate},
     oracle::Oracle,
     scenario::{Action, Cluster, Condition, Expect, Liveness, Scenario, check::first_error},
+    world::workload::Registry,
 };
 use iosdb_core::{QuorumSpec, Span};
 
@@ -102,7 +103,8 @@ impl Shrinker<'_> {
     fn try_tiny_runs(&mut self) {
         let mut found: Vec<FailingDraft> = Vec::new();
         for number in 0..TINY_RUNS_MAX {
-            let draft = tiny_draft(&self.best.scenario, number).filter(|draft| draft.size() < self.best.draft.size());
+            let draft = tiny_draft(&self.runner.registry(), &self.best.scenario, number)
+                .filter(|draft| draft.size() < self.best.draft.size());
             found.extend(draft.and_then(|draft| self.reproduce(&draft)));
             if found.len() >= TINY_FAILURES_MAX || self.remaining_budget == 0 {
                 break;
@@ -292,9 +294,10 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
 /// A new scenario, generated from the seed `number`, with at most three members, two clients and ten operations. If
 /// `number` is odd and the failure is not one of liveness, the scenario keeps the other cluster settings of `original`,
 /// in case one of them causes the failure.
-pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
+pub(super) fn tiny_draft(registry: &Registry, original: &Scenario, number: u64) -> Option<Draft> {
     let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
-    let fresh = Scenario { is_generated: false, ..generate(Profile::Service, number) };
+    let generated = without_unregistered(registry, generate(registry, Profile::Service, number));
+    let fresh = Scenario { is_generated: false, ..generated };
     let mut draft = Draft::of(&fresh);
     for member in (3..fresh.cluster.nodes).rev() {
         draft = draft.without_endpoint('n', member);

@@ -99,7 +99,7 @@ fn a_violation_of_another_property_is_reported_and_not_pursued() {
 #[test]
 fn exhausted_budget_stops_shrinking_and_is_reported() {
     let mut world = FakeRunner(|_| violation(Oracle::Window, "too far"));
-    let scenario = generate(Profile::Service, 3);
+    let scenario = generate(&Default::default(), Profile::Service, 3);
     let shrunk = shrink(&scenario, 500, &mut world).unwrap();
     assert!(shrunk.is_budget_exhausted && shrunk.runs <= 4, "{} runs", shrunk.runs);
     assert_eq!(shrink(&scenario, SHRINK_BUDGET_EVENTS, &mut FakeRunner(|_| None)).map(|shrunk| shrunk.runs), None);
@@ -157,8 +157,10 @@ fn the_time_of_a_line_is_replaced_by_a_trigger_on_the_preceding_event() {
 #[test]
 #[ignore = "nightly"]
 fn tiny_drafts_are_tiny_and_valid() {
-    let original = Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(Profile::Service, 3) };
-    let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny_draft(&original, number)).collect();
+    let original =
+        Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(&Default::default(), Profile::Service, 3) };
+    let drafts: Vec<Draft> =
+        (0..100).filter_map(|number| passes::tiny_draft(&Default::default(), &original, number)).collect();
     assert!(drafts.len() > 70, "{} of 100", drafts.len());
     for scenario in drafts.iter().map(|draft| draft.read().expect("tiny drafts are valid")) {
         let Scenario { cluster, workload, run, expect, .. } = &scenario;

@@ -127,7 +127,7 @@ impl Simulation {
 
     /// The scenario that [`Simulation::check`] runs for a seed.
     pub fn scenario(&self, seed: u64) -> Scenario {
-        self.source().scenario(seed)
+        self.source().scenario(self.world().registry(), seed)
     }
 
     /// Runs the scenarios of these seeds on all CPU cores. Of the runs that violate a property, returns the one with

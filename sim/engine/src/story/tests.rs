@@ -113,12 +113,6 @@ fn absence_of_necessary_lines_is_reported() {
 }
 
 #[test]
-fn a_long_run_shows_the_latest_etcd_calls() {
-    let story = story("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");
-    assert_contains_in_order(&story, &["operations answered", " (etcd ", ") -> ", "c0 put last v", "ends: ok"]);
-}
-
-#[test]
 fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
     let story = story("at 1ms crash leader\nat 1s c0 put k v");
     assert_contains_in_order(
@@ -153,8 +147,7 @@ fn the_overview_tells_outages_with_their_causes() {
 #[test]
 fn the_overview_stays_short_and_counts_as_the_summary_does() {
     let faults: String = (1..20).map(|n| format!("at {n}s crash all power for=10ms\n")).collect();
-    let text =
-        format!("workload ops=60 think=0s..1s lockers=1 etcd_clients=1 etcd_calls=20\n{faults}at 3s crash c0\nrun 20s");
+    let text = format!("workload ops=60 think=0s..1s lockers=1 random_clients=1\n{faults}at 3s crash c0\nrun 20s");
     let story = story(&text);
     assert!(story.text.lines().count() <= 33 && story.untold.is_some(), "{}", story.text);
     let scenario = format!("ios-scenario 1\n{text}").parse().unwrap();

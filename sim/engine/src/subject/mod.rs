@@ -37,7 +37,8 @@ pub struct Random {
 }
 
 impl Random {
-    pub(crate) fn new(choose: Chooser, client: u8, number: u32) -> Self {
+    #[doc(hidden)]
+    pub fn new(choose: Chooser, client: u8, number: u32) -> Self {
         Self { choose, client, number, draws: 0 }
     }
 
@@ -49,7 +50,8 @@ impl Random {
         self.choose.between(0, limit - 1, Stream::Request, &choice_key)
     }
 
-    pub(crate) fn one_in(&mut self, count: u64) -> bool {
+    #[doc(hidden)]
+    pub fn one_in(&mut self, count: u64) -> bool {
         self.below(count) == 0
     }
 

@@ -1,17 +1,6 @@
 //! Tests that people read the words of clients, and few digits.
 
 use super::*;
-use crate::{
-    Oracle, Violation,
-    world::{World, trace_event::TraceEvent},
-};
-use iosdb_gateway::messages::{
-    etcdserverpb::{
-        Compare, PutRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, compare::TargetUnion,
-        request_op::Request,
-    },
-    mvccpb::KeyValue,
-};
 
 #[test]
 fn a_request_of_the_store_reads_as_it_was_typed() {
@@ -26,53 +15,7 @@ fn a_request_of_the_store_reads_as_it_was_typed() {
 }
 
 #[test]
-fn messages_of_etcd_read_as_commands_and_answers() {
-    let put = PutRequest { key: "k".into(), value: "\"}, 0\\".into(), prev_kv: true, ..Default::default() };
-    let request = TxnRequest {
-        compare: vec![Compare { key: "k".into(), target_union: Some(TargetUnion::Version(0)), ..Default::default() }],
-        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-        failure: Vec::new(),
-    };
-    assert_eq!(brief(&request), r#"if version(k) = 0 then put k "\"}, 0\\" --prev-kv end"#);
-    let reply = RangeResponse {
-        header: Some(ResponseHeader { revision: 9, ..Default::default() }),
-        kvs: vec![KeyValue { key: "k".into(), value: "None".into(), version: 2, ..Default::default() }],
-        more: true,
-        count: 3,
-    };
-    assert_eq!(brief(&reply), "kvs (k=None, version 2), more, count 3 @ revision 9");
-}
-
-#[test]
-fn a_violation_stays_the_same_while_its_request_shrinks() {
-    let [small, large] = [false, true].map(|prev_kv| {
-        let text = format!("a wrong reply, for {}", cited(&PutRequest { prev_kv, ..Default::default() }));
-        Violation { oracle: Oracle::Etcd, time: iosdb_core::Time::ZERO, text }.property()
-    });
-    assert!(small == large && !small.is_empty(), "{small}, {large}");
-}
-
-#[test]
 fn times_and_indexes_have_few_digits() {
     assert_eq!(with_short_durations("by 169202831ns for=6800us, 1600ms"), "by 169ms for=6.8ms, 1600ms");
     assert_eq!(with_short_indexes("7, 4294967297..=4294967301 1796103783579649"), "7, 1:1..=1:5 1796103783579649");
-}
-
-#[test]
-fn a_trace_has_every_operation_and_none_in_the_notation_of_rust() {
-    for seed in 0..4 {
-        let text = format!(
-            "seed {seed}\ncluster clients=4 restored=on\nrun 2s\nworkload ops=20 lockers=1 random_clients=2 undo=on \
-             users=on etcd_clients=2 etcd_calls=30 etcd_watch_requests=10 etcd_lease_calls=20 etcd_rare_calls=30"
-        );
-        let (events, outcome) =
-            World::default().listen(&text.parse().unwrap(), Vec::new(), |events, _, event| events.push(event.clone()));
-        assert_eq!(outcome.violation, None);
-        let begun = events.iter().filter(|event| matches!(event, TraceEvent::OperationBegan { .. }));
-        assert_eq!(begun.count() as u64, outcome.operations);
-        for line in events.iter().map(TraceEvent::to_string) {
-            let signs = ["Some(", "Id(", "(\"the", " { ", "Request{", "Response{", ": [", "commit=42949"];
-            assert!(!signs.iter().any(|sign| line.contains(sign)), "seed {seed}: {line}");
-        }
-    }
 }

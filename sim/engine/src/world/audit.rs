@@ -33,7 +33,7 @@ impl World {
         let connections = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]);
         let mut inputs: Vec<_> = connections.map(|connection| Input::ClientClosed { connection }).collect();
         let local_time = process.clock.read(now);
-        inputs.extend(self.abandon_gateway(id));
+        self.for_each_workload(|workload, world| inputs.extend(workload.close_gateway(world, id)));
         self.emit(Kind::ClientsLeft { id, local_time, inputs: &inputs, gateway: &self.gateway_sizes(id) });
     }
 

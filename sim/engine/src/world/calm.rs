@@ -13,7 +13,10 @@
 //! Clients that run a lock recipe compete for their lock throughout. The *stable* members are those that must complete
 //! all work in the liveness phase. The other members remain faulty.
 
-use super::{Phase, World, event_queue::Class, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled};
+use super::{
+    Phase, World, event_queue::Class, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled,
+    workload::WorldEvent,
+};
 use crate::{
     failover::{LeaderFault, Milestone, Sample},
     oracles::Kind,
@@ -82,7 +85,7 @@ impl World {
             return false;
         }
         (self.settles_at, self.catch_up_index) = (None, None);
-        self.end_etcd_clients();
+        self.notify(WorldEvent::CalmBegins);
         let is_member = |id: &NodeId| self.ghost.as_ref().is_some_and(|ghost| !ghost.is_removed(*id));
         if let Some(id) = self.calm.down_member.filter(|id| is_member(id) && self.are_all_running_members_stable()) {
             self.budget.restore_stable_member(id);

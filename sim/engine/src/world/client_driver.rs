@@ -22,6 +22,7 @@ use super::{
     store_clients::StoreClient,
     subject::subject_history_outcome,
     trace_event::{Loss, MessageId, TraceEvent},
+    workload::WorldEvent,
 };
 use crate::{
     choice::Stream,
@@ -601,7 +602,8 @@ impl World {
         };
         let payload = request.clone();
         self.records.push(OperationRecord { client: client_id, number, execution_mode, request, key: None, origin });
-        if self.send_as_etcd_call(self.records.len() - 1) {
+        let position = self.records.len() - 1;
+        if self.offer(|workload, world| workload.send_operation(world, position)) {
             return;
         }
         if self.listener.is_some() {
@@ -692,7 +694,7 @@ impl World {
 
     /// Called when an operation has ended, with any outcome. Schedules the lines of the scenario's plan that are
     /// triggered by the end of this operation. Also schedules the client's next operation.
-    pub(super) fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
+    pub fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         sometimes!(self.outcome, LoadAnswered, is_done && origin == Origin::Load);
         let now = self.now();
         if self.script.is_active {
@@ -723,7 +725,7 @@ impl World {
         client.deferred.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
         let deferred_begins = mem::take(&mut client.deferred);
         let pending = mem::take(&mut client.pending);
-        self.restart_etcd_client(client_id);
+        self.notify(WorldEvent::ClientRestarted(client_id));
         self.restart_archiver(client_id);
         self.drop_commands(client_id);
         self.disconnect_client(client_id, false);
@@ -750,7 +752,7 @@ impl World {
     /// Breaks all connections of a client, including those being opened. `notify` says whether to tell the client,
     /// and is false if the client's process is dead.
     pub(super) fn disconnect_client(&mut self, client_id: u8, notify: bool) {
-        self.disconnect_etcd_client(client_id);
+        self.notify(WorldEvent::ClientDisconnected(client_id));
         for endpoint in 0..self.clients[usize::from(client_id)].endpoints.len() {
             let endpoint_state = &mut self.clients[usize::from(client_id)].endpoints[endpoint];
             let was_open = endpoint_state.is_connecting || endpoint_state.connection.is_some();

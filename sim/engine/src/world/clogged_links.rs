@@ -21,7 +21,7 @@ impl World {
                 let (client, node) = self.link_ends(*connection);
                 Some((node, client))
             }
-            Scheduled::Etcd(step) => self.link_of_etcd_step(*step),
+            Scheduled::Workload(step) => step.message().map(|(link, _)| link),
             _ => None,
         }
     }

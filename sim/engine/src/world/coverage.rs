@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    pub(super) fn applied(&self, id: NodeId) -> Index {
+    pub fn applied(&self, id: NodeId) -> Index {
         self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied())
     }
 

@@ -9,7 +9,6 @@ use super::{
     Moment, World,
     client_driver::OPERATOR,
     disk::UnsyncedWrite,
-    etcd::is_gateway,
     event_queue::Class,
     limits::is_fragment,
     network::{Arrivals, MessageKey},
@@ -18,10 +17,11 @@ use super::{
     resources::{message_bytes, response_bytes},
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::TraceEvent,
+    workload::WorldEvent,
 };
 use crate::{
     choice::Stream,
-    oracles::{Kind, health::Injected},
+    oracles::{Kind, health::Injected, view::is_gateway},
     outcome::Counter,
     scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
@@ -93,7 +93,7 @@ impl World {
             | Scheduled::Claim { .. }
             | Scheduled::Refresh { .. }
             | Scheduled::StoreRequest { .. } => self.process_client_item(item),
-            Scheduled::Etcd(step) => self.process_etcd_step(step),
+            Scheduled::Workload(step) => step.run(self),
             Scheduled::FinalOperation { client } => self.begin_final_operation(client),
         }
     }
@@ -232,7 +232,7 @@ impl World {
 
     /// Runs one step of a node and performs its outputs. `input_event` describes the input, so that plan lines
     /// can trigger on it after the step.
-    pub(super) fn step_node(&mut self, id: NodeId, mut input: Input, input_event: Option<ProtocolEvent>) {
+    pub fn step_node(&mut self, id: NodeId, mut input: Input, input_event: Option<ProtocolEvent>) {
         self.set_caller(&mut input);
         if !self.vote_requests.is_empty() && matches!(input, Input::Wake) {
             self.expect_replacements(id);
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    pub(super) fn is_alive(&self, id: NodeId, incarnation: IncarnationNumber) -> bool {
+    pub fn is_alive(&self, id: NodeId, incarnation: IncarnationNumber) -> bool {
         let process = &self.processes[usize::from(id.0)];
         process.is_running() && process.incarnation == incarnation
     }
@@ -350,7 +350,7 @@ impl World {
             }
             Output::Reply { connection, response } => self.reply(id, incarnation, connection, response),
             Output::Close { connection, why: CloseReason::Stopping } if is_gateway(connection) => {
-                self.close_for_gateway(id, connection);
+                self.notify(WorldEvent::GatewayConnectionClosed { id, connection });
                 true
             }
             Output::Close { connection, why: CloseReason::Stopping } => {
@@ -454,7 +454,7 @@ impl World {
     /// Decides when and whether a message arrives. `leaves_at` is when it leaves its send buffer, or `None`
     /// if it did not fit into the buffer.
     #[inline]
-    pub(super) fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
+    pub fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.overrides_used);
         let arrivals = leaves_at.map_or(Arrivals::FULL, |at| self.network.send(at, link, key, counters, used));
         if let Some((client, member)) = self.client_link(link) {
@@ -492,7 +492,7 @@ impl World {
         }
         let Some(response) = self.round_trip(response) else { return false };
         if is_gateway(connection) {
-            self.respond_to_gateway(id, connection, response);
+            self.notify(WorldEvent::GatewayResponse { id, connection, response: &response });
             return self.trigger(&send_event, false);
         }
         let position = connection.0 as usize;

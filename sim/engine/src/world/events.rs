@@ -5,6 +5,7 @@ use super::{
     client::{SimClient, SimConnection},
     network::Network,
     process::{Impairment, Process},
+    workload::WorldEvent,
 };
 use crate::{
     oracles::{
@@ -13,19 +14,19 @@ use crate::{
         view::{ClusterView, Member, OperationRecord, Origin},
         waiters::RecipeWaits,
     },
-    scenario::{Operation, Scenario, Verb},
+    scenario::{GATEWAY_REQUEST_TIMEOUT, Operation, Scenario, Verb},
 };
 use iosdb_checker::history::History;
 use iosdb_core::{ConnectionId, NodeId, ReadDisk, Sequence, SessionId, Span, Time, client::Client};
 
 impl World {
     #[inline]
-    pub(super) fn emit(&mut self, kind: Kind<'_>) {
+    pub fn emit(&mut self, kind: Kind<'_>) {
         self.passes(kind);
     }
 
     /// Emits an event. Returns false if it is a violation.
-    pub(super) fn passes(&mut self, kind: Kind<'_>) -> bool {
+    pub fn passes(&mut self, kind: Kind<'_>) -> bool {
         if self.scenario.is_lifecycle {
             return true;
         }
@@ -34,7 +35,7 @@ impl World {
         let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };
         let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
         let event = Event { kind, now, is_safety_phase, scenario, cluster, ghost, earlier: Earlier::default(), tally };
-        let Err(violation) = self.oracles.observe(&event) else { return true };
+        let Err(violation) = self.oracles.observe(&event, &mut self.workloads.states) else { return true };
         self.report_violation(violation.oracle, violation.text);
         false
     }
@@ -71,7 +72,7 @@ impl World {
         let now = self.now();
         if self.oracles.availability.is_sample_due(now) {
             self.emit(Kind::Sample { has_backlog: self.oracles.overload.has_backlog(&self.scenario) });
-            self.report_awaited_calls();
+            self.notify(WorldEvent::Sampled);
             self.rebuild_without_lost_zone();
             self.advance_calm(now);
             self.report_rest_if_due();
@@ -188,7 +189,7 @@ impl ClusterView for Parts<'_> {
         let record = &self.records[position];
         // An etcd client hangs up at random, which is not the cluster's fault. Its gateway goes on waiting.
         let is_at_gateway = record.client < self.scenario.workload.etcd.clients
-            && self.now < Time(self.history.operations()[position].began.time) + iosdb_gateway::REQUEST_TIMEOUT;
+            && self.now < Time(self.history.operations()[position].began.time) + GATEWAY_REQUEST_TIMEOUT;
         (is_at_gateway || self.clients[usize::from(record.client)].pending.contains(&position)).then_some(record)
     }
 }

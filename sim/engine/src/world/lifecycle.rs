@@ -7,6 +7,7 @@ use super::{
     event_queue::Class,
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
+    workload::WorldEvent,
 };
 use crate::{
     choice::Stream,
@@ -73,7 +74,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Stopped { node: id });
         }
-        self.stop_gateway(id);
+        self.notify(WorldEvent::MemberShutDown(id));
         self.emit(Kind::ShutDown(id));
         if let Some(restart_after) = self.processes[usize::from(id.0)].restart_after_stop.take() {
             // A healed node always restarts.
@@ -84,7 +85,7 @@ impl World {
     /// Ends the node's process and keeps its disk. Peers and clients are notified, unless the machine lost power.
     pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) {
         self.mark_death(id);
-        self.drop_gateway(id, is_power_loss);
+        self.notify(WorldEvent::MemberStops { id, is_power_loss });
         self.emit(Kind::Stops(id));
         self.free_resources(id);
         let process = &mut self.processes[usize::from(id.0)];
@@ -298,7 +299,7 @@ impl World {
             return false;
         }
         self.mark_resume(id);
-        self.wake_gateway(id);
+        self.notify(WorldEvent::MemberResumed(id));
         self.emit(Kind::Slowed(id));
         if self.listener.is_some() {
             self.trace(TraceEvent::Resumed { endpoint: Endpoint::Node(id) });
@@ -329,7 +330,7 @@ impl World {
             self.emit(Kind::ClientDisturbed { client: client_id, until: now });
         }
         self.schedule_client_timer(client_id);
-        self.wake_etcd_client(client_id);
+        self.notify(WorldEvent::ClientResumed(client_id));
     }
 
     /// Counts an item as in flight on its link again, after it has waited for a paused receiver.

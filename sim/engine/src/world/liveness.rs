@@ -29,7 +29,7 @@
 
 use super::{
     Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
-    trace_event::TraceEvent,
+    trace_event::TraceEvent, workload::WorldEvent,
 };
 use crate::{
     oracle::Oracle,
@@ -99,11 +99,11 @@ impl World {
         self.emit(Kind::WorkDone(&self.progress()));
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
-        let within = within + self.etcd_recovery_time();
+        let within = self.workloads.iter().fold(within, |sum, workload| sum + workload.recovery_time(self));
         (self.phase, self.settles_at, self.catch_up_index) = (Phase::Liveness(self.now() + within), None, None);
         self.emit(Kind::WorkBegan(&self.progress()));
         self.release_claims();
-        self.wake_gateways();
+        self.notify(WorldEvent::SilenceEnded);
         self.begin_final_operations();
     }
 
@@ -230,7 +230,12 @@ impl World {
         self.settles_at.is_some()
             || self.lagging_watchers().next().is_none()
                 && self.unfinished_claims().is_none()
-                && self.unfinished_etcd_work().is_none()
+                && self.unfinished_work().next().is_none()
+    }
+
+    /// A description from each workload that has not finished.
+    fn unfinished_work(&self) -> impl Iterator<Item = String> {
+        self.workloads.iter().filter_map(|workload| workload.unfinished_work(self))
     }
 
     /// Whether all stable members have the same commit index and the same applied index. Checked some time after the
@@ -277,7 +282,7 @@ impl World {
     }
 
     /// Whether the leader is not a stable member, so that it may be cut off from some stable members forever.
-    pub(super) fn leader_may_be_cut_off(&self) -> bool {
+    pub fn leader_may_be_cut_off(&self) -> bool {
         let leader = self.resolve(Target::Leader, None);
         leader.is_some_and(|leader| !self.budget.stable_members().contains(leader))
     }
@@ -334,7 +339,7 @@ impl World {
                 ));
             }
         }
-        for unfinished in self.unfinished_claims().map(String::from).into_iter().chain(self.unfinished_etcd_work()) {
+        for unfinished in self.unfinished_claims().map(String::from).into_iter().chain(self.unfinished_work()) {
             text.push_str(&format!(" {unfinished};"));
         }
         for client_id in self.lagging_watchers() {

@@ -2,7 +2,7 @@
 //! restart.
 
 use super::World;
-use crate::choice::Stream;
+use crate::{choice::Stream, scenario::GatewayLimits};
 use iosdb_core::{NodeConfig, NodeId, Options};
 
 /// Gives each field the value of `$other` if its own coin says so.
@@ -41,8 +41,8 @@ impl World {
     }
 
     /// The same for the member's gateway.
-    pub(super) fn gateway_limits_of(&self, id: NodeId) -> iosdb_gateway::Limits {
-        let (mut limits, shipped) = (self.scenario.cluster.gateway_limits, iosdb_gateway::Limits::default());
+    pub fn gateway_limits_of(&self, id: NodeId) -> GatewayLimits {
+        let (mut limits, shipped) = (self.scenario.cluster.gateway_limits, GatewayLimits::default());
         let mut coins = self.coins(id, 1);
         mix!(coins, limits, shipped: unread_bytes_max, watch_credit_bytes, fragment_bytes, refresh_batch_max,
             ended_watches_max, work_per_turn, output_bytes_max, calls_max, inbox_bytes_max, reply_bytes_max);

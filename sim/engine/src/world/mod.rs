@@ -25,7 +25,7 @@
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
 //! | `store_clients` | clients that send all kinds of store requests |
 //! | `users` | user accounts, and the client that administers them |
-//! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
+//! | [`workload`] | the interface to other kinds of clients, such as those of etcd |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -62,9 +62,7 @@ mod coverage;
 pub mod determinism;
 pub mod disk;
 mod driver;
-#[path = "../../../etcd/src/driver/mod.rs"]
-mod etcd;
-mod event_queue;
+pub mod event_queue;
 mod events;
 mod extents;
 pub mod fault_budget;
@@ -96,6 +94,7 @@ mod undo;
 pub mod users;
 mod wall_clocks;
 mod watches;
+pub mod workload;
 
 use crate::{
     choice::{Chooser, Stream, mix},
@@ -130,7 +129,9 @@ use std::{
 };
 use trace_event::{Listener, MessageId, TraceEvent};
 use watches::ChangeLog;
+use workload::{Registry, Workloads};
 
+#[cfg(test)]
 pub fn run(scenario: &Scenario) -> Outcome {
     World::default().run(scenario)
 }
@@ -143,9 +144,9 @@ const ENCODE_PPM: u32 = 50_000;
 pub struct World {
     /// The service that the members run, if it is not the store.
     subject: Option<Arc<ServiceUnderTest>>,
-    scenario: Scenario,
-    choose: Chooser,
-    phase: Phase,
+    pub scenario: Scenario,
+    pub choose: Chooser,
+    pub phase: Phase,
     /// Healed nodes, into which no more faults are injected.
     healed_nodes: NodeSet,
     /// The highest index that a stable member had executed when the last client finished. All stable members must
@@ -155,9 +156,9 @@ pub struct World {
     /// snapshot then has to start over, so lagging members are not required to catch up.
     has_forced_snapshot: bool,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
-    settles_at: Option<Time>,
-    queue: EventQueue<Scheduled>,
-    network: Network,
+    pub settles_at: Option<Time>,
+    pub queue: EventQueue<Scheduled>,
+    pub network: Network,
     /// Items held on clogged links, in order of arrival.
     clogged_items: Vec<((u8, u8), Scheduled)>,
     echoes: faults::echoes::Echoes,
@@ -165,18 +166,18 @@ pub struct World {
     script: script::Script,
     /// The first violation of an unsafe run that no client has seen. The run goes on, to show the harm.
     unseen_violation: Option<Violation>,
-    processes: Vec<Process>,
-    clients: Vec<SimClient>,
+    pub processes: Vec<Process>,
+    pub clients: Vec<SimClient>,
     connections: Vec<SimConnection>,
-    budget: FaultBudget,
+    pub budget: FaultBudget,
     calm: Calm,
     resources: Resources,
-    oracles: Oracles,
+    pub oracles: Oracles,
     tally: RefCell<Tally>,
     ghost: Option<Ghost>,
-    history: History,
-    records: Vec<OperationRecord>,
-    change_log: ChangeLog,
+    pub history: History,
+    pub records: Vec<OperationRecord>,
+    pub change_log: ChangeLog,
     commands: commands::Commands,
     /// The caller of each native connection.
     logins: BTreeMap<ConnectionId, Caller>,
@@ -184,7 +185,7 @@ pub struct World {
     new_disks: NodeSet,
     /// Those of them that have asked for a vote.
     vote_requests: NodeSet,
-    etcd: etcd::Etcd,
+    workloads: Workloads,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
     archiver: Option<archiver::Archiver>,
@@ -196,7 +197,7 @@ pub struct World {
     /// For `rebuilding.rs`: a recovery from the disks as they were at the end of the safety phase, without sealing
     /// them first. (No member can start from a sealed disk.)
     unsealed_recovery: Option<Recovery<AnyService>>,
-    outcome: Outcome,
+    pub outcome: Outcome,
     /// The configuration that every node opens with. Only the node id differs.
     config: Option<NodeConfig>,
     outputs: Vec<Output>,
@@ -206,7 +207,7 @@ pub struct World {
     /// The id given to the latest message.
     last_message_id: MessageId,
     /// Present in runs that are traced.
-    listener: Option<Listener>,
+    pub listener: Option<Listener>,
     side_operations: trace::SideOperations,
     /// In runs that are traced: the members whose time of day is far off without a line of the plan.
     stray_clocks: NodeSet,
@@ -227,7 +228,7 @@ pub struct Moment {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Phase {
+pub enum Phase {
     /// Faults may happen until the scenario's run time is over.
     #[default]
     Safety,
@@ -238,6 +239,11 @@ enum Phase {
 }
 
 impl World {
+    /// A world whose members run the store, with these workloads.
+    pub fn new(registry: Registry) -> Self {
+        Self { workloads: Workloads::new(registry), ..Self::default() }
+    }
+
     /// A world whose members run a service other than the store.
     pub(crate) fn of(subject: Arc<ServiceUnderTest>) -> Self {
         Self { subject: Some(subject), ..Self::default() }
@@ -329,7 +335,8 @@ impl World {
         (self.resources, self.calm) = (Resources::new(scenario), Calm::default());
         self.records.clear();
         (self.change_log, self.commands) = (ChangeLog::new(&self.scenario), Default::default());
-        (self.logins, self.new_disks, self.vote_requests, self.etcd) = Default::default();
+        (self.logins, self.new_disks, self.vote_requests) = Default::default();
+        self.workloads.reset(&self.scenario);
         (self.backup, self.archiver) = Default::default();
         (self.next_audit_event, self.quiet_periods) = Default::default();
         self.unsealed_recovery = None;
@@ -388,8 +395,9 @@ impl World {
         if self.scenario.is_lifecycle {
             return self.begin_script();
         }
+        self.check_required_workloads();
         self.create_clients();
-        self.create_etcd_clients();
+        self.for_each_workload(|workload, world| workload.start(world));
         self.create_archiver();
         self.begin_script();
         if self.listener.is_some() && self.scenario.order != Order::Independent {
@@ -451,7 +459,7 @@ impl World {
         self.is_recording
     }
 
-    fn now(&self) -> Time {
+    pub fn now(&self) -> Time {
         self.queue.now()
     }
 
@@ -462,7 +470,7 @@ impl World {
 
     /// Records a violation, if it is the first.
     #[cold]
-    fn report_violation(&mut self, oracle: Oracle, text: String) {
+    pub fn report_violation(&mut self, oracle: Oracle, text: String) {
         let time = self.now();
         let is_seen_by_clients = matches!(oracle, Oracle::Assertion | Oracle::Linearizability | Oracle::Lock);
         if self.scenario.cluster.is_unsafe && !is_seen_by_clients {
@@ -475,12 +483,12 @@ impl World {
         }
     }
 
-    fn ghost(&mut self) -> &mut Ghost {
+    pub fn ghost(&mut self) -> &mut Ghost {
         self.ghost.as_mut().expect("a run has a ghost from its beginning")
     }
 
     /// Folds a word into the run's digest.
-    fn fold_digest(&mut self, word: u64) {
+    pub fn fold_digest(&mut self, word: u64) {
         self.outcome.digest = mix(self.outcome.digest.rotate_left(5) ^ word);
     }
 

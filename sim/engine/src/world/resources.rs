@@ -120,7 +120,7 @@ impl World {
 
     /// Like [`World::buffer_frame`], but in a run without limits the frame leaves at once, and `bytes` is not called.
     #[inline]
-    pub(super) fn departure_time(&mut self, link: (u8, u8), bytes: impl FnOnce() -> u64) -> Option<Time> {
+    pub fn departure_time(&mut self, link: (u8, u8), bytes: impl FnOnce() -> u64) -> Option<Time> {
         if self.resources.has_limits { self.buffer_frame(link, bytes()) } else { Some(self.now()) }
     }
 

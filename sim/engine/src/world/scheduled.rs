@@ -2,8 +2,8 @@
 //! restarted.
 
 use super::{
-    bulk_lane::LaneSignal, claims::ClaimStep, etcd::EtcdStep, faults::Occurrence, fleet::FleetStep,
-    trace_event::MessageId, watches::WatchStep,
+    bulk_lane::LaneSignal, claims::ClaimStep, faults::Occurrence, fleet::FleetStep, trace_event::MessageId,
+    watches::WatchStep, workload::Step,
 };
 use crate::{choice::mix, scenario::event::Subject};
 use iosdb_core::{
@@ -16,7 +16,7 @@ use iosdb_core::{
 pub type IncarnationNumber = u32;
 
 /// One scheduled event.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub enum Scheduled {
     /// A message between members arrives, at whichever incarnation of the receiver is running.
     Deliver { from: NodeId, to: NodeId, message_id: MessageId, message: PeerMessage },
@@ -129,8 +129,8 @@ pub enum Scheduled {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
     },
-    /// An event for a gateway, an etcd client, or a connection between them.
-    Etcd(EtcdStep),
+    /// An item that a workload has scheduled for itself.
+    Workload(Box<dyn Step>),
     /// A client attempts the next operation of the liveness phase.
     FinalOperation { client: u8 },
     /// An operator asks for the next part of a backup.
@@ -187,7 +187,7 @@ impl Scheduled {
             Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
             Scheduled::Refresh { client, line } => (80, u64::from(client.0), *line as u64),
             Scheduled::StoreRequest { client } => (23, u64::from(client.0), u64::from(client.1)),
-            Scheduled::Etcd(step) => (64, step.fingerprint(), 0),
+            Scheduled::Workload(step) => step.fingerprint(),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
             Scheduled::Fleet { node, .. } => (48, u64::from(node.0.0), 0),
             Scheduled::CloneHello { node } => (49, u64::from(node.0), 0),

@@ -52,7 +52,7 @@ impl World {
     }
 
     /// The keys for one request of a client that would use `own` if keys were not shared.
-    pub(super) fn draw_key_group(&self, own: KeyGroup, random: &mut Random) -> KeyGroup {
+    pub fn draw_key_group(&self, own: KeyGroup, random: &mut Random) -> KeyGroup {
         let workload = &self.scenario.workload;
         match workload.shared_keys.then(|| random.below(16)) {
             None => own,

@@ -6,7 +6,7 @@
 use super::*;
 use crate::{
     choice::mix,
-    generator::{Profile, generate},
+    generator::{Profile, tests::runnable},
     scenario::{Cluster, Liveness, Workload, fields::Record},
 };
 use iosdb_core::{
@@ -41,10 +41,16 @@ fn a_lowered_range_limit_is_no_violation() {
 }
 
 #[test]
+fn a_scenario_fails_if_its_workload_is_not_registered() {
+    let violation = run(&"workload etcd_clients=1".parse().unwrap()).violation.unwrap();
+    assert!(violation.text.contains("needs the workload etcd, which is not registered"), "{violation}");
+}
+
+#[test]
 fn reused_world_is_deterministic() {
     let mut world = World::default();
     for seed in 0..6 {
-        let scenario = generate(Profile::Service, seed);
+        let scenario = runnable(Profile::Service, seed);
         let first = run(&scenario);
         assert_eq!(first, world.run(&scenario), "seed {seed} in a reused world");
     }
@@ -71,7 +77,7 @@ fn tracing_does_not_change_the_run_and_accounts_for_messages() {
 #[ignore = "nightly"]
 fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
     for seed in 0..12 {
-        let scenario = generate(Profile::Service, seed);
+        let scenario = runnable(Profile::Service, seed);
         let (traced, trace) = trace_of(&scenario);
         assert_eq!(traced, run(&scenario), "seed {seed}");
         let mut sent = std::collections::BTreeSet::new();
@@ -548,7 +554,7 @@ fn swarm_seeds_inject_every_kind_of_fault() {
     let mut world = World::default();
     let mut never_injected = Vec::new();
     for seed in 0..2000 {
-        let outcome = world.run(&generate(Profile::Service, seed));
+        let outcome = world.run(&runnable(Profile::Service, seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
         counters.merge(&outcome.counters);
         let faults = counters.iter().filter(|(counter, _)| counter.kind() == crate::outcome::CounterKind::Fault);
@@ -566,7 +572,7 @@ fn swarm_seeds_inject_every_kind_of_fault() {
 #[ignore = "nightly"]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
-    let mut scenarios = (0..20_000).map(|seed| generate(Profile::Service, seed));
+    let mut scenarios = (0..20_000).map(|seed| runnable(Profile::Service, seed));
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
         for (q2, q1) in pairs {
@@ -639,7 +645,7 @@ fn lease_of_paused_leader_expires() {
 #[test]
 fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them() {
     for seed in 0..10 {
-        let scenario = generate(Profile::Service, seed);
+        let scenario = runnable(Profile::Service, seed);
         let checked = run(&format!("{scenario}refinement on\n").parse().unwrap());
         assert_eq!((checked.violation, checked.digest), (None, run(&scenario).digest), "seed {seed}");
         // A disk that is rolled back ends the check early.

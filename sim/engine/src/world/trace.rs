@@ -2,7 +2,6 @@
 
 use super::{
     World,
-    etcd::EtcdStep,
     network::{Arrivals, BlockId},
     process::DEFERRED_MAX,
     scheduled::{IncarnationNumber, Scheduled},
@@ -29,7 +28,7 @@ pub(super) type SideOperations = BTreeMap<(u8, IncarnationNumber, OperationId), 
 impl World {
     /// Passes an event to the listener, if there is one.
     #[cold]
-    pub(super) fn trace(&mut self, event: TraceEvent) {
+    pub fn trace(&mut self, event: TraceEvent) {
         let now = self.queue.now();
         self.add_event_to_timeline(&event);
         if let Some(listener) = &mut self.listener {
@@ -38,7 +37,7 @@ impl World {
     }
 
     /// An id for the next message. Ids are assigned even in runs without a trace, so that tracing changes nothing.
-    pub(super) fn next_message_id(&mut self) -> MessageId {
+    pub fn next_message_id(&mut self) -> MessageId {
         self.last_message_id.0 = self.last_message_id.0.wrapping_add(1);
         self.last_message_id
     }
@@ -50,7 +49,7 @@ impl World {
     }
 
     #[cold]
-    pub(super) fn trace_sent(
+    pub fn trace_sent(
         &mut self,
         message_id: MessageId,
         (from, to): (u8, u8),
@@ -276,8 +275,8 @@ fn message_id_of(item: &Scheduled) -> Option<MessageId> {
         Scheduled::Deliver { message_id, .. }
         | Scheduled::Request { message_id, .. }
         | Scheduled::Response { message_id, .. }
-        | Scheduled::Etcd(EtcdStep::Segment { message_id, .. })
         | Scheduled::ClientClosed { message_id, .. } => Some(*message_id),
+        Scheduled::Workload(step) => step.message().map(|(_, message_id)| message_id),
         _ => None,
     }
 }

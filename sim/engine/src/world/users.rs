@@ -57,7 +57,7 @@ pub const SETUP: [AuthRequest<'_>; 11] = [
     AuthRequest::GrantRole { user: "bob", role: "b" },
 ];
 /// The only user who gets limits, because the oracles of progress expect that tenants are served.
-pub(super) const LIMITED_USER: &str = "eve";
+pub const LIMITED_USER: &str = "eve";
 const LIMITED_ROLES: [&str; 2] = ["c", "d"];
 const LOW_LIMITS: UserLimits =
     UserLimits { requests_per_second: NonZeroU32::new(4), watches: NonZeroU32::new(1), leases: NonZeroU32::new(1) };
@@ -146,7 +146,7 @@ fn limits_request(random: &mut Random) -> Bytes {
 }
 
 /// Like [`random_request`], but with more reads, requests of the setup, and invalid ones.
-pub(super) fn any_request(users: &Users, random: &mut Random) -> Bytes {
+pub fn any_request(users: &Users, random: &mut Random) -> Bytes {
     match random.below(16) {
         0..4 => random.pick(&SETUP).to_bytes(),
         4 => AuthRequest::AddRole { name: "ios:monitor" }.to_bytes(),
@@ -160,7 +160,7 @@ pub(super) fn any_request(users: &Users, random: &mut Random) -> Bytes {
 }
 
 impl World {
-    pub(super) fn is_tenant(&self, client_id: u8) -> bool {
+    pub fn is_tenant(&self, client_id: u8) -> bool {
         self.scenario.workload.users && client_id > 0
     }
 

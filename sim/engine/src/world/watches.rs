@@ -1,9 +1,6 @@
 //! Clients that watch keys, and the changes of the store that they wait for.
 
-use super::{
-    Phase, World, claims::is_claim_key, etcd::is_etcd_key, event_queue::Class, scheduled::Scheduled,
-    store_clients::is_bank_key,
-};
+use super::{Phase, World, claims::is_claim_key, event_queue::Class, scheduled::Scheduled, store_clients::is_bank_key};
 use crate::{
     choice::Stream,
     oracles::{
@@ -14,7 +11,7 @@ use crate::{
     },
     outcome::Counter,
     scenario::Scenario,
-    store_model::{Change, is_random_key},
+    store_model::{Change, is_etcd_key, is_random_key},
 };
 use bytes::Bytes;
 use iosdb_checker::history::{self, Answer, LeftOut, Verb};

@@ -1,19 +1,16 @@
 //! Random calls of the method `Maintenance/Alarm`.
 
-use super::calls::Method;
-use crate::{
-    oracles::etcd::{Question, alarms::message_of},
-    subject::Random,
-    world::World,
-};
+use super::{Driver, calls::Method};
+use crate::oracles::{Question, alarms::message_of};
 use iosdb_core::message::{Alarm, AlarmKind};
 use iosdb_gateway::messages::etcdserverpb::{AlarmRequest, AlarmResponse, alarm_request::AlarmAction};
+use iosdb_sim::Random;
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 
-impl World {
+impl Driver<'_> {
     pub(super) fn use_alarms(&mut self, client: u8, random: &mut Random) {
-        match self.oracles.model.model.state().alarms.first().copied() {
+        match self.world.oracles.model.model.state().alarms.first().copied() {
             Some(_) if random.one_in(3) => self.list_alarms(client),
             Some(alarm) => self.change_alarm(client, alarm, AlarmAction::Deactivate),
             None => {

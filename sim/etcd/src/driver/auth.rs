@@ -1,17 +1,13 @@
 //! Calls of etcd's service `Auth` by the administrator, and the calls of a user who has limits.
 
 use super::{
+    Driver,
     calls::{Method, Timeout},
     watches::WATCH,
 };
-use crate::{
-    oracle::Oracle,
-    oracles::etcd::{
-        Question,
-        auth::{ALLOWS, request_of},
-    },
-    subject::Random,
-    world::{World, users},
+use crate::oracles::{
+    Question,
+    auth::{ALLOWS, request_of},
 };
 use bytes::Bytes;
 use iosdb_core::Span;
@@ -19,16 +15,17 @@ use iosdb_gateway::messages::{
     authpb,
     etcdserverpb::{self as pb, watch_request::RequestUnion},
 };
+use iosdb_sim::{Oracle, Random, internals::world::users};
 use iosdb_store::auth::AuthRequest;
 
 /// `eve:first` and `eve:wrong`, for [`users::LIMITED_USER`].
 const RIGHT_PASSWORD: &str = "Basic ZXZlOmZpcnN0";
 const WRONG_PASSWORD: &str = "Basic ZXZlOndyb25n";
 
-impl World {
+impl Driver<'_> {
     /// Sends one of the administrator's requests, if etcd has a method for it.
     pub(super) fn manage_users(&mut self, random: &mut Random) {
-        let encoded = users::any_request(&self.oracles.model.model.state().users, random);
+        let encoded = users::any_request(&self.world.oracles.model.model.state().users, random);
         macro_rules! call {
             ($name:literal $request:ident($($field:ident)*)) => {{
                 #[allow(clippy::needless_update)]

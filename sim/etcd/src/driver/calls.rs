@@ -3,24 +3,22 @@
 //! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The driver never
 //! retries a write of a key, so a write that takes effect twice is a bug in the gateway.
 
-use super::{EtcdStep, Timer, json, leases::LeaseHolder};
-use crate::{
-    choice::Stream,
-    coverage::sometimes,
-    oracle::Oracle,
-    oracles::{
-        Kind,
-        etcd::{Context, Failure, Question, Reason, Reply, decode},
-    },
-    outcome::Counter,
-    scenario::check::OPERATIONS_MAX,
-    words::brief,
-    world::{Phase, World, client::Origin, trace_event::TraceEvent},
-};
+use super::{Driver, EtcdStep, State, Timer, executed_revision, json, leases::LeaseHolder};
+use crate::oracles::{Context, EtcdEvent, Failure, Question, Reason, Reply, decode};
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
 use iosdb_core::{Index, Span, Time};
 use iosdb_gateway::client::{Client, ClientCall};
+use iosdb_sim::{
+    Counter, Oracle,
+    internals::{
+        choice::Stream,
+        coverage::sometimes,
+        scenario::check::OPERATIONS_MAX,
+        words::brief,
+        world::{Phase, client::Origin, trace_event::TraceEvent},
+    },
+};
 use prost::Message;
 use std::{cell::Cell, fmt::Debug, mem, rc::Rc, task::Poll};
 
@@ -70,7 +68,7 @@ impl Method {
 }
 
 /// The last argument says whether the oracle has accepted the reply.
-type OnReply = Rc<dyn Fn(&mut World, &Context, Reply<Bytes>, bool)>;
+type OnReply = Rc<dyn Fn(&mut Driver<'_>, &Context, Reply<Bytes>, bool)>;
 
 struct Call {
     context: Context,
@@ -105,6 +103,11 @@ impl EtcdClient {
         self.calls.iter().find(|call| call.deadline.is_none() && !call.method.is_stream).map(|call| call.method.path)
     }
 
+    /// Whether the operation at this position of the history is a pending call of the client.
+    pub fn awaits_operation(&self, position: usize) -> bool {
+        self.calls.iter().any(|call| call.method.position == Some(position))
+    }
+
     pub fn is_calling(&self, path: &str) -> bool {
         self.calls.iter().any(|call| call.method.path == path)
     }
@@ -137,7 +140,7 @@ fn gzip_message(message: &[u8]) -> Option<Vec<u8>> {
     Some([&[1][..], &(gzip.len() as u32).to_be_bytes(), &gzip].concat())
 }
 
-impl World {
+impl Driver<'_> {
     /// Starts a call whose replies, of the type `R`, matter only to the oracle.
     pub(super) fn call<R: Message + Default + Debug>(
         &mut self,
@@ -156,29 +159,32 @@ impl World {
         method: Method,
         requests: &[impl Message + Debug],
         question: Question,
-        then: impl Fn(&mut World, Reply<R>) + 'static,
+        then: impl Fn(&mut Driver<'_>, Reply<R>) + 'static,
     ) {
-        let text = self.listener.is_some().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join("; "));
+        let text =
+            self.world.listener.is_some().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join("; "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let has_reply = Cell::new(false);
-        let on_reply = move |world: &mut World, context: &Context, reply: Reply<Bytes>, is_valid| {
+        let on_reply = move |driver: &mut Driver<'_>, context: &Context, reply: Reply<Bytes>, is_valid| {
             let reply = decode::<R>(&reply);
             let is_first = !has_reply.replace(true);
             match &reply {
                 _ if !is_first => {}
-                Ok(_) => world.outcome.counters.count(Counter::AllAnswered),
-                Err(Failure::Refused(..) | Failure::Error(..)) => world.outcome.counters.count(Counter::AllNotDone),
+                Ok(_) => driver.world.outcome.counters.count(Counter::AllAnswered),
+                Err(Failure::Refused(..) | Failure::Error(..)) => {
+                    driver.world.outcome.counters.count(Counter::AllNotDone)
+                }
                 Err(Failure::Unknown(..)) => {}
             }
-            if world.listener.is_some() {
-                world.trace_reply(context, is_first, reply.as_ref().map(|reply| brief(reply)));
+            if driver.world.listener.is_some() {
+                driver.trace_reply(context, is_first, reply.as_ref().map(|reply| brief(reply)));
             }
             if is_valid {
-                then(world, reply);
+                then(driver, reply);
             }
         };
-        let context = &self.start_call(client, method, requests, text, Rc::new(on_reply));
-        self.emit(Kind::EtcdCalled { context, question: &question });
+        let context = self.start_call(client, method, requests, text, Rc::new(on_reply));
+        self.report(EtcdEvent::Called { context, question });
     }
 
     fn start_call(
@@ -189,10 +195,10 @@ impl World {
         text: Option<String>,
         on_reply: OnReply,
     ) -> Context {
-        self.outcome.counters.count(Counter::EtcdCalls);
-        self.outcome.operations += 1;
+        self.world.outcome.counters.count(Counter::EtcdCalls);
+        self.world.outcome.operations += 1;
         self.etcd_client(client).call_count += 1;
-        let (now, number) = (self.now(), self.etcd_client(client).call_count);
+        let (now, number) = (self.world.now(), self.etcd_client(client).call_count);
         let agent = method.position.map(super::operations::agent_of_position);
         let mut headers = Vec::from_iter(agent.as_deref().map(|agent| ("user-agent", agent)));
         let token = self.etcd_client(client).token.clone().filter(|_| method.headers.is_empty());
@@ -204,13 +210,13 @@ impl World {
             client,
             id: number,
             oracle: method.oracle,
-            is_tenant: self.is_tenant(client),
-            node: self.etcd.connections[connection].node,
+            is_tenant: self.world.is_tenant(client),
+            node: self.state().connections[connection].node,
             path: method.path,
             began_at: now,
-            executed: self.executed_revision(),
-            executed_index: self.oracles.model.last_index(),
-            compacted: self.oracles.etcd.compacted,
+            executed: executed_revision(self.world),
+            executed_index: self.world.oracles.model.last_index(),
+            compacted: self.state().check.compacted,
             applied: self.applied_index_at_member(connection),
             token: token.map(|(_, index)| index),
             number: method.position.is_none().then_some(OPERATIONS_MAX + number),
@@ -218,14 +224,14 @@ impl World {
         if let Some(text) = text {
             let name = method.path.rsplit('/').next().unwrap_or_default();
             let request = format!("{text} (etcd {name} at {}{})", context.node, if is_json { " as JSON" } else { "" });
-            let record = method.position.map(|position| &self.records[position]);
+            let record = method.position.map(|position| &self.world.records[position]);
             let (number, origin) =
                 record.map_or((OPERATIONS_MAX + number, Origin::Workload), |record| (record.number, record.origin));
-            let needs_quorum = method.position.is_some_and(|position| !self.history.operations()[position].stale);
-            self.trace(TraceEvent::OperationBegan { client, number, request, origin, needs_quorum });
+            let needs_quorum = method.position.is_some_and(|position| !self.world.history.operations()[position].stale);
+            self.world.trace(TraceEvent::OperationBegan { client, number, request, origin, needs_quorum });
         }
         let deadline = match method.timeout {
-            Timeout::Usual => Some(now + self.scenario.cluster.client_deadline),
+            Timeout::Usual => Some(now + self.world.scenario.cluster.client_deadline),
             Timeout::After(span) => Some(now + span),
             Timeout::Never => None,
         };
@@ -242,8 +248,8 @@ impl World {
         mut headers: Vec<(&'static str, &str)>,
         requests: &[Vec<u8>],
     ) -> (usize, Transport) {
-        let (workload, number) = (self.scenario.workload.etcd, self.etcd_client(client).call_count);
-        let random_bits = self.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
+        let (workload, number) = (self.world.scenario.workload.etcd, self.etcd_client(client).call_count);
+        let random_bits = self.world.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
         let variant = if workload.varies_encodings { (random_bits >> 32) as usize % 8 } else { 0 };
         if method.is_json || workload.uses_json && random_bits.is_multiple_of(3) && json::serves(method.path) {
             let connection = self.open_etcd_connection(client);
@@ -276,7 +282,7 @@ impl World {
     fn open_grpc_call(&mut self, client: u8, path: &str, headers: &[(&'static str, &str)]) -> (usize, ClientCall) {
         loop {
             if self.etcd_client(client).grpc.is_none() {
-                let window = Some(self.scenario.workload.etcd.buffer_bytes).filter(|bytes| *bytes > 0);
+                let window = Some(self.world.scenario.workload.etcd.buffer_bytes).filter(|bytes| *bytes > 0);
                 let grpc = Client::with_windows("http://ios", window.unwrap_or(WINDOW_BYTES), WINDOW_BYTES);
                 self.etcd_client(client).grpc = Some((self.open_etcd_connection(client), grpc));
             }
@@ -295,31 +301,32 @@ impl World {
     fn trace_reply(&mut self, context: &Context, is_first: bool, reply: Result<String, &Failure>) {
         let (client, Some(number)) = (context.client, context.number) else { return };
         let (outcome, text) = match reply {
-            Ok(text) if !is_first => return self.trace_claim(client, "etcd", || format!("receives {text}")),
+            Ok(text) if !is_first => return self.world.trace_claim(client, "etcd", || format!("receives {text}")),
             Ok(text) => (Outcome::Done { revision: None, answers: Vec::new() }, text),
             Err(Failure::Refused(_, text) | Failure::Error(_, text)) => (Outcome::NotDone, text.clone()),
             Err(Failure::Unknown(_, text)) => (Outcome::Unknown, text.clone()),
         };
         if !is_first {
-            return self.trace_claim(client, "etcd", || format!("sees the end of a stream: {text}"));
+            return self.world.trace_claim(client, "etcd", || format!("sees the end of a stream: {text}"));
         }
-        self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
+        self.world.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
     }
 
-    pub(in crate::world) fn wake_etcd_client(&mut self, client: u8) {
-        self.schedule_etcd_client(client, self.now());
+    pub(super) fn wake_etcd_client(&mut self, client: u8) {
+        self.schedule_etcd_client(client, self.world.now());
     }
 
     pub(super) fn schedule_etcd_client(&mut self, client: u8, at: Time) {
-        if let Some(state) = self.etcd.clients.get_mut(usize::from(client)) {
-            state.timer.set(&mut self.queue, at, EtcdStep::ClientTurn { client });
+        if let Some(state) = self.state().clients.get(usize::from(client)) {
+            let timer = state.timer;
+            self.etcd_client(client).timer = timer.advanced_to(self.world, at, EtcdStep::ClientTurn { client });
         }
     }
 
     /// Runs one turn of a client: it handles the replies and timeouts of its calls, and sends its pending bytes.
     pub(super) fn run_etcd_client_turn(&mut self, client: u8) {
         self.etcd_client(client).timer = Timer::default();
-        if self.clients[usize::from(client)].paused {
+        if self.world.clients[usize::from(client)].paused {
             return;
         }
         self.resume_watches(client);
@@ -333,7 +340,8 @@ impl World {
             // Like a load balancer, the client may reconnect after a member has been unavailable.
             let is_unavailable =
                 matches!(reply, Err(Failure::Refused(why, _) | Failure::Unknown(why, _)) if why != Reason::CallEnded);
-            should_disconnect |= is_unavailable && (self.phase != Phase::Safety || self.now().0.is_multiple_of(2));
+            should_disconnect |=
+                is_unavailable && (self.world.phase != Phase::Safety || self.world.now().0.is_multiple_of(2));
             self.handle_reply(client, call_index, reply);
         }
         if should_disconnect {
@@ -346,45 +354,52 @@ impl World {
         }
         let state = self.etcd_client(client);
         if let Some(at) = state.calls.iter().filter_map(|call| call.deadline).chain(state.resume_at).min() {
-            self.schedule_etcd_client(client, at.max(self.now()));
+            self.schedule_etcd_client(client, at.max(self.world.now()));
         }
     }
 
     /// Passes received bytes to HTTP/2. Returns false if the client should drop the connection.
     fn receive_grpc(&mut self, client: u8) -> bool {
-        let Some((connection, grpc)) = &mut self.etcd.clients[usize::from(client)].grpc else { return true };
-        let connection = &mut self.etcd.connections[*connection];
+        let phase = self.world.phase;
+        let stable_members = self.world.budget.stable_members();
+        let State { clients, connections, .. } = self.state_mut();
+        let Some((connection, grpc)) = &mut clients[usize::from(client)].grpc else { return true };
+        let connection = &mut connections[*connection];
         let is_open = connection.received.is_empty() || {
             grpc.receive(&mem::take(&mut connection.received));
             grpc.advance().is_ok()
         };
         // After the safety phase, only the stable members must make progress, so the client leaves any other member.
-        let should_leave_member =
-            self.phase != Phase::Safety && !self.budget.stable_members().contains(connection.node);
+        let should_leave_member = phase != Phase::Safety && !stable_members.contains(connection.node);
         is_open && !connection.has_ended && !should_leave_member
     }
 
     /// The next reply of a call, or its failure.
     fn poll_call(&mut self, client: u8, call_index: usize) -> Option<Result<Bytes, Failure>> {
-        let call = &mut self.etcd.clients[usize::from(client)].calls[call_index];
+        let now = self.world.now();
+        let State { clients, connections, .. } = self.state_mut();
+        let call = &mut clients[usize::from(client)].calls[call_index];
         let reply = match &mut call.transport {
             Transport::Grpc(stream) => stream.poll_encoded(),
             Transport::Json { connection }
-                if self.etcd.connections[*connection].has_ended
-                    || json::http2_response(&self.etcd.connections[*connection].received).is_some() =>
+                if connections[*connection].has_ended
+                    || json::http2_response(&connections[*connection].received).is_some() =>
             {
-                let reply = json::reply(call.method.path, &self.etcd.connections[*connection].received);
-                sometimes!(self.outcome, EtcdJson, reply.is_ok());
+                let reply = json::reply(call.method.path, &connections[*connection].received);
                 Poll::Ready(reply.map(Some))
             }
             Transport::Json { .. } => Poll::Pending,
         };
         match reply {
-            Poll::Ready(Ok(Some(message))) => Some(Ok(message)),
+            Poll::Ready(Ok(Some(message))) => {
+                let is_json = matches!(call.transport, Transport::Json { .. });
+                sometimes!(self.world.outcome, EtcdJson, is_json);
+                Some(Ok(message))
+            }
             Poll::Ready(Ok(None)) if call.method.is_stream => Some(Err(Failure::call_ended())),
             Poll::Ready(Ok(None)) => Some(Err(Failure::Error(Reason::Other, "the call ends without a reply".into()))),
             Poll::Ready(Err(error)) => Some(Err(Failure::of(error))),
-            Poll::Pending if call.deadline.is_none_or(|at| at > self.queue.now()) => None,
+            Poll::Pending if call.deadline.is_none_or(|at| at > now) => None,
             Poll::Pending if call.method.timeout == Timeout::Usual => {
                 Some(Err(Failure::Unknown(Reason::Other, "timeout".into())))
             }
@@ -401,10 +416,10 @@ impl World {
             self.drop_call(call);
         }
         if matches!(reply, Ok(_) | Err(Failure::Error(..))) {
-            self.outcome.marks.record_method(context.path);
-            self.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
+            self.world.outcome.marks.record_method(context.path);
+            self.world.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
         }
-        let is_valid = self.passes(Kind::EtcdReplied { context: &context, reply: &reply });
+        let is_valid = self.report(EtcdEvent::Replied { context, reply: reply.clone() });
         if let Err(Failure::Refused(Reason::NoUser | Reason::InvalidToken, _)) = reply {
             self.renew_token(client);
         }
@@ -419,33 +434,32 @@ impl World {
     }
 
     /// Tells the oracles of each call that depends on nothing but its gateway.
-    pub(in crate::world) fn report_awaited_calls(&mut self) {
-        let (now, mut awaited) = (self.now(), Vec::new());
-        for (state, client) in self.etcd.clients.iter().zip(&self.clients).filter(|_| self.settles_at.is_none()) {
+    pub(super) fn report_awaited_calls(&mut self) {
+        let (now, mut awaited) = (self.world.now(), Vec::new());
+        for (state, client) in
+            self.state().clients.iter().zip(&self.world.clients).filter(|_| self.world.settles_at.is_none())
+        {
             for call in state.calls.iter().filter(|_| !client.paused && !state.timer.is_due(now)) {
                 let connection = match call.transport {
                     Transport::Grpc(_) => state.grpc.as_ref().map(|(connection, _)| *connection),
                     Transport::Json { connection } => Some(connection),
                 };
-                let gateway = self.etcd.gateways.get(&call.context.node);
-                let is_idle = connection.is_some_and(|connection| self.etcd.connections[connection].is_idle())
+                let gateway = self.state().gateways.get(&call.context.node);
+                let is_idle = connection.is_some_and(|connection| self.state().connections[connection].is_idle())
                     && gateway.is_some_and(|gateway| !gateway.timer.is_due(now))
-                    && !self.processes[usize::from(call.context.node.0)].paused;
+                    && !self.world.processes[usize::from(call.context.node.0)].paused;
                 awaited.extend(is_idle.then_some(call.context));
             }
         }
-        awaited.iter().for_each(|context| self.emit(Kind::EtcdAwaited(context)));
-    }
-
-    /// Whether the operation at this position of the history is a pending etcd call of the client.
-    pub(in crate::world) fn is_etcd_call(&self, client: u8, position: usize) -> bool {
-        let state = self.etcd.clients.get(usize::from(client));
-        state.is_some_and(|state| state.calls.iter().any(|call| call.method.position == Some(position)))
+        for context in awaited {
+            self.report(EtcdEvent::Awaited(context));
+        }
     }
 
     /// Closes a client's gRPC connection, and fails the calls on it.
-    pub(in crate::world) fn disconnect_etcd_client(&mut self, client: u8) {
-        let Some((connection, _)) = self.etcd.clients.get_mut(usize::from(client)).and_then(|it| it.grpc.take()) else {
+    pub(super) fn disconnect_etcd_client(&mut self, client: u8) {
+        let Some((connection, _)) = self.state_mut().clients.get_mut(usize::from(client)).and_then(|it| it.grpc.take())
+        else {
             return;
         };
         self.close_etcd_connection(connection, true);
@@ -461,8 +475,8 @@ impl World {
     }
 
     /// Forgets the calls, watches and leases of a client whose process has died.
-    pub(in crate::world) fn restart_etcd_client(&mut self, client: u8) {
-        let Some(state) = self.etcd.clients.get_mut(usize::from(client)) else { return };
+    pub(super) fn restart_etcd_client(&mut self, client: u8) {
+        let Some(state) = self.state_mut().clients.get_mut(usize::from(client)) else { return };
         (state.resume_at, state.holder) = Default::default();
         mem::take(&mut state.calls).into_iter().for_each(|call| self.drop_call(call));
     }

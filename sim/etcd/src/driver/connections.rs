@@ -4,20 +4,18 @@
 //! nothing more arrives in that direction, and both ends later learn that the connection is broken. Bytes for a paused
 //! process wait in its receive buffer.
 
-use super::EtcdStep;
-use crate::{
+use super::{Driver, EtcdStep};
+use bytes::Bytes;
+use iosdb_core::{ConnectionId, Index, NodeId, Span, message::Role};
+use iosdb_sim::internals::{
     choice::Stream,
     scenario::{MessageKind, event::Subject},
     world::{
-        Phase, World,
-        event_queue::Class,
+        Phase,
         network::MessageKey,
-        scheduled::Scheduled,
         trace_event::{Loss, MessageId, TraceEvent},
     },
 };
-use bytes::Bytes;
-use iosdb_core::{ConnectionId, Index, NodeId, Span, message::Role};
 use std::collections::VecDeque;
 
 /// The longest time until keep-alives detect a broken connection.
@@ -56,23 +54,26 @@ impl Connection {
     }
 }
 
-impl World {
+impl Driver<'_> {
     /// Opens a connection to a random member. In the liveness phase, picks a stable member (one whose faults have
     /// ended). After the safety phase, prefers a voter to a learner.
     pub(super) fn open_etcd_connection(&mut self, client: u8) -> usize {
-        let connection = self.etcd.connections.len();
-        let mut members: Vec<NodeId> = match self.phase {
-            Phase::Liveness(_) => self.budget.stable_members().iter().collect(),
-            _ => self.processes.iter().filter(|process| !process.is_spare).map(|process| process.id).collect(),
+        let connection = self.state().connections.len();
+        let mut members: Vec<NodeId> = match self.world.phase {
+            Phase::Liveness(_) => self.world.budget.stable_members().iter().collect(),
+            _ => self.world.processes.iter().filter(|process| !process.is_spare).map(|process| process.id).collect(),
         };
         let is_voter = |id: &NodeId| {
-            self.processes[usize::from(id.0)].node.as_ref().is_some_and(|node| node.status().role != Role::Learner)
+            self.world.processes[usize::from(id.0)]
+                .node
+                .as_ref()
+                .is_some_and(|node| node.status().role != Role::Learner)
         };
-        if self.phase != Phase::Safety && members.iter().any(is_voter) {
+        if self.world.phase != Phase::Safety && members.iter().any(is_voter) {
             members.retain(is_voter);
         }
-        let bits = self.choose.u64(Stream::Etcd, &[connection as u64]);
-        self.etcd.connections.push(Connection {
+        let bits = self.world.choose.u64(Stream::Etcd, &[connection as u64]);
+        self.state_mut().connections.push(Connection {
             client,
             node: members[(bits % members.len() as u64) as usize],
             member_end: MemberEnd::New,
@@ -87,19 +88,14 @@ impl World {
     /// The applied index of the process that serves a connection. Zero unless the member's end is open. Before that
     /// end opens, the member may still restart with a lower index.
     pub(super) fn applied_index_at_member(&self, connection: usize) -> Index {
-        let Connection { node, member_end, .. } = self.etcd.connections[connection];
-        if member_end == MemberEnd::Open { self.applied(node) } else { Index::ZERO }
+        let Connection { node, member_end, .. } = self.state().connections[connection];
+        if member_end == MemberEnd::Open { self.world.applied(node) } else { Index::ZERO }
     }
 
     fn etcd_link(&self, connection: usize, is_to_member: bool) -> (u8, u8) {
-        let Connection { client, node, .. } = self.etcd.connections[connection];
-        let client = self.scenario.cluster.nodes + client;
+        let Connection { client, node, .. } = self.state().connections[connection];
+        let client = self.world.scenario.cluster.nodes + client;
         if is_to_member { (client, node.0) } else { (node.0, client) }
-    }
-
-    pub(in crate::world) fn link_of_etcd_step(&self, step: EtcdStep) -> Option<(u8, u8)> {
-        let EtcdStep::Segment { connection, is_to_member, .. } = step else { return None };
-        Some(self.etcd_link(connection, is_to_member))
     }
 
     pub(super) fn send_segment(&mut self, connection: usize, is_to_member: bool, bytes: Bytes) {
@@ -111,7 +107,7 @@ impl World {
     /// Closes one end of a connection. The other end notices once it has received all earlier bytes.
     pub(super) fn close_etcd_connection(&mut self, connection: usize, is_by_client: bool) {
         self.transmit_segment(connection, is_by_client, Bytes::new());
-        let state = &mut self.etcd.connections[connection];
+        let state = &mut self.state_mut().connections[connection];
         state.is_cut[usize::from(is_by_client)] = true;
         if !is_by_client {
             state.member_end = MemberEnd::Closed;
@@ -120,47 +116,45 @@ impl World {
 
     fn transmit_segment(&mut self, connection: usize, is_to_member: bool, bytes: Bytes) {
         let direction = usize::from(is_to_member);
-        if self.etcd.connections[connection].is_cut[direction] {
+        if self.state().connections[connection].is_cut[direction] {
             return;
         }
         let link = self.etcd_link(connection, is_to_member);
         let kind = if is_to_member { MessageKind::Request } else { MessageKind::Response };
         let subject = Subject { kind, view: None, index: None };
-        let leaves_at = self.departure_time(link, || bytes.len() as u64);
-        let arrivals = self.send_on_link(leaves_at, link, MessageKey { subject, number: 1 << 62 | connection as u64 });
-        let message_id = self.next_message_id();
-        if self.listener.is_some() {
+        let leaves_at = self.world.departure_time(link, || bytes.len() as u64);
+        let arrivals =
+            self.world.send_on_link(leaves_at, link, MessageKey { subject, number: 1 << 62 | connection as u64 });
+        let message_id = self.world.next_message_id();
+        if self.world.listener.is_some() {
             let text = if bytes.is_empty() { "HungUp".into() } else { format!("Http {} bytes", bytes.len()) };
-            self.trace_sent(message_id, link, subject, arrivals, text);
+            self.world.trace_sent(message_id, link, subject, arrivals, text);
         }
         match (arrivals.iter().next(), arrivals.damage) {
             (Some(at), None) => {
-                self.etcd.connections[connection].in_flight[direction].push_back(bytes);
-                self.queue.put(
-                    at,
-                    Class::Ready,
-                    Scheduled::Etcd(EtcdStep::Segment { connection, is_to_member, message_id }),
-                );
+                self.state_mut().connections[connection].in_flight[direction].push_back(bytes);
+                self.world.schedule_step(at, EtcdStep::Segment { connection, is_to_member, link, message_id });
             }
             (arrival, _) => {
                 if arrival.is_some() {
-                    self.network.arrived(link.0, link.1);
+                    self.world.network.arrived(link.0, link.1);
                 }
-                self.etcd.connections[connection].is_cut[direction] = true;
+                self.state_mut().connections[connection].is_cut[direction] = true;
                 self.schedule_reset(connection);
             }
         }
     }
 
     fn schedule_reset(&mut self, connection: usize) {
-        let delay = self.choose.span((Span::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
-        self.schedule_after(Some(delay), Scheduled::Etcd(EtcdStep::Reset { connection }));
+        let delay =
+            self.world.choose.span((Span::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
+        self.world.schedule_step(self.world.now() + delay, EtcdStep::Reset { connection });
     }
 
     pub(super) fn receive_segment(&mut self, connection: usize, is_to_member: bool, message_id: MessageId) {
         let (from, to) = self.etcd_link(connection, is_to_member);
-        self.network.arrived(from, to);
-        let state = &mut self.etcd.connections[connection];
+        self.world.network.arrived(from, to);
+        let state = &mut self.state_mut().connections[connection];
         let bytes = state.in_flight[usize::from(is_to_member)].pop_front().expect("each segment arrives once");
         let is_received = if is_to_member {
             self.receive_at_gateway(connection, &bytes)
@@ -173,16 +167,16 @@ impl World {
             self.wake_etcd_client(client);
             true
         };
-        if self.listener.is_some() {
+        if self.world.listener.is_some() {
             let lost = TraceEvent::Lost { message_id, why: Loss::ConnectionClosed };
-            self.trace(if is_received { TraceEvent::Delivered { message_id } } else { lost });
+            self.world.trace(if is_received { TraceEvent::Delivered { message_id } } else { lost });
         }
     }
 
     /// Returns false if the member's end of the connection is closed.
     fn receive_at_gateway(&mut self, connection: usize, bytes: &[u8]) -> bool {
-        let Connection { client, node, member_end, .. } = self.etcd.connections[connection];
-        let (id, process) = (ConnectionId(connection as u64), &self.processes[usize::from(node.0)]);
+        let Connection { client, node, member_end, .. } = self.state().connections[connection];
+        let (id, process) = (ConnectionId(connection as u64), &self.world.processes[usize::from(node.0)]);
         match member_end {
             MemberEnd::Closed => return false,
             MemberEnd::Open => {}
@@ -200,14 +194,14 @@ impl World {
         } else {
             self.gateway(node).receive(id, bytes);
         }
-        self.etcd.connections[connection].member_end =
+        self.state_mut().connections[connection].member_end =
             if bytes.is_empty() { MemberEnd::Closed } else { MemberEnd::Open };
         self.wake_gateway(node);
         true
     }
 
     pub(super) fn reset_etcd_connection(&mut self, connection: usize) {
-        let state = &mut self.etcd.connections[connection];
+        let state = &mut self.state_mut().connections[connection];
         (state.is_cut, state.has_ended) = ([true; 2], true);
         let (client, node) = (state.client, state.node);
         if std::mem::replace(&mut state.member_end, MemberEnd::Closed) == MemberEnd::Open {
@@ -218,8 +212,8 @@ impl World {
     }
 
     pub(super) fn break_etcd_connections(&mut self, node: NodeId, is_power_loss: bool) {
-        for connection in 0..self.etcd.connections.len() {
-            let state = &self.etcd.connections[connection];
+        for connection in 0..self.state().connections.len() {
+            let state = &self.state().connections[connection];
             if state.node == node && state.member_end == MemberEnd::Open {
                 self.break_member_end(connection, is_power_loss);
             }
@@ -230,7 +224,7 @@ impl World {
     /// machine without power sends nothing, so the client notices the break only later.
     fn break_member_end(&mut self, connection: usize, is_powered_off: bool) {
         if is_powered_off {
-            self.etcd.connections[connection].member_end = MemberEnd::Closed;
+            self.state_mut().connections[connection].member_end = MemberEnd::Closed;
             self.schedule_reset(connection);
         } else {
             self.close_etcd_connection(connection, false);

@@ -1,14 +1,11 @@
 //! Random calls of the services that Ios adds to etcd's, which the web console uses.
 
-use super::calls::Method;
-use crate::{
-    oracles::etcd::{Question, console::Undo},
-    subject::Random,
-    world::World,
-};
+use super::{Driver, calls::Method};
+use crate::oracles::{Question, console::Undo};
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, UnixTime};
 use iosdb_gateway::messages::iospb as pb;
+use iosdb_sim::Random;
 use iosdb_store::{
     ChangeQuery, Keys, Measure, Operation, SizeQuery, encode_list,
     locks::{LeaseCursor, LeaseQuery},
@@ -20,14 +17,14 @@ fn or_default(value: u32, default: u32) -> u32 {
     if value == 0 { default } else { value }
 }
 
-impl World {
+impl Driver<'_> {
     pub(super) fn call_console(&mut self, client: u8, random: &mut Random) {
         let prefix = Bytes::from(*random.pick(&["k", "k0", "etcd/", "etcd/k1", "~"]));
         let limit = random.below(4) as u32;
         match random.below(10) {
             0 | 1 => self.call_changes(client, prefix, limit, random),
             2 => {
-                let time = UnixTime(self.oracles.model.model.state().time().0.saturating_sub(random.below(999)));
+                let time = UnixTime(self.world.oracles.model.model.state().time().0.saturating_sub(random.below(999)));
                 let call = ("/iospb.History/Revision", pb::RevisionRequest { time_ms: time.0.cast_signed() });
                 self.call_read::<pb::RevisionResponse>(client, call, Operation::RevisionAt { time });
             }
@@ -106,7 +103,7 @@ impl World {
         let mut generator = self.request_generator(client, random);
         let (first, executed) = (generator.revision(), generator.executed);
         let (last_revision, dry_run, with_leases) = (*random.pick(&[0, executed]), random.one_in(3), random.one_in(2));
-        let workload = &self.scenario.workload;
+        let workload = &self.world.scenario.workload;
         let prefix = if workload.shared_keys && workload.random_clients > 0 { "~" } else { "etcd/k" };
         let (key, cursor, is_revert) = (Bytes::from(prefix), Bytes::new(), first > 1 && random.one_in(2));
         let last = if last_revision == 0 && !is_revert { first } else { last_revision };

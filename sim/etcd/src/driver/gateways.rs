@@ -5,13 +5,10 @@
 //! so it is silent whenever the simulator silences all clients. Its sessions expire meanwhile, and the gateway must
 //! recover from that.
 
-use super::{EtcdStep, Timer, operations::position_of_agent};
+use super::{Driver, EtcdStep, Timer, operations::position_of_agent};
 use crate::{
-    choice::Stream,
-    coverage::{Mark, lowered::GATEWAY_PREFIX},
-    oracle::Oracle,
-    oracles::Kind,
-    world::{Phase, World},
+    oracles::EtcdEvent,
+    settings::{limits_of, retention_of},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -19,10 +16,18 @@ use iosdb_core::{
     message::{Admin, Body, ClientResponse, Refusal, RequestKey, Role, Storage},
     service::{Costs, Rights, Watchable},
 };
-use iosdb_gateway::{Gateway, MemberStatus, Retention};
+use iosdb_gateway::{Gateway, MemberStatus};
+use iosdb_sim::{
+    Oracle,
+    internals::{
+        choice::Stream,
+        coverage::{GATEWAY_PREFIX, Mark},
+        oracles::Kind,
+        scenario::Retention,
+        world::Phase,
+    },
+};
 use std::collections::BTreeMap;
-
-pub use crate::oracles::view::is_gateway;
 
 pub(super) struct SimGateway {
     pub gateway: Gateway,
@@ -31,46 +36,49 @@ pub(super) struct SimGateway {
     deadlines: BTreeMap<ConnectionId, Time>,
 }
 
-impl World {
+impl SimGateway {
+    pub fn sizes(&self) -> Vec<(&'static str, usize)> {
+        vec![
+            ("connections", self.gateway.connections()),
+            ("watches", self.gateway.watches()),
+            ("memory", self.gateway.memory().div_ceil(1 << 10)),
+        ]
+    }
+}
+
+impl Driver<'_> {
     /// The gateway of a running member.
     pub(super) fn gateway(&mut self, id: NodeId) -> &mut Gateway {
-        if !self.etcd.gateways.contains_key(&id) {
-            let mut limits = self.gateway_limits_of(id);
-            let incarnation = self.processes[usize::from(id.0)].incarnation;
-            let seed = self.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
+        if !self.state().gateways.contains_key(&id) {
+            let mut limits = limits_of(self.world.gateway_limits_of(id));
+            let incarnation = self.world.processes[usize::from(id.0)].incarnation;
+            let seed = self.world.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
             // Only a run with quiet periods waits for the shipped interval.
-            if !self.scenario.workload.has_bursts() {
-                limits.progress_interval = self.scenario.cluster.options.election_timeout.times(2);
+            if !self.world.scenario.workload.has_bursts() {
+                limits.progress_interval = self.world.scenario.cluster.options.election_timeout.times(2);
             }
-            if let bytes @ 1.. = self.scenario.workload.etcd.buffer_bytes {
+            if let bytes @ 1.. = self.world.scenario.workload.etcd.buffer_bytes {
                 limits.watch_credit_bytes = limits.watch_credit_bytes.min(bytes);
                 limits.unread_bytes_max = limits.unread_bytes_max.min(bytes as usize);
                 limits.fragment_bytes = limits.fragment_bytes.min(bytes as usize);
             }
             let mut gateway = Gateway::new("http", limits, seed);
             // No run reaches the default retention, so its periodic checks would only cost time.
-            if self.scenario.cluster.retention != Retention::default() {
-                gateway = gateway.with_retention(self.scenario.cluster.retention);
+            if self.world.scenario.cluster.retention != Retention::default() {
+                gateway = gateway.with_retention(retention_of(self.world.scenario.cluster.retention));
             }
-            self.etcd.gateways.insert(id, SimGateway { gateway, timer: Timer::default(), deadlines: BTreeMap::new() });
+            self.state_mut()
+                .gateways
+                .insert(id, SimGateway { gateway, timer: Timer::default(), deadlines: BTreeMap::new() });
         }
         &mut self.sim_gateway(id).gateway
     }
 
-    pub(in crate::world) fn gateway_sizes(&self, id: NodeId) -> Vec<(&'static str, usize)> {
-        let Some(SimGateway { gateway, .. }) = self.etcd.gateways.get(&id) else { return Vec::new() };
-        vec![
-            ("connections", gateway.connections()),
-            ("watches", gateway.watches()),
-            ("memory", gateway.memory().div_ceil(1 << 10)),
-        ]
-    }
-
     /// Closes all connections of a gateway when the run is over. Returns the gateway's last inputs for its node.
-    pub(in crate::world) fn abandon_gateway(&mut self, id: NodeId) -> Vec<Input> {
+    pub(super) fn abandon_gateway(&mut self, id: NodeId) -> Vec<Input> {
         let mut inputs = Vec::new();
-        if self.etcd.gateways.contains_key(&id) {
-            let (now, member, count) = (self.local_time(id), self.member_status(id), self.etcd.connections.len());
+        if self.state().gateways.contains_key(&id) {
+            let (now, member, count) = (self.local_time(id), self.member_status(id), self.state().connections.len());
             let gateway = self.gateway(id);
             (0..count as u64).for_each(|connection| gateway.disconnect(ConnectionId(connection)));
             gateway.turn(now, member);
@@ -80,47 +88,56 @@ impl World {
     }
 
     fn local_time(&mut self, id: NodeId) -> Time {
-        self.processes[usize::from(id.0)].clock.read(self.queue.now())
+        self.world.processes[usize::from(id.0)].clock.read(self.world.queue.now())
     }
 
-    pub(in crate::world) fn wake_gateway(&mut self, id: NodeId) {
-        self.schedule_gateway(id, self.now());
+    pub(super) fn wake_gateway(&mut self, id: NodeId) {
+        self.schedule_gateway(id, self.world.now());
     }
 
-    pub(in crate::world) fn wake_gateways(&mut self) {
-        (0..self.scenario.cluster.nodes).for_each(|id| self.wake_gateway(NodeId(id)));
+    pub(super) fn wake_gateways(&mut self) {
+        (0..self.world.scenario.cluster.nodes).for_each(|id| self.wake_gateway(NodeId(id)));
     }
 
     fn schedule_gateway(&mut self, node: NodeId, at: Time) {
-        if let Some(SimGateway { timer, .. }) = self.etcd.gateways.get_mut(&node) {
-            timer.set(&mut self.queue, at, EtcdStep::GatewayTurn { node });
+        if let Some(&SimGateway { timer, .. }) = self.state().gateways.get(&node) {
+            self.sim_gateway(node).timer = timer.advanced_to(self.world, at, EtcdStep::GatewayTurn { node });
         }
     }
 
-    pub(in crate::world) fn respond_to_gateway(&mut self, id: NodeId, to: ConnectionId, response: ClientResponse) {
+    pub(super) fn respond_to_gateway(&mut self, id: NodeId, to: ConnectionId, response: ClientResponse) {
         let now = self.local_time(id);
         self.gateway(id).node_responded(now, to, response);
         self.wake_gateway(id);
     }
 
-    pub(in crate::world) fn close_for_gateway(&mut self, id: NodeId, connection: ConnectionId) {
+    pub(super) fn close_for_gateway(&mut self, id: NodeId, connection: ConnectionId) {
         let now = self.local_time(id);
-        self.emit(Kind::ConnectionClosed { id, connection });
+        self.world.emit(Kind::ConnectionClosed { id, connection });
         self.gateway(id).node_closed(now, connection);
         self.wake_gateway(id);
     }
 
     pub(super) fn turn_gateway(&mut self, id: NodeId) {
-        self.etcd.gateways.get_mut(&id).expect("a gateway's timer is cancelled when the gateway is dropped").timer =
-            Timer::default();
-        let process = &self.processes[usize::from(id.0)];
-        if process.paused || self.settles_at.is_some() || self.etcd.clients.is_empty() {
+        self.state_mut()
+            .gateways
+            .get_mut(&id)
+            .expect("a gateway's timer is cancelled when the gateway is dropped")
+            .timer = Timer::default();
+        let process = &self.world.processes[usize::from(id.0)];
+        if process.paused || self.world.settles_at.is_some() || self.state().clients.is_empty() {
             return;
         }
         let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
         let (has_leader, is_learner) = (member.status.leader.is_some(), member.status.role == Role::Learner);
         let is_available = member.unavailability.is_none();
-        self.emit(Kind::GatewayTurned { id, has_leader, is_learner, is_available, oldest: member.oldest_revision });
+        self.report(EtcdEvent::GatewayTurned {
+            id,
+            has_leader,
+            is_learner,
+            is_available,
+            oldest: member.oldest_revision,
+        });
         self.time_out_connections(id, now);
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
         gateway.turn(now, member);
@@ -131,33 +148,33 @@ impl World {
         }
         gateway.take_inputs(&mut inputs);
         if let Err(problem) = gateway.audit() {
-            self.report_violation(Oracle::Audit, format!("the gateway of {id}: {problem}"));
+            self.world.report_violation(Oracle::Audit, format!("the gateway of {id}: {problem}"));
         }
         self.verify_passwords(id, now);
         let gateway = self.gateway(id);
         let deadline = if gateway.is_active() { Some(now) } else { gateway.deadline() };
         if let Some(deadline) = deadline {
-            self.schedule_gateway(id, self.processes[usize::from(id.0)].clock.when(self.now(), deadline));
+            self.schedule_gateway(id, self.world.processes[usize::from(id.0)].clock.when(self.world.now(), deadline));
         }
         self.flush_gateway(id);
         if let Some(&deadline) = self.sim_gateway(id).deadlines.values().min() {
-            self.schedule_gateway(id, self.processes[usize::from(id.0)].clock.when(self.now(), deadline));
+            self.schedule_gateway(id, self.world.processes[usize::from(id.0)].clock.when(self.world.now(), deadline));
         }
         for input in inputs {
-            if self.is_alive(id, incarnation) {
+            if self.world.is_alive(id, incarnation) {
                 self.pass_to_node(id, input);
             }
         }
     }
 
     pub(super) fn sim_gateway(&mut self, id: NodeId) -> &mut SimGateway {
-        self.etcd.gateways.get_mut(&id).expect("the member has a gateway")
+        self.state_mut().gateways.get_mut(&id).expect("the member has a gateway")
     }
 
     fn time_out_connections(&mut self, id: NodeId, now: Time) {
         for (connection, _) in Vec::from_iter(self.sim_gateway(id).deadlines.extract_if(.., |_, at| *at <= now)) {
             if self.gateway(id).abort_stalled(now, connection) {
-                self.outcome.marks.insert(Mark::EtcdStreamStalled);
+                self.world.outcome.marks.insert(Mark::EtcdStreamStalled);
             } else if self.gateway(id).deadline_of(connection).is_some() {
                 self.gateway(id).disconnect(connection);
                 self.close_etcd_connection(connection.0 as usize, false);
@@ -166,17 +183,17 @@ impl World {
     }
 
     fn member_status(&self, id: NodeId) -> MemberStatus {
-        let process = &self.processes[usize::from(id.0)];
+        let process = &self.world.processes[usize::from(id.0)];
         let node = process.node.as_ref().expect("a gateway exists only while its node runs");
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
         let (status, store) = (node.status(), node.service());
         let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
         let unavailability = node.unavailability();
-        MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns: self.now().0 }
+        MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns: self.world.now().0 }
     }
 
     /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. A
-    /// membership change is refused unless the [fault budget](crate::world::fault_budget) admits it, just like a change
+    /// membership change is refused unless the fault budget admits it, just like a change
     /// that the simulated operator requests.
     fn pass_to_node(&mut self, id: NodeId, input: Input) {
         match &input {
@@ -184,29 +201,31 @@ impl World {
                 if let Body::Write { session, sequence, .. } = request.body
                     && let Some(position) = request.caller.borrowed().program().and_then(position_of_agent)
                 {
-                    self.records[position].key = Some((session, sequence));
-                    self.change_log.attempts.insert((session, sequence));
+                    self.world.records[position].key = Some((session, sequence));
+                    self.world.change_log.attempts.insert((session, sequence));
                 }
                 if let Body::Admin(Admin::ChangeMembers { change, .. }) = &request.body {
-                    if self.phase != Phase::Safety || !self.admit_change(change) {
+                    if self.world.phase != Phase::Safety || !self.world.admit_change(change) {
                         let refusal = Refusal::NoChange("the fault budget does not admit it".into());
                         let response = ClientResponse::Refused { request: RequestKey::Tag(request.tag), refusal };
                         return self.respond_to_gateway(id, *connection, response);
                     }
-                    self.emit(Kind::ChangeRequested(change));
+                    self.world.emit(Kind::ChangeRequested(change));
                 }
                 if matches!(request.body, Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. })) {
-                    self.emit(Kind::OperatorRequested);
+                    self.world.emit(Kind::OperatorRequested);
                 }
-                self.outcome.marks.record_request(request);
-                self.ghost().on_request(id, *connection, request);
-                self.emit(Kind::Requested { id, connection: *connection, request });
+                self.world.outcome.marks.record_request(request);
+                self.world.ghost().on_request(id, *connection, request);
+                self.world.emit(Kind::Requested { id, connection: *connection, request });
             }
-            Input::ClientClosed { connection } => self.emit(Kind::ConnectionClosed { id, connection: *connection }),
+            Input::ClientClosed { connection } => {
+                self.world.emit(Kind::ConnectionClosed { id, connection: *connection })
+            }
             Input::FlowControl { .. } => {}
             other => unreachable!("a gateway does not produce {other:?}"),
         }
-        self.step_node(id, input, None);
+        self.world.step_node(id, input, None);
     }
 
     fn flush_gateway(&mut self, id: NodeId) {
@@ -222,7 +241,7 @@ impl World {
             self.close_etcd_connection(connection.0 as usize, false);
         }
         for name in self.gateway(id).take_reached_limits() {
-            self.outcome.marks.record_limit(&format!("{GATEWAY_PREFIX}{name}"));
+            self.world.outcome.marks.record_limit(&format!("{GATEWAY_PREFIX}{name}"));
         }
         if self.gateway(id).is_active() {
             self.wake_gateway(id);
@@ -230,8 +249,8 @@ impl World {
     }
 
     /// Ends the gateway's open calls when its member has shut down.
-    pub(in crate::world) fn stop_gateway(&mut self, id: NodeId) {
-        if self.etcd.gateways.contains_key(&id) {
+    pub(super) fn stop_gateway(&mut self, id: NodeId) {
+        if self.state().gateways.contains_key(&id) {
             let now = self.local_time(id);
             self.gateway(id).stop(now);
             self.flush_gateway(id);
@@ -239,9 +258,9 @@ impl World {
     }
 
     /// Removes the gateway of a member whose process has ended.
-    pub(in crate::world) fn drop_gateway(&mut self, id: NodeId, is_power_loss: bool) {
-        if let Some(mut dead) = self.etcd.gateways.remove(&id) {
-            dead.timer.cancel(&mut self.queue);
+    pub(super) fn drop_gateway(&mut self, id: NodeId, is_power_loss: bool) {
+        if let Some(dead) = self.state_mut().gateways.remove(&id) {
+            dead.timer.cancel(self.world);
             self.break_etcd_connections(id, is_power_loss);
         }
     }

@@ -1,12 +1,7 @@
 //! Random calls of the service `KV`.
 
-use super::{calls::Method, unusual::make_unusual};
-use crate::{
-    oracles::etcd::{Failure, Question, Reply, kv::header_of},
-    store_model::KeyGroup,
-    subject::Random,
-    world::World,
-};
+use super::{Driver, calls::Method, executed_revision, unusual::make_unusual};
+use crate::oracles::{Failure, Question, Reply, kv::header_of};
 use bytes::Bytes;
 use iosdb_gateway::messages::etcdserverpb::{
     CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeStreamResponse,
@@ -15,6 +10,7 @@ use iosdb_gateway::messages::etcdserverpb::{
     request_op::Request,
     response_op::Response,
 };
+use iosdb_sim::{Random, internals::store_model::KeyGroup};
 
 /// The number of keys that random calls write.
 pub(super) const KEY_COUNT: u64 = 5;
@@ -148,13 +144,13 @@ pub(super) fn equals(key: Bytes, operand: TargetUnion) -> Compare {
     Compare { result, target: target.into(), key, range_end: Bytes::new(), target_union }
 }
 
-impl World {
+impl Driver<'_> {
     pub(super) fn request_generator<'a>(&mut self, client: u8, random: &'a mut Random) -> RequestGenerator<'a> {
         let (executed, compacted, state) =
-            (self.executed_revision(), self.oracles.etcd.compacted, self.etcd_client(client));
+            (executed_revision(self.world), self.state().check.compacted, self.etcd_client(client));
         let (value, lease, unwritten_keys) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
-        let group = self.draw_key_group(KeyGroup::ETCD, random);
-        let around_queue = ("etcd/", if self.scenario.workload.shared_keys { "m" } else { "etcd0" });
+        let group = self.world.draw_key_group(KeyGroup::ETCD, random);
+        let around_queue = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });
         RequestGenerator { random, executed, compacted, group, around_queue, value, lease, unwritten_keys }
     }
 
@@ -194,11 +190,11 @@ impl World {
         client: u8,
         request: Request,
         method: impl FnOnce(&'static str) -> Method,
-        finish: impl Fn(&mut World, Result<(i64, Response), Failure>) + 'static,
+        finish: impl Fn(&mut Driver<'_>, Result<(i64, Response), Failure>) + 'static,
     ) {
         let with_revision =
             |mut response| (header_of(&mut response).take().expect("a valid reply has a header").revision, response);
-        let then = move |world: &mut World, reply: Reply<Response>| finish(world, reply.map(with_revision));
+        let then = move |driver: &mut Driver<'_>, reply: Reply<Response>| finish(driver, reply.map(with_revision));
         self.send_kv(client, &request, method, Question::Kv(request.clone()), then);
     }
 
@@ -208,12 +204,12 @@ impl World {
         request: &Request,
         method: impl FnOnce(&'static str) -> Method,
         question: Question,
-        then: impl Fn(&mut World, Reply<Response>) + 'static,
+        then: impl Fn(&mut Driver<'_>, Reply<Response>) + 'static,
     ) {
         macro_rules! call {
             ($path:literal, $message:ident, $wrap:path) => {
-                self.call_then(client, method($path), std::slice::from_ref($message), question, move |world, reply| {
-                    then(world, reply.map($wrap))
+                self.call_then(client, method($path), std::slice::from_ref($message), question, move |driver, reply| {
+                    then(driver, reply.map($wrap))
                 })
             };
         }

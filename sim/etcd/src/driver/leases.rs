@@ -2,18 +2,12 @@
 //! a campaign. With `etcd_lease_retries`, it contends again after each release.
 
 use super::{
-    EtcdStep,
+    Driver, EtcdStep,
     calls::{Method, Timeout},
 };
-use crate::{
-    oracle::Oracle,
-    oracles::etcd::{
-        Failure, Question, Reply,
-        leases::{TTL, queue_name},
-    },
-    oracles::leaks::ABANDONED_LOCKS,
-    subject::Random,
-    world::{World, scheduled::Scheduled},
+use crate::oracles::{
+    Failure, Question, Reply,
+    leases::{TTL, queue_name},
 };
 use iosdb_core::Span;
 use iosdb_gateway::messages::{
@@ -27,6 +21,7 @@ use iosdb_gateway::messages::{
     },
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
+use iosdb_sim::{Oracle, Random, internals::oracles::leaks::ABANDONED_LOCKS};
 
 /// How often a client calls `Lock` or `Campaign` with one lease, and how often it repeats other calls.
 const ATTEMPTS_MAX: u8 = 4;
@@ -62,11 +57,11 @@ fn method(path: &'static str) -> Method {
     Method { oracle: Oracle::Lock, ..Method::unary(path) }
 }
 
-impl World {
+impl Driver<'_> {
     /// Makes one random call of these services for the client.
     pub(super) fn use_lease(&mut self, client: u8, random: &mut Random) {
-        let LeaseHolder { lease, lock_calls, ref won_key, .. } = self.etcd.clients[usize::from(client)].holder;
-        let has_ended = self.oracles.etcd.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
+        let LeaseHolder { lease, lock_calls, ref won_key, .. } = self.state().clients[usize::from(client)].holder;
+        let has_ended = self.state().check.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
         match (random.below(16), won_key.clone()) {
             (roll, _) if lease == 0 || has_ended && roll >= 4 || roll == 15 => self.call_grant(client, random),
             (8.., _) if lock_calls == 0 => self.contend(client, lease, random),
@@ -85,9 +80,9 @@ impl World {
         let id = if random.one_in(3) { (1 << 62) + random.below(1 << 60) as i64 } else { 0 };
         let request = LeaseGrantRequest { ttl: TTL, id };
         let method = method("/etcdserverpb.Lease/LeaseGrant");
-        self.call_then(client, method, &[request], Question::Grant(id), move |world, reply| {
+        self.call_then(client, method, &[request], Question::Grant(id), move |driver, reply| {
             if let Ok(LeaseGrantResponse { id, .. }) = reply {
-                let holder = &mut world.etcd_client(client).holder;
+                let holder = &mut driver.etcd_client(client).holder;
                 (holder.lease, holder.lock_calls, holder.retries) = (id, 0, 0);
             }
         });
@@ -95,21 +90,27 @@ impl World {
 
     /// Refreshes the client's lease, and sometimes up to two more leases of any client.
     fn call_keep_alive(&mut self, client: u8, id: i64, random: &mut Random) {
-        let others = self.oracles.etcd.leases.keys().copied().filter(|_| random.one_in(8)).take(2);
+        let others = self.state().check.leases.keys().copied().filter(|_| random.one_in(8)).take(2);
         let requests: Vec<_> = others.chain([id]).map(|id| LeaseKeepAliveRequest { id }).collect();
         let question = Question::KeepAlive(requests.iter().map(|request| request.id).collect());
         let method = Method { is_stream: true, ..method("/etcdserverpb.Lease/LeaseKeepAlive") };
-        self.call_then(client, method, &requests, question, move |world, reply: Reply<LeaseKeepAliveResponse>| {
-            world.plan_retry(client, id, Repeatable::KeepAlive, reply.err().filter(|it| !it.is_end_of_call()));
+        self.call_then(client, method, &requests, question, move |driver, reply: Reply<LeaseKeepAliveResponse>| {
+            driver.plan_retry(client, id, Repeatable::KeepAlive, reply.err().filter(|it| !it.is_end_of_call()));
         });
     }
 
     fn call_revoke(&mut self, client: u8, id: i64) {
         let request = LeaseRevokeRequest { id };
         let method = method("/etcdserverpb.Lease/LeaseRevoke");
-        self.call_then::<LeaseRevokeResponse>(client, method, &[request], Question::Revoke(id), move |world, reply| {
-            world.plan_retry(client, id, Repeatable::Revoke, reply.err());
-        });
+        self.call_then::<LeaseRevokeResponse>(
+            client,
+            method,
+            &[request],
+            Question::Revoke(id),
+            move |driver, reply| {
+                driver.plan_retry(client, id, Repeatable::Revoke, reply.err());
+            },
+        );
     }
 
     fn call_time_to_live(&mut self, client: u8, id: i64) {
@@ -128,28 +129,28 @@ impl World {
     /// Calls either `Lock` or `Campaign` with the lease.
     fn contend(&mut self, client: u8, lease: i64, random: &mut Random) {
         self.etcd_client(client).holder.lock_calls += 1;
-        let retries = self.scenario.workload.etcd.retries_locks;
-        let end = move |world: &mut World, failure| match failure {
-            None => world.etcd_client(client).holder.won_key = world.oracles.etcd.leases[&lease].held_key.clone(),
-            failure => world.plan_retry(client, lease, Repeatable::Contender, failure),
+        let retries = self.world.scenario.workload.etcd.retries_locks;
+        let end = move |driver: &mut Driver<'_>, failure| match failure {
+            None => driver.etcd_client(client).holder.won_key = driver.state().check.leases[&lease].held_key.clone(),
+            failure => driver.plan_retry(client, lease, Repeatable::Contender, failure),
         };
         let has_timeout = random.one_in(if retries { 2 } else { 4 });
         let timeout = if has_timeout { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
         if random.one_in(2) {
             let (method, request) = (
                 Method { timeout, ..method("/v3lockpb.Lock/Lock") },
-                LockRequest { name: queue_name(&self.scenario).into(), lease },
+                LockRequest { name: queue_name(&self.world.scenario).into(), lease },
             );
-            let then = move |world: &mut World, reply: Reply<LockResponse>| end(world, reply.err());
+            let then = move |driver: &mut Driver<'_>, reply: Reply<LockResponse>| end(driver, reply.err());
             return self.call_then(client, method, &[request], Question::Lock(lease), then);
         }
         let request = CampaignRequest {
-            name: queue_name(&self.scenario).into(),
+            name: queue_name(&self.world.scenario).into(),
             lease,
             value: self.etcd_client(client).unique_value(client),
         };
         let method = Method { timeout, ..method("/v3electionpb.Election/Campaign") };
-        let then = move |world: &mut World, reply: Reply<CampaignResponse>| end(world, reply.err());
+        let then = move |driver: &mut Driver<'_>, reply: Reply<CampaignResponse>| end(driver, reply.err());
         self.call_then(client, method, &[request], Question::Campaign(lease), then);
     }
 
@@ -160,23 +161,24 @@ impl World {
     }
 
     fn plan_retry(&mut self, client: u8, lease: i64, call: Repeatable, failure: Option<Failure>) {
-        let workload = self.scenario.workload.etcd;
+        let workload = self.world.scenario.workload.etcd;
         let retries = if call == Repeatable::Contender { workload.retries_locks } else { workload.retries_leases };
         if retries && matches!(failure, Some(Failure::Refused(..) | Failure::Unknown(..))) {
-            self.schedule_after(Some(Span::ZERO), Scheduled::Etcd(EtcdStep::Retry { client, lease, call }));
+            self.world.schedule_step(self.world.now(), EtcdStep::Retry { client, lease, call });
         }
     }
 
     /// Does what `docs/reference/etcd.md` advises. The old member may learn of the cancellation much later.
     pub(super) fn retry(&mut self, client: u8, lease: i64, call: Repeatable) {
-        let holder = &mut self.etcd.clients[usize::from(client)].holder;
+        let is_paused = self.world.clients[usize::from(client)].paused;
+        let holder = &mut self.etcd_client(client).holder;
         let attempts = if call == Repeatable::Contender { holder.lock_calls } else { holder.retries };
-        if holder.lease != lease || attempts >= ATTEMPTS_MAX || self.clients[usize::from(client)].paused {
+        if holder.lease != lease || attempts >= ATTEMPTS_MAX || is_paused {
             return;
         }
         holder.retries += u8::from(call != Repeatable::Contender);
         let won_key = holder.won_key.clone();
-        let random = &mut Random::new(self.choose, client, RETRY_STREAM | self.etcd_client(client).call_count);
+        let random = &mut Random::new(self.world.choose, client, RETRY_STREAM | self.etcd_client(client).call_count);
         // A new connection usually leads to another member. It also makes the other open calls fail.
         if call == Repeatable::Contender || random.one_in(2) {
             self.disconnect_etcd_client(client);
@@ -195,22 +197,22 @@ impl World {
     fn release(&mut self, client: u8, leader: LeaderKey, random: &mut Random) {
         let (question, lease) = (Question::Release(leader.clone()), leader.lease);
         self.etcd_client(client).holder.open_releases += 1;
-        let end = move |world: &mut World, failure: Option<Failure>| {
+        let end = move |driver: &mut Driver<'_>, failure: Option<Failure>| {
             let (retries, holder) =
-                (world.scenario.workload.etcd.retries_leases, &mut world.etcd_client(client).holder);
+                (driver.world.scenario.workload.etcd.retries_leases, &mut driver.etcd_client(client).holder);
             holder.open_releases -= u32::from(failure.is_none());
             if retries && holder.open_releases == 0 && holder.lease == lease {
                 (holder.won_key, holder.lock_calls) = (None, 0);
             }
-            world.plan_retry(client, lease, Repeatable::Release, failure);
+            driver.plan_retry(client, lease, Repeatable::Release, failure);
         };
         if random.one_in(2) {
-            let then = move |world: &mut World, reply: Reply<UnlockResponse>| end(world, reply.err());
+            let then = move |driver: &mut Driver<'_>, reply: Reply<UnlockResponse>| end(driver, reply.err());
             let request = UnlockRequest { key: leader.key };
             self.call_then(client, method("/v3lockpb.Lock/Unlock"), &[request], question, then);
         } else {
             let request = ResignRequest { leader: Some(leader) };
-            let then = move |world: &mut World, reply: Reply<ResignResponse>| end(world, reply.err());
+            let then = move |driver: &mut Driver<'_>, reply: Reply<ResignResponse>| end(driver, reply.err());
             self.call_then(client, method("/v3electionpb.Election/Resign"), &[request], question, then);
         }
     }
@@ -223,7 +225,7 @@ impl World {
     }
 
     fn call_leader(&mut self, client: u8) {
-        let request = LeaderRequest { name: queue_name(&self.scenario).into() };
+        let request = LeaderRequest { name: queue_name(&self.world.scenario).into() };
         let method = method("/v3electionpb.Election/Leader");
         self.call::<LeaderResponse>(client, method, &[request], Question::Leader);
     }
@@ -234,7 +236,7 @@ impl World {
         self.call::<LeaderResponse>(
             client,
             method,
-            &[LeaderRequest { name: queue_name(&self.scenario).into() }],
+            &[LeaderRequest { name: queue_name(&self.world.scenario).into() }],
             Question::Observe,
         );
     }

@@ -3,19 +3,18 @@
 //! Only a scenario's plan changes the membership. So a random call that asks for a membership change names an unknown
 //! member, and must be refused.
 
-use super::calls::{Method, Timeout};
-use crate::{
-    choice::Stream,
-    oracles::etcd::{Question, Reason},
-    subject::Random,
-    world::World,
+use super::{
+    Driver,
+    calls::{Method, Timeout},
 };
+use crate::oracles::{Question, Reason};
 use iosdb_core::{NodeSet, Span};
 use iosdb_gateway::messages::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MoveLeaderRequest, SnapshotResponse, StatusResponse,
 };
+use iosdb_sim::{Random, internals::choice::Stream};
 use prost::Message;
 use std::fmt::Debug;
 
@@ -32,7 +31,7 @@ const SIMPLE_METHODS: [&str; 5] = [
     "/grpc.health.v1.Health/List",
 ];
 
-impl World {
+impl Driver<'_> {
     pub(super) fn call_maintenance(&mut self, client: u8, random: &mut Random) {
         let (id, peer_ur_ls) = (UNKNOWN_MEMBER, vec![UNKNOWN_PEER.to_owned()]);
         match random.below(16) {
@@ -79,10 +78,13 @@ impl World {
 
     /// Lets the first etcd client promote a member of `add` or remove a member of `remove`. Returns false if no call is
     /// made. In that case the simulated operator must request the change instead.
-    pub(in crate::world) fn change_member_as_etcd_call(&mut self, add: NodeSet, remove: NodeSet) -> bool {
-        let can_use_etcd = self.scenario.workload.etcd.changes_members && !self.etcd.clients.is_empty();
+    pub(super) fn change_member_as_etcd_call(&mut self, add: NodeSet, remove: NodeSet) -> bool {
+        let can_use_etcd = self.world.scenario.workload.etcd.changes_members && !self.state().clients.is_empty();
         let Some(node) = add.iter().chain(remove.iter()).next() else { return false };
-        if !can_use_etcd || self.clients[0].paused || !self.choose.chance(875_000, Stream::Etcd, &[self.now().0, 0]) {
+        if !can_use_etcd
+            || self.world.clients[0].paused
+            || !self.world.choose.chance(875_000, Stream::Etcd, &[self.world.now().0, 0])
+        {
             return false;
         }
         let id = u64::from(node.0) + 1;
@@ -104,7 +106,7 @@ impl World {
     }
 
     fn call_move_leader(&mut self, client: u8, random: &mut Random) {
-        let request = MoveLeaderRequest { target_id: 1 + random.below(u64::from(self.scenario.cluster.nodes)) };
+        let request = MoveLeaderRequest { target_id: 1 + random.below(u64::from(self.world.scenario.cluster.nodes)) };
         self.call::<()>(
             client,
             Method::unary("/etcdserverpb.Maintenance/MoveLeader"),

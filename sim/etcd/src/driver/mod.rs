@@ -31,38 +31,144 @@ mod tokens;
 mod unusual;
 mod watches;
 
-pub(super) use gateways::is_gateway;
-
-use super::{
-    Phase, World,
-    event_queue::{Class, EventQueue, Handle},
-    scheduled::Scheduled,
-    trace_event::MessageId,
+use crate::oracles::{EtcdCheck, EtcdEvent, retention::RetentionCheck};
+use iosdb_core::{Input, NodeId, NodeSet, Span, Time};
+use iosdb_sim::{
+    Counter, Random, Scenario,
+    internals::{
+        choice::Stream,
+        oracles::{Event, Kind, Verdict, WorkloadState},
+        scenario::EtcdWorkload,
+        world::{
+            Phase, World,
+            event_queue::Handle,
+            trace_event::MessageId,
+            workload::{Step, Workload, WorldEvent},
+        },
+    },
 };
-use crate::{choice::Stream, outcome::Counter, subject::Random};
-use iosdb_core::{NodeId, Span, Time};
 use std::collections::BTreeMap;
 
-/// Whether this key is reserved for the etcd calls that are not recorded in the history.
-pub(super) fn is_etcd_key(key: &[u8]) -> bool {
-    key.starts_with(b"etcd/")
-}
+/// The workload. Register it with `Registry::with`.
+pub struct Etcd;
 
-/// The gateways, the etcd clients, and their connections.
-#[derive(Default)]
-pub(super) struct Etcd {
+/// The gateways, the etcd clients, their connections, and their oracles.
+struct State {
     gateways: BTreeMap<NodeId, gateways::SimGateway>,
     connections: Vec<connections::Connection>,
     clients: Vec<calls::EtcdClient>,
+    check: EtcdCheck,
+    retention: RetentionCheck,
+}
+
+/// Runs the gateways and the etcd clients of a world.
+struct Driver<'w> {
+    world: &'w mut World,
+}
+
+impl WorkloadState for State {
+    fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        self.retention.observe(event).and(self.check.observe(event))
+    }
+}
+
+impl Workload for Etcd {
+    fn name(&self) -> &'static str {
+        EtcdWorkload::NAME
+    }
+
+    fn create(&self, scenario: &Scenario) -> Option<Box<dyn WorkloadState>> {
+        if scenario.workload.etcd.clients == 0 {
+            return None;
+        }
+        Some(Box::new(State {
+            gateways: BTreeMap::new(),
+            connections: Vec::new(),
+            clients: Vec::new(),
+            check: EtcdCheck::new(scenario),
+            retention: RetentionCheck::default(),
+        }))
+    }
+
+    fn start(&self, world: &mut World) {
+        Driver { world }.create_clients();
+    }
+
+    fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
+        let mut driver = Driver { world };
+        match event {
+            WorldEvent::Sampled => driver.report_awaited_calls(),
+            WorldEvent::SilenceEnded => driver.wake_gateways(),
+            WorldEvent::CalmBegins => driver.end_etcd_clients(),
+            WorldEvent::MemberShutDown(id) => driver.stop_gateway(id),
+            WorldEvent::MemberStops { id, is_power_loss } => driver.drop_gateway(id, is_power_loss),
+            WorldEvent::MemberResumed(id) => driver.wake_gateway(id),
+            WorldEvent::GatewayResponse { id, connection, response } => {
+                driver.respond_to_gateway(id, connection, response.clone());
+            }
+            WorldEvent::GatewayConnectionClosed { id, connection } => driver.close_for_gateway(id, connection),
+            WorldEvent::ClientRestarted(client) => driver.restart_etcd_client(client),
+            WorldEvent::ClientDisconnected(client) => driver.disconnect_etcd_client(client),
+            WorldEvent::ClientResumed(client) => driver.wake_etcd_client(client),
+        }
+    }
+
+    /// Describes a lagging watch, or a call that still waits for a lock. Returns `None` while the leader is not one
+    /// of the *stable* members, whose faults have ended. Such a leader may be cut off, and a gateway makes progress
+    /// only if its member can reach the leader.
+    fn unfinished_work(&self, world: &World) -> Option<String> {
+        let state: &State = world.state();
+        let unfinished = state.clients.iter().enumerate().find_map(|(id, client)| {
+            if state.check.is_lagging(id as u8, executed_revision(world)) {
+                Some(format!("c{id} still waits for a response on its etcd watch stream"))
+            } else {
+                client.waiting_call().map(|path| format!("c{id} still waits in {path}"))
+            }
+        });
+        unfinished.filter(|_| !world.leader_may_be_cut_off())
+    }
+
+    /// A gateway has a fixed request timeout, whatever the scenario. A call may wait for that whole timeout if the call
+    /// uses a session or a leader from before the cluster healed. The retry may wait as long again, because the
+    /// simulator crashes a member in the liveness phase.
+    fn recovery_time(&self, world: &World) -> Span {
+        if world.state::<State>().clients.is_empty() { Span::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
+    }
+
+    fn send_operation(&self, world: &mut World, position: usize) -> bool {
+        Driver { world }.send_as_etcd_call(position)
+    }
+
+    fn awaits_operation(&self, world: &World, position: usize) -> bool {
+        world.state::<State>().clients.iter().any(|client| client.awaits_operation(position))
+    }
+
+    fn change_members(&self, world: &mut World, add: NodeSet, remove: NodeSet) -> bool {
+        Driver { world }.change_member_as_etcd_call(add, remove)
+    }
+
+    fn gateway_sizes(&self, world: &World, id: NodeId) -> Vec<(&'static str, usize)> {
+        world.state::<State>().gateways.get(&id).map(gateways::SimGateway::sizes).unwrap_or_default()
+    }
+
+    fn close_gateway(&self, world: &mut World, id: NodeId) -> Vec<Input> {
+        Driver { world }.abandon_gateway(id)
+    }
+}
+
+/// The highest revision that any member has executed. An empty store is at revision 1.
+fn executed_revision(world: &World) -> i64 {
+    world.oracles.model.model.state().revision.0.cast_signed()
 }
 
 /// A scheduled event of a gateway, an etcd client, or a connection between them.
 #[derive(Clone, Copy, Debug)]
-pub enum EtcdStep {
+enum EtcdStep {
     /// The oldest bytes in flight in one direction of a connection arrive.
     Segment {
         connection: usize,
         is_to_member: bool,
+        link: (u8, u8),
         message_id: MessageId,
     },
     /// Both ends learn that a connection is broken.
@@ -91,55 +197,84 @@ pub enum EtcdStep {
 
 /// The kinds of client actions. A scenario sets the number of actions of each kind.
 #[derive(Clone, Copy, Debug)]
-pub enum Activity {
+enum Activity {
     Calls = 1,
     Watches,
     Leases,
     RareCalls,
 }
 
-impl EtcdStep {
-    pub fn fingerprint(self) -> u64 {
-        match self {
+impl Step for EtcdStep {
+    fn fingerprint(&self) -> (u64, u64, u64) {
+        let detail = match *self {
             Self::Segment { connection, is_to_member, .. } => (connection as u64) << 3 | u64::from(is_to_member),
             Self::Reset { connection } => (connection as u64) << 3 | 2,
             Self::GatewayTurn { node } => u64::from(node.0) << 3 | 3,
             Self::ClientTurn { client } => u64::from(client) << 3 | 4,
             Self::Action { client, activity, .. } => u64::from(client) << 3 | (4 + activity as u64),
             Self::Retry { lease, .. } => lease.cast_unsigned(),
-        }
+        };
+        (64, detail, 0)
+    }
+
+    fn message(&self) -> Option<((u8, u8), MessageId)> {
+        let Self::Segment { link, message_id, .. } = *self else { return None };
+        Some((link, message_id))
+    }
+
+    fn run(self: Box<Self>, world: &mut World) {
+        Driver { world }.process_etcd_step(*self);
     }
 }
 
 /// The next scheduled turn of a gateway or a client.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Timer(Option<(Handle, Time)>);
 
 impl Timer {
-    /// Schedules `step` for `at`, unless it is already scheduled for an earlier time.
-    fn set(&mut self, queue: &mut EventQueue<Scheduled>, at: Time, step: EtcdStep) {
-        if self.0.is_none_or(|(_, scheduled_at)| at < scheduled_at) {
-            self.cancel(queue);
-            self.0 = Some((queue.put(at, Class::Ready, Scheduled::Etcd(step)), at));
+    /// Schedules `step` for `at`, unless it is already scheduled for an earlier time. Returns the new timer.
+    #[must_use]
+    fn advanced_to(self, world: &mut World, at: Time, step: EtcdStep) -> Self {
+        if self.is_due(at) {
+            return self;
         }
+        self.cancel(world);
+        Self(Some((world.schedule_step(at, step), at)))
     }
 
-    fn is_due(&self, now: Time) -> bool {
+    fn is_due(self, now: Time) -> bool {
         self.0.is_some_and(|(_, at)| at <= now)
     }
 
-    fn cancel(&mut self, queue: &mut EventQueue<Scheduled>) {
-        if let Some((handle, _)) = self.0.take() {
-            queue.cancel(handle);
+    fn cancel(self, world: &mut World) {
+        if let Some((handle, _)) = self.0 {
+            world.queue.cancel(handle);
         }
     }
 }
 
-impl World {
-    pub(super) fn create_etcd_clients(&mut self) {
-        let count = self.scenario.workload.etcd.clients.min(self.scenario.cluster.clients);
-        self.outcome.counters.add(Counter::EtcdRuns, u64::from(count > 0));
-        self.etcd.clients.resize_with(usize::from(count), Default::default);
+impl Driver<'_> {
+    fn state(&self) -> &State {
+        self.world.state()
+    }
+
+    fn state_mut(&mut self) -> &mut State {
+        self.world.state_mut()
+    }
+
+    fn etcd_client(&mut self, client: u8) -> &mut calls::EtcdClient {
+        &mut self.state_mut().clients[usize::from(client)]
+    }
+
+    /// Passes an event to the oracles. Returns false if it is a violation.
+    fn report(&mut self, event: EtcdEvent) -> bool {
+        self.world.passes(Kind::Workload(&event))
+    }
+
+    fn create_clients(&mut self) {
+        let count = self.world.scenario.workload.etcd.clients.min(self.world.scenario.cluster.clients);
+        self.world.outcome.counters.add(Counter::EtcdRuns, u64::from(count > 0));
+        self.state_mut().clients.resize_with(usize::from(count), Default::default);
         for client in 0..count {
             for activity in [Activity::Calls, Activity::Watches, Activity::Leases, Activity::RareCalls] {
                 self.schedule_etcd_action(client, activity, 1);
@@ -148,26 +283,26 @@ impl World {
     }
 
     /// Ends all etcd clients. Without clients, the gateways stop running too. Called before the optional last part of a
-    /// run (`calm.rs`), which measures failovers with native clients only.
-    pub(super) fn end_etcd_clients(&mut self) {
-        for mut client in std::mem::take(&mut self.etcd.clients) {
-            client.timer.cancel(&mut self.queue);
+    /// run, which measures failovers with native clients only.
+    fn end_etcd_clients(&mut self) {
+        for client in std::mem::take(&mut self.state_mut().clients) {
+            client.timer.cancel(self.world);
         }
     }
 
-    pub(super) fn process_etcd_step(&mut self, step: EtcdStep) {
+    fn process_etcd_step(&mut self, step: EtcdStep) {
         match step {
-            EtcdStep::Segment { connection, is_to_member, message_id } => {
+            EtcdStep::Segment { connection, is_to_member, message_id, .. } => {
                 self.receive_segment(connection, is_to_member, message_id);
             }
             EtcdStep::Reset { connection } => self.reset_etcd_connection(connection),
             EtcdStep::GatewayTurn { node } => self.turn_gateway(node),
             EtcdStep::ClientTurn { client } => self.run_etcd_client_turn(client),
-            EtcdStep::Action { .. } | EtcdStep::Retry { .. } if self.phase != Phase::Safety => {}
+            EtcdStep::Action { .. } | EtcdStep::Retry { .. } if self.world.phase != Phase::Safety => {}
             EtcdStep::Retry { client, lease, call } => self.retry(client, lease, call),
             EtcdStep::Action { client, activity, number } => {
                 self.schedule_etcd_action(client, activity, number + 1);
-                if !self.clients[usize::from(client)].paused {
+                if !self.world.clients[usize::from(client)].paused {
                     self.take_etcd_action(client, activity, number);
                 }
             }
@@ -175,22 +310,24 @@ impl World {
     }
 
     fn take_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
-        let random = &mut Random::new(self.choose, client, (activity as u32) << 24 | number);
+        let random = &mut Random::new(self.world.choose, client, (activity as u32) << 24 | number);
         match activity {
-            Activity::Calls if self.scenario.workload.alarms && random.one_in(4) => self.use_alarms(client, random),
+            Activity::Calls if self.world.scenario.workload.alarms && random.one_in(4) => {
+                self.use_alarms(client, random)
+            }
             Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
             Activity::Calls => self.call_kv(client, random),
             Activity::Watches => self.use_watch_stream(client, random),
             // A tenant is a client with restricted rights. It uses leases and locks only among shared keys.
-            Activity::Leases if self.is_tenant(client) && !self.scenario.workload.shared_keys => {}
+            Activity::Leases if self.world.is_tenant(client) && !self.world.scenario.workload.shared_keys => {}
             // Only a quiet period outlasts the lease that such a call gets.
-            Activity::Leases if self.scenario.workload.has_bursts() && random.one_in(16) => {
+            Activity::Leases if self.world.scenario.workload.has_bursts() && random.one_in(16) => {
                 self.lock_without_lease(client, number)
             }
             Activity::Leases => self.use_lease(client, random),
             Activity::RareCalls => match random.below(8) {
-                0..4 if self.scenario.workload.users && client == 0 => self.manage_users(random),
-                2..6 if self.scenario.workload.user_limits => self.call_as_limited_user(client, random),
+                0..4 if self.world.scenario.workload.users && client == 0 => self.manage_users(random),
+                2..6 if self.world.scenario.workload.user_limits => self.call_as_limited_user(client, random),
                 0 | 1 | 6 => self.call_unusual(client, random),
                 _ => self.call_console(client, random),
             },
@@ -199,51 +336,21 @@ impl World {
 
     /// Spreads the actions over the run. A third of them begin right after the previous action, so that calls overlap.
     fn schedule_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
-        let workload = self.scenario.workload.etcd;
+        let workload = self.world.scenario.workload.etcd;
         let total = match activity {
             Activity::Calls => workload.calls,
             Activity::Watches => workload.watch_requests,
             Activity::Leases => workload.lease_calls,
             Activity::RareCalls => workload.rare_calls,
         };
-        let actions_per_client = total.div_ceil(self.etcd.clients.len() as u32);
+        let actions_per_client = total.div_ceil(self.state().clients.len() as u32);
         if number <= actions_per_client {
-            let (bursts, burst) = self.scenario.workload.bursts(self.scenario.run);
+            let (bursts, burst) = self.world.scenario.workload.bursts(self.world.scenario.run);
             let mean = burst.0 * bursts / u64::from(actions_per_client);
             let rng_key = [u64::from(client), activity as u64, u64::from(number)];
-            let pause = self.choose.between(0, mean * 9 / 2, Stream::Etcd, &rng_key).saturating_sub(mean * 3 / 2);
-            let at = self.scenario.workload.end_of_pause(self.now(), Span(pause));
-            self.queue.put(at, Class::Ready, Scheduled::Etcd(EtcdStep::Action { client, activity, number }));
+            let pause = self.world.choose.between(0, mean * 9 / 2, Stream::Etcd, &rng_key).saturating_sub(mean * 3 / 2);
+            let at = self.world.scenario.workload.end_of_pause(self.world.now(), Span(pause));
+            self.world.schedule_step(at, EtcdStep::Action { client, activity, number });
         }
-    }
-
-    /// The additional time that etcd clients get in the liveness phase. A gateway has a fixed request timeout, whatever
-    /// the scenario. A call may wait for that whole timeout if the call uses a session or a leader from before the
-    /// cluster healed. The retry may wait as long again, because the simulator crashes a member in the liveness phase.
-    pub(super) fn etcd_recovery_time(&self) -> Span {
-        if self.etcd.clients.is_empty() { Span::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
-    }
-
-    /// Describes a lagging watch, or a call that still waits for a lock. Returns `None` while the leader is not one
-    /// of the *stable* members, whose faults have ended. Such a leader may be cut off, and a gateway makes progress
-    /// only if its member can reach the leader.
-    pub(super) fn unfinished_etcd_work(&self) -> Option<String> {
-        let unfinished = self.etcd.clients.iter().enumerate().find_map(|(id, client)| {
-            if self.oracles.etcd.is_lagging(id as u8, self.executed_revision()) {
-                Some(format!("c{id} still waits for a response on its etcd watch stream"))
-            } else {
-                client.waiting_call().map(|path| format!("c{id} still waits in {path}"))
-            }
-        });
-        unfinished.filter(|_| !self.leader_may_be_cut_off())
-    }
-
-    /// The highest revision that any member has executed. An empty store is at revision 1.
-    fn executed_revision(&self) -> i64 {
-        self.oracles.model.model.state().revision.0.cast_signed()
-    }
-
-    fn etcd_client(&mut self, client: u8) -> &mut calls::EtcdClient {
-        &mut self.etcd.clients[usize::from(client)]
     }
 }

@@ -2,18 +2,11 @@
 //! recorded in the same history.
 
 use super::{
+    Driver,
     calls::{Method, Timeout},
     kv::equals,
 };
-use crate::{
-    oracles::{Kind, etcd::Failure},
-    outcome::Counter,
-    world::{
-        World,
-        client::{OperationRecord, Origin},
-        trace_event::TraceEvent,
-    },
-};
+use crate::oracles::Failure;
 use bytes::Bytes;
 use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
 use iosdb_core::{Revision, Span};
@@ -23,6 +16,16 @@ use iosdb_gateway::messages::{
         response_op::Response,
     },
     mvccpb::KeyValue,
+};
+use iosdb_sim::{
+    Counter,
+    internals::{
+        oracles::Kind,
+        world::{
+            client::{OperationRecord, Origin},
+            trace_event::TraceEvent,
+        },
+    },
 };
 
 /// The timeout of an operation of a load or of the liveness phase. It exceeds the gateway's own timeout.
@@ -123,20 +126,20 @@ fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
     Outcome::Done { revision: Some(revision), answers: verbs.iter().zip(responses).map(answer).collect() }
 }
 
-impl World {
+impl Driver<'_> {
     /// Sends the operation at this position of the history through a gateway. Returns false if the native client has to
     /// send it instead. That happens, for example, in the liveness phase if the leader is not a stable member (one
     /// whose faults have ended). A gateway may be cut off from such a leader, but a native client can always reach it.
-    pub(in crate::world) fn send_as_etcd_call(&mut self, position: usize) -> bool {
-        let OperationRecord { client, origin, .. } = self.records[position];
+    pub(super) fn send_as_etcd_call(&mut self, position: usize) -> bool {
+        let OperationRecord { client, origin, .. } = self.world.records[position];
         let timeout = match origin {
-            _ if usize::from(client) >= self.etcd.clients.len() => return false,
+            _ if usize::from(client) >= self.state().clients.len() => return false,
             Origin::Plan | Origin::Workload => Timeout::Usual,
             Origin::Load => Timeout::After(LONG_TIMEOUT),
-            Origin::Liveness if !self.leader_may_be_cut_off() => Timeout::After(LONG_TIMEOUT),
+            Origin::Liveness if !self.world.leader_may_be_cut_off() => Timeout::After(LONG_TIMEOUT),
             _ => return false,
         };
-        let operation = &self.history.operations()[position];
+        let operation = &self.world.history.operations()[position];
         let requests: Option<Vec<_>> = operation.request.iter().map(|verb| request_of(verb, operation.stale)).collect();
         let request = match requests {
             None => return false,
@@ -144,29 +147,29 @@ impl World {
             Some(requests) => Request::RequestTxn(TxnRequest { success: branch(requests), ..Default::default() }),
         };
         let method = |path| Method { timeout, position: Some(position), ..Method::unary(path) };
-        self.call_kv_method(client, request, method, move |world, reply| world.end_etcd_operation(position, reply));
+        self.call_kv_method(client, request, method, move |driver, reply| driver.end_etcd_operation(position, reply));
         true
     }
 
     fn end_etcd_operation(&mut self, position: usize, reply: Result<(i64, Response), Failure>) {
-        let OperationRecord { client, number, origin, .. } = self.records[position];
-        self.clients[usize::from(client)].pending.retain(|other| *other != position);
+        let OperationRecord { client, number, origin, .. } = self.world.records[position];
+        self.world.clients[usize::from(client)].pending.retain(|other| *other != position);
         let is_denied = reply.as_ref().is_err_and(Failure::is_denial);
         let (counter, outcome, why) = match reply {
             Ok((revision, response)) => {
-                let outcome = outcome_of(&self.history.operations()[position].request, revision, &response);
-                (Counter::Answered, self.change_log.without_other_workloads(outcome), None)
+                let outcome = outcome_of(&self.world.history.operations()[position].request, revision, &response);
+                (Counter::Answered, self.world.change_log.without_other_workloads(outcome), None)
             }
             Err(Failure::Refused(_, why) | Failure::Error(_, why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
             Err(Failure::Unknown(_, why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
         };
-        self.outcome.counters.count(counter);
-        self.emit(Kind::WaitEnded { position, is_done: counter == Counter::Answered });
+        self.world.outcome.counters.count(counter);
+        self.world.emit(Kind::WaitEnded { position, is_done: counter == Counter::Answered });
         let needs_no_retry = counter == Counter::Answered || is_denied;
-        if self.listener.is_some() {
-            self.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
+        if self.world.listener.is_some() {
+            self.world.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
         }
-        self.history.end(self.now().0, position, outcome);
-        self.after_operation(client, number, origin, needs_no_retry);
+        self.world.history.end(self.world.now().0, position, outcome);
+        self.world.after_operation(client, number, origin, needs_no_retry);
     }
 }

@@ -5,24 +5,24 @@
 //! tenant then uses the new token at every member. The requests that a gateway passes to its node are checked like
 //! native requests.
 
-use super::calls::Method;
-use crate::{
-    oracle::Oracle,
-    oracles::etcd::{Question, tokens::index_of_token},
-    world::{Phase, World, users},
-};
+use super::{Driver, calls::Method};
+use crate::oracles::{Question, tokens::index_of_token};
 use iosdb_core::{ConnectionId, NodeId, Time};
 use iosdb_gateway::{
     PasswordJob, PasswordResult,
     messages::etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
 };
+use iosdb_sim::{
+    Oracle,
+    internals::world::{Phase, users},
+};
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
-impl World {
+impl Driver<'_> {
     /// Tells a gateway who is at the other end of a new connection.
     pub(super) fn identify_etcd_connection(&mut self, node: NodeId, connection: ConnectionId, client: u8) {
-        if self.scenario.workload.users {
+        if self.world.scenario.workload.users {
             let caller = if client == 0 { users::certified(client) } else { users::stranger(client) };
             self.gateway(node).set_caller(connection, caller);
             self.gateway(node).set_confidential(connection);
@@ -36,7 +36,7 @@ impl World {
                 PasswordJob::Hash { password } => Some(password),
             };
             let mut entropy = [node.0; 32];
-            entropy[..8].copy_from_slice(&self.outcome.events.to_le_bytes());
+            entropy[..8].copy_from_slice(&self.world.outcome.events.to_le_bytes());
             let result = PasswordResult { hash, entropy };
             self.gateway(node).finish_password_job(now, Some(result));
         }
@@ -44,7 +44,10 @@ impl World {
 
     /// Makes a tenant log in, after a call was refused for lack of a valid token.
     pub(super) fn renew_token(&mut self, client: u8) {
-        if self.is_tenant(client) && self.phase == Phase::Safety && !self.etcd_client(client).is_calling(AUTHENTICATE) {
+        if self.world.is_tenant(client)
+            && self.world.phase == Phase::Safety
+            && !self.etcd_client(client).is_calling(AUTHENTICATE)
+        {
             self.authenticate(client);
         }
     }
@@ -52,14 +55,14 @@ impl World {
     /// Logs in with the newest password, or sometimes with a wrong one.
     fn authenticate(&mut self, client: u8) {
         let (name, is_wrong) = (users::user_of(client), self.etcd_client(client).unique_number(0).is_multiple_of(7));
-        let user = self.oracles.model.model.state().users.users.get(name).filter(|_| !is_wrong);
+        let user = self.world.oracles.model.model.state().users.users.get(name).filter(|_| !is_wrong);
         let password = user.and_then(|user| user.password.clone());
         let (is_wrong, password) = (password.is_none(), password.unwrap_or_else(|| "wrong".into()));
         let method = Method { oracle: Oracle::Rights, ..Method::unary(AUTHENTICATE) };
         let request = AuthenticateRequest { name: name.into(), password };
-        self.call_then(client, method, &[request], Question::Login { is_wrong }, move |world, reply| {
+        self.call_then(client, method, &[request], Question::Login { is_wrong }, move |driver, reply| {
             if let Ok(AuthenticateResponse { token, .. }) = reply {
-                world.etcd_client(client).token = index_of_token(&token).map(|index| (token, index));
+                driver.etcd_client(client).token = index_of_token(&token).map(|index| (token, index));
             }
         });
     }

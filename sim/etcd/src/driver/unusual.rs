@@ -5,17 +5,13 @@
 //! validates the parts.
 
 use super::{
+    Driver,
     calls::{Method, Timeout},
     json::FOREIGN_PAGES,
     kv::KEY_COUNT,
     watches::WATCH,
 };
-use crate::{
-    oracles::etcd::{Question, Reason},
-    store_model::KeyGroup,
-    subject::Random,
-    world::World,
-};
+use crate::oracles::{Question, Reason};
 use bytes::Bytes;
 use iosdb_core::Span;
 use iosdb_gateway::messages::etcdserverpb::{
@@ -23,6 +19,7 @@ use iosdb_gateway::messages::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse, compare::TargetUnion, request_op::Request,
     watch_request::RequestUnion,
 };
+use iosdb_sim::{Random, internals::store_model::KeyGroup};
 
 /// A number that none of etcd's enums uses.
 const UNKNOWN_VARIANT: i32 = 9;
@@ -115,7 +112,7 @@ fn transaction_of(requests: impl IntoIterator<Item = Request>) -> Request {
     Request::RequestTxn(TxnRequest { success, ..Default::default() })
 }
 
-impl World {
+impl Driver<'_> {
     pub(super) fn call_unusual(&mut self, client: u8, random: &mut Random) {
         let (number, value) = (random.below(KEY_COUNT), self.etcd_client(client).unique_value(client));
         let put = Request::RequestPut(PutRequest { key: key(number), value, ..Default::default() });

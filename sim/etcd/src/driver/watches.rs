@@ -1,30 +1,26 @@
 //! The watch stream of an etcd client. The list of its watches, and how far each has got, is that of the oracle.
 
-use super::calls::{Method, Timeout};
-use crate::{
-    oracle::Oracle,
-    oracles::{
-        Kind,
-        etcd::{Question, Reply, watches::Watch},
-    },
-    subject::Random,
-    words::brief,
-    world::World,
+use super::{
+    Driver,
+    calls::{Method, Timeout},
 };
+use crate::oracles::{EtcdEvent, Question, Reply, watches::Watch};
 use iosdb_core::Span;
 use iosdb_gateway::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
+use iosdb_sim::{Oracle, Random, internals::words::brief};
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const WATCHES_MAX: usize = 4;
 /// The pause before a client opens its stream again.
 const RESUME_DELAY: Span = Span::millis(50);
-impl World {
+
+impl Driver<'_> {
     /// Creates or cancels a watch, requests a progress notification, or closes the connection.
     pub(super) fn use_watch_stream(&mut self, client: u8, random: &mut Random) {
-        let watches = &self.oracles.etcd.streams[usize::from(client)].watches;
+        let watches = &self.state().check.streams[usize::from(client)].watches;
         let count = watches.len();
         match random.below(8) {
             roll if count == 0 || roll < 3 && count < WATCHES_MAX => {
@@ -34,7 +30,7 @@ impl World {
             0..4 => {
                 let watch = &watches[random.below(count as u64) as usize];
                 if let Some(watch_id) = watch.id.filter(|_| !watch.is_canceled) {
-                    self.emit(Kind::EtcdWatchCancelled { client, id: watch_id });
+                    self.report(EtcdEvent::WatchCancelled { client, id: watch_id });
                     self.send_watch_request(client, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
                 }
             }
@@ -66,8 +62,8 @@ impl World {
     }
 
     fn create_watch(&mut self, client: u8, request: WatchCreateRequest) {
-        self.emit(Kind::EtcdWatchRequested { client, request: &request });
-        let (now, state) = (self.now(), self.etcd_client(client));
+        self.report(EtcdEvent::WatchRequested { client, request: request.clone() });
+        let (now, state) = (self.world.now(), self.etcd_client(client));
         if state.stream(WATCH).is_some() {
             self.send_watch_request(client, RequestUnion::CreateRequest(request));
         } else {
@@ -80,30 +76,30 @@ impl World {
     fn send_watch_request(&mut self, client: u8, request: RequestUnion) {
         if let Some(stream) = self.etcd_client(client).stream(WATCH) {
             stream.send(&WatchRequest { request_union: Some(request.clone()) });
-            self.trace_claim(client, "etcd", || format!("sends {} on its watch stream", brief(&request)));
+            self.world.trace_claim(client, "etcd", || format!("sends {} on its watch stream", brief(&request)));
             self.wake_etcd_client(client);
         }
     }
 
     /// Opens a new stream for all watches of the client, once `resume_at` is reached.
     pub(super) fn resume_watches(&mut self, client: u8) {
-        let now = self.now();
+        let now = self.world.now();
         if self.etcd_client(client).resume_at.take_if(|at| *at <= now).is_none() {
             return;
         }
         let create =
             |watch: &Watch| WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch.request.clone())) };
-        let state = &self.oracles.etcd.streams[usize::from(client)];
+        let state = &self.state().check.streams[usize::from(client)];
         let requests: Vec<WatchRequest> = state.watches.iter().map(create).collect();
         let method = Method { oracle: Oracle::Watch, timeout: Timeout::Never, ..Method::stream(WATCH) };
-        self.call_then(client, method, &requests, Question::Watch, move |world, reply: Reply<WatchResponse>| {
-            let stream = &world.oracles.etcd.streams[usize::from(client)];
+        self.call_then(client, method, &requests, Question::Watch, move |driver, reply: Reply<WatchResponse>| {
+            let stream = &driver.state().check.streams[usize::from(client)];
             if reply.is_err() {
-                world.etcd_client(client).resume_at =
-                    (!stream.watches.is_empty()).then_some(world.now() + RESUME_DELAY);
+                let resume_at = (!stream.watches.is_empty()).then_some(driver.world.now() + RESUME_DELAY);
+                driver.etcd_client(client).resume_at = resume_at;
             } else if let Some(request) = stream.compacted.clone() {
                 // The new watch gets an automatic id, because the old id stays in use until the client cancels it.
-                world.create_watch(client, WatchCreateRequest { watch_id: 0, ..request });
+                driver.create_watch(client, WatchCreateRequest { watch_id: 0, ..request });
             }
         });
     }

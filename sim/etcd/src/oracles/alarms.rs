@@ -5,9 +5,9 @@
 //! deactivation. Random requests clear these alarms too, and raise a few of their own again and again.
 
 use super::{Context, EtcdCheck, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
-use crate::{oracles::Event, store_model::ALARM_MEMBERS};
 use iosdb_core::message::{Alarm, AlarmKind};
 use iosdb_gateway::messages::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, alarm_request::AlarmAction};
+use iosdb_sim::internals::{oracles::Event, store_model::ALARM_MEMBERS};
 
 pub fn message_of(Alarm { member, kind }: Alarm) -> AlarmMember {
     let kind = match kind {

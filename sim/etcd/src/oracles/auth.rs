@@ -1,10 +1,10 @@
 //! A part of the oracle `rights`: the management of users through etcd's service `Auth`, and passwords in headers.
 
 use super::{Context, Failure, Reply, Verdict, decode, ensure, or_check_failure};
-use crate::{oracles::Event, words::cited};
 use bytes::Bytes;
 use iosdb_core::{Index, Time};
 use iosdb_gateway::messages::{authpb, etcdserverpb as pb};
+use iosdb_sim::internals::{oracles::Event, words::cited};
 use iosdb_store::{
     List, Operation,
     auth::{Allow, AuthError, AuthReply, AuthRequest, Permission},

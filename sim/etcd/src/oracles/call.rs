@@ -1,7 +1,6 @@
 //! An etcd call as the oracle sees it.
 
 use super::{Reason, ensure};
-use crate::oracle::Oracle;
 use bytes::Bytes;
 use iosdb_core::{Index, NodeId, Time, message::Alarm};
 use iosdb_gateway::{
@@ -12,6 +11,7 @@ use iosdb_gateway::{
         v3electionpb::LeaderKey,
     },
 };
+use iosdb_sim::Oracle;
 use prost::Message;
 
 pub type Reply<R> = Result<R, Failure>;

@@ -4,10 +4,10 @@ use super::{
     Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, decode, ensure, executed_revision, limits_replies,
     model::entry_of, or_check_failure,
 };
-use crate::oracles::{Event, callers};
 use bytes::Bytes;
 use iosdb_core::{Index, LeaseId};
 use iosdb_gateway::messages::iospb as pb;
+use iosdb_sim::internals::oracles::{Event, callers};
 use iosdb_store::{OperationReply, locks::claim_of, undo::Action};
 use std::collections::BTreeSet;
 

@@ -12,11 +12,6 @@ use super::{
     model::{Execution, entry_of},
     revision_of,
 };
-use crate::{
-    coverage::{Mark, sometimes},
-    oracles::Event,
-    store_model::Change,
-};
 use bytes::Bytes;
 use iosdb_core::Revision;
 use iosdb_gateway::messages::{
@@ -25,6 +20,11 @@ use iosdb_gateway::messages::{
         request_op::Request, response_op::Response,
     },
     mvccpb::{KeyValue, event::EventType},
+};
+use iosdb_sim::internals::{
+    coverage::{Mark, sometimes},
+    oracles::Event,
+    store_model::Change,
 };
 
 /// The ranges, puts and deletions of a request, in all branches.

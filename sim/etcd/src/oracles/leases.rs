@@ -13,11 +13,6 @@ use super::{
     Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, ensure, executed_revision, limits_replies,
     model::entry_of, or_check_failure, revision_of,
 };
-use crate::{
-    coverage::{Mark, sometimes},
-    oracles::{Event, claims::CLAIM_NAME},
-    scenario::{ClaimKind, Scenario},
-};
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Span, Time};
 use iosdb_gateway::messages::{
@@ -27,6 +22,14 @@ use iosdb_gateway::messages::{
     mvccpb::KeyValue,
     v3electionpb::{CampaignResponse, LeaderKey, LeaderResponse, ProclaimResponse, ResignResponse},
     v3lockpb::LockResponse,
+};
+use iosdb_sim::{
+    Scenario,
+    internals::{
+        coverage::{Mark, sometimes},
+        oracles::{Event, claims::CLAIM_NAME},
+        scenario::ClaimKind,
+    },
 };
 
 /// The time to live of all leases, in seconds. It is the shortest that etcd's protocol can express.

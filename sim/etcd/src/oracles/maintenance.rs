@@ -1,12 +1,12 @@
 //! The replies of the services `Cluster` and `Maintenance`.
 
 use super::{Context, EtcdCheck, Reason, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
-use crate::{coverage::Mark, oracles::Event};
 use iosdb_core::{Epoch, NodeId};
 use iosdb_gateway::messages::etcdserverpb::{
     HashKvResponse, HashResponse, Member, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
     SnapshotResponse, StatusResponse,
 };
+use iosdb_sim::internals::{coverage::Mark, oracles::Event};
 
 impl EtcdCheck {
     pub(super) fn check_member_list(

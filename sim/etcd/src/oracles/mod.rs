@@ -14,28 +14,44 @@ mod maintenance;
 pub mod model;
 mod progress;
 mod reason;
+pub mod retention;
 pub mod tokens;
 pub mod watches;
 
 pub use call::{Context, Failure, Question, Reply, decode, revision_of};
 pub use reason::Reason;
 
-use super::{Event, Kind, view::is_gateway};
-use crate::{
-    coverage::sometimes,
-    oracle::{Oracle, Violation},
-    scenario::Scenario,
-    words::cited,
-};
 use bytes::Bytes;
 use call::Verdict;
-use iosdb_core::{NodeId, Note, Time, message::ClientResponse};
+use iosdb_core::{NodeId, Note, Revision, Time, message::ClientResponse};
 use iosdb_gateway::messages::{
-    etcdserverpb::{AuthDisableResponse, WatchResponse},
+    etcdserverpb::{AuthDisableResponse, WatchCreateRequest, WatchResponse},
     mvccpb::KeyValue,
+};
+use iosdb_sim::{
+    Oracle, Scenario, Violation,
+    internals::{
+        coverage::sometimes,
+        oracles::{Event, Kind, view::is_gateway},
+        scenario::GatewayLimits,
+        words::cited,
+    },
 };
 use prost::Message;
 use std::collections::BTreeMap;
+
+/// What the gateways and the etcd clients tell their oracles.
+#[rustfmt::skip]
+pub enum EtcdEvent {
+    /// What a gateway learns of its member. The store's history begins at `oldest`.
+    GatewayTurned { id: NodeId, has_leader: bool, is_learner: bool, is_available: bool, oldest: Revision },
+    Called { context: Context, question: Question },
+    Replied { context: Context, reply: Reply<Bytes> },
+    /// Follows a `Sample` for each call whose client runs, and on whose connection nothing is under way.
+    Awaited(Context),
+    WatchRequested { client: u8, request: WatchCreateRequest },
+    WatchCancelled { client: u8, id: i64 },
+}
 
 #[derive(Default)]
 pub struct EtcdCheck {
@@ -77,10 +93,8 @@ impl EtcdCheck {
         Self { streams: (0..scenario.cluster.clients).map(|_| Default::default()).collect(), ..Self::default() }
     }
 
-    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
-            _ if event.scenario.workload.etcd.clients == 0 => {}
             Kind::Changed(change) => {
                 self.revisions.record(change);
                 if change.deleted && self.is_held(event, change.pair.key) {
@@ -90,7 +104,26 @@ impl EtcdCheck {
             }
             Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
-            Kind::GatewayTurned { id, has_leader, is_learner, is_available, oldest } => {
+            Kind::Replied { id, connection, response: ClientResponse::Refused { refusal, .. } }
+                if is_gateway(connection) =>
+            {
+                self.on_setback(event, id, Some(refusal));
+            }
+            Kind::ConnectionClosed { id, connection } if is_gateway(connection) => self.on_setback(event, id, None),
+            Kind::Stops(id) => {
+                let setbacks = self.setbacks.entry(id).or_default();
+                setbacks.backoff_until = Time::ZERO;
+                setbacks.leaderless_since = None;
+                setbacks.unavailable_at = Some(event.now);
+            }
+            _ => {}
+        }
+        event.of_workload().map_or(Ok(()), |etcd_event| self.observe_etcd(event, etcd_event))
+    }
+
+    fn observe_etcd(&mut self, event: &Event<'_>, etcd_event: &EtcdEvent) -> Result<(), Violation> {
+        match *etcd_event {
+            EtcdEvent::GatewayTurned { id, has_leader, is_learner, is_available, oldest } => {
                 self.setbacks.entry(id).or_default().is_unavailable = !is_available;
                 if !is_available {
                     self.setbacks.entry(id).or_default().unavailable_at = Some(event.now);
@@ -104,38 +137,25 @@ impl EtcdCheck {
                 self.observe_leader(event, id, has_leader);
                 self.compacted = self.compacted.max(oldest.0.cast_signed());
             }
-            Kind::Replied { id, connection, response: ClientResponse::Refused { refusal, .. } }
-                if is_gateway(connection) =>
-            {
-                self.on_setback(event, id, Some(refusal));
-            }
-            Kind::ConnectionClosed { id, connection } if is_gateway(connection) => self.on_setback(event, id, None),
-            Kind::Stops(id) => {
-                let setbacks = self.setbacks.entry(id).or_default();
-                setbacks.backoff_until = Time::ZERO;
-                setbacks.leaderless_since = None;
-                setbacks.unavailable_at = Some(event.now);
-            }
-            Kind::EtcdAwaited(context) => {
+            EtcdEvent::Awaited(ref context) => {
                 self.check_not_idle(event, context)?;
                 self.check_not_held_without_leader(event, context)?;
             }
-            Kind::EtcdWatchRequested { client, request } => {
+            EtcdEvent::WatchRequested { client, ref request } => {
                 let (request, requested) = (request.clone(), (event.now, executed_revision(event)));
                 let watch = watches::Watch { request, id: None, requested, is_canceled: false };
                 self.streams[usize::from(client)].watches.push(watch);
             }
-            Kind::EtcdWatchCancelled { client, id } => {
+            EtcdEvent::WatchCancelled { client, id } => {
                 let watches = &mut self.streams[usize::from(client)].watches;
                 watches.iter_mut().for_each(|watch| watch.is_canceled |= watch.id == Some(id));
             }
-            Kind::EtcdCalled { context, question } => self.on_call(context, question.clone()),
-            Kind::EtcdReplied { context: context @ Context { client, path, node, .. }, reply } => {
+            EtcdEvent::Called { ref context, ref question } => self.on_call(context, question.clone()),
+            EtcdEvent::Replied { context: ref context @ Context { client, path, node, .. }, ref reply } => {
                 if let Err((oracle, why)) = self.check_reply(event, context, reply) {
                     return event.violation(oracle, format!("c{client} calls {path} at {node}: {why}"));
                 }
             }
-            _ => {}
         }
         Ok(())
     }
@@ -300,7 +320,7 @@ fn executed_revision(event: &Event<'_>) -> i64 {
 
 /// Whether the scenario lowers the gateways' limit on reply length. No simulated reply reaches the default limit.
 fn limits_replies(scenario: &Scenario) -> bool {
-    scenario.cluster.gateway_limits.reply_bytes_max < iosdb_gateway::Limits::default().reply_bytes_max
+    scenario.cluster.gateway_limits.reply_bytes_max < GatewayLimits::default().reply_bytes_max
 }
 
 /// Returns an error with a formatted message unless the condition holds.

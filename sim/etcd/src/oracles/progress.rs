@@ -7,13 +7,16 @@
 //! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
 
 use super::{Call, Context, EtcdCheck, Failure, Question, Reason, leases::queue_name};
-use crate::{
-    oracle::Oracle,
-    oracles::{Event, Verdict},
-    rate::limits_resources,
-};
 use iosdb_core::{NodeId, Span, Time, client::ClientOptions, message::Refusal, service::Watchable};
-use iosdb_gateway::{Limits, REQUEST_TIMEOUT};
+use iosdb_gateway::REQUEST_TIMEOUT;
+use iosdb_sim::{
+    Oracle,
+    internals::{
+        limits_resources,
+        oracles::{Event, Verdict},
+        scenario::GatewayLimits,
+    },
+};
 
 /// The most samples that may find a gateway idle. Four of them span at least an election timeout.
 pub(super) const IDLE_SAMPLES_MAX: u8 = 5;
@@ -131,8 +134,8 @@ impl EtcdCheck {
     /// Whether a failure that any call may have is justified.
     pub(super) fn has_cause(&self, event: &Event<'_>, context: &Context, call: &Call, failure: &Failure) -> bool {
         let (setbacks, began_at) = (self.setbacks.get(&context.node), Some(context.began_at));
-        let (limits, shipped) = (event.scenario.cluster.gateway_limits, Limits::default());
-        let capacity = |it: Limits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
+        let (limits, shipped) = (event.scenario.cluster.gateway_limits, GatewayLimits::default());
+        let capacity = |it: GatewayLimits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
         let (Failure::Refused(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
         match (reason, &call.question) {
             (Reason::CallEnded, Question::KeepAlive(ids)) => call.replies == ids.len(),

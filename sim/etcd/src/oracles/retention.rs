@@ -1,12 +1,16 @@
 //! A part of the oracle `etcd`: a gateway with memory to spare compacts only revisions that are older than its
 //! retention time.
 
-use super::{Event, Kind, etcd::Question, view::is_gateway};
-use crate::{
-    coverage::Mark,
-    oracle::{Oracle, Violation},
-};
+use super::{EtcdEvent, Question};
 use iosdb_core::{Revision, Span, Time, message::Body};
+use iosdb_sim::{
+    Oracle, Violation,
+    internals::{
+        coverage::Mark,
+        oracles::{Event, Kind, view::is_gateway},
+        scenario::Retention,
+    },
+};
 use iosdb_store::{List, Operation};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,22 +18,23 @@ use std::collections::{BTreeMap, BTreeSet};
 const SKEW_MAX_PPM: u64 = 5000;
 
 #[derive(Debug, Default)]
-pub struct Retention {
+pub struct RetentionCheck {
     executed_at: BTreeMap<Revision, Time>,
     /// The revisions up to which clients have asked a gateway to compact.
     requested: BTreeSet<Revision>,
 }
 
-impl Retention {
-    #[inline(always)]
+impl RetentionCheck {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        let (retention, default) = (event.scenario.cluster.retention, iosdb_gateway::Retention::default());
+        let (retention, default) = (event.scenario.cluster.retention, Retention::default());
         match event.kind {
             _ if retention.small_bytes == default.small_bytes && retention.time == default.time
                 || retention.store_bytes != default.store_bytes => {}
             Kind::Changed(change) => _ = self.executed_at.insert(change.revision, event.now),
-            Kind::EtcdCalled { question: &Question::Compact(revision), .. } => {
-                self.requested.insert(Revision(revision.cast_unsigned()));
+            Kind::Workload(_) => {
+                if let Some(EtcdEvent::Called { question: Question::Compact(revision), .. }) = event.of_workload() {
+                    self.requested.insert(Revision(revision.cast_unsigned()));
+                }
             }
             Kind::Requested { id, connection, request } if is_gateway(connection) => {
                 if let Body::Write { payload, .. } = &request.body
@@ -53,13 +58,13 @@ impl Retention {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
     use iosdb_core::{ConnectionId, Index, NodeId, Sequence, SessionId, message::ClientRequest};
+    use iosdb_sim::internals::oracles::fixture::{Fixture, violated};
     use iosdb_store::{Pair, encode_list};
 
     #[test]
     fn a_gateway_must_not_compact_a_young_revision() {
-        let (mut fixture, mut oracle) = (Fixture::new("cluster retention_time=1s"), Retention::default());
+        let (mut fixture, mut oracle) = (Fixture::new("cluster retention_time=1s"), RetentionCheck::default());
         let (revision, pair) = (Revision(2), Pair { key: b"k", value: b"", metadata: Default::default() });
         let change = iosdb_store::Event { revision, pair, deleted: false, previous: None };
         oracle.observe(&fixture.event(Kind::Changed(&change))).unwrap();

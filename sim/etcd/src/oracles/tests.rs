@@ -1,7 +1,6 @@
 //! Right and wrong replies to single calls.
 
 use super::*;
-use crate::oracles::fixture::{Fixture, violated};
 use iosdb_core::{
     ConnectionId, Index, Span,
     message::{Refusal, RequestKey},
@@ -10,6 +9,7 @@ use iosdb_gateway::messages::{
     etcdserverpb::{self as pb, request_op::Request},
     iospb,
 };
+use iosdb_sim::internals::oracles::fixture::{Fixture, violated};
 use iosdb_store::{
     Measure, Operation, SizeQuery,
     auth::{AuthRequest, ROOT},
@@ -49,7 +49,7 @@ impl Called {
             number: None,
         };
         let mut called = Self { oracle: EtcdCheck::new(&fixture.scenario), fixture, context };
-        assert_eq!(called.sees(Kind::EtcdCalled { context: &context, question }), None);
+        assert_eq!(called.sees(Kind::Workload(&EtcdEvent::Called { context, question: question.clone() })), None);
         called
     }
 
@@ -58,7 +58,7 @@ impl Called {
     }
 
     fn gets(&mut self, reply: Reply<Bytes>) -> Option<Oracle> {
-        self.sees(Kind::EtcdReplied { context: &{ self.context }, reply: &reply })
+        self.sees(Kind::Workload(&EtcdEvent::Replied { context: self.context, reply }))
     }
 
     fn gets_refusal(mut self, refusal: Refusal) -> Self {
@@ -69,7 +69,7 @@ impl Called {
 
     fn waits(mut self, millis: u64) -> Option<Oracle> {
         self.fixture.now = Time::ZERO + Span::millis(millis);
-        (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.sees(Kind::EtcdAwaited(&{ self.context })))
+        (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.sees(Kind::Workload(&EtcdEvent::Awaited(self.context))))
     }
 }
 
@@ -82,7 +82,7 @@ fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
     let refused = || Called::new("", &Question::ListLeases).gets_refusal(Refusal::Expired);
     assert_eq!([refused().waits(500), refused().waits(501)], [None, Some(Oracle::Availability)]);
     let mut watching = Called::new("", &Question::Watch);
-    watching.sees(Kind::EtcdWatchRequested { client: 0, request: &Default::default() });
+    watching.sees(Kind::Workload(&EtcdEvent::WatchRequested { client: 0, request: Default::default() }));
     assert_eq!([Called::new("", &Question::Watch).waits(1), watching.waits(1)], [None, Some(Oracle::Wakeup)]);
 }
 

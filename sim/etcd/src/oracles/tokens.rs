@@ -1,12 +1,12 @@
 //! A part of the oracle `rights`: logins, and the access decisions that a gateway makes itself.
 
 use super::{Context, EtcdCheck, Failure, Reason, Reply, Verdict, ensure};
-use crate::oracles::{Event, callers};
 use iosdb_core::{
     Index,
     rights::{Action, Right},
 };
 use iosdb_gateway::messages::etcdserverpb::AuthenticateResponse;
+use iosdb_sim::internals::oracles::{Event, callers};
 
 /// The right that a method needs. `None` unless the gateway itself checks that right.
 fn right_of(path: &str) -> Option<Right> {

@@ -12,15 +12,17 @@ use super::{
     model::{Revisions, contains, entry_of},
     revision_of,
 };
-use crate::{
-    coverage::{Mark, sometimes},
-    oracles::Event,
-    outcome::Counter,
-};
 use iosdb_core::{Limits, Time};
 use iosdb_gateway::messages::{
     etcdserverpb::{WatchCreateRequest, WatchResponse},
     mvccpb::Event as WatchEvent,
+};
+use iosdb_sim::{
+    Counter,
+    internals::{
+        coverage::{Mark, sometimes},
+        oracles::Event,
+    },
 };
 use std::mem;
 

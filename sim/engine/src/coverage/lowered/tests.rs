@@ -10,12 +10,9 @@ fn the_generator_lowers_every_field_of_the_limits() {
     let store_fields = store_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
     let gateway_limits = format!("{:?}", Cluster::default().gateway_limits);
     let gateway_fields = gateway_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
-    // These concern one request or one connection, so faults of the cluster do not matter to them.
-    let not_lowered =
-        ["progress_interval", "token_ttl", "transaction_operations_max", "message_bytes_max", "request_memory_max"];
     let gateway_keys: Vec<String> = gateway_fields
         // Timeouts are shortened with the other durations.
-        .filter(|field| !not_lowered.contains(field) && !field.ends_with("_timeout"))
+        .filter(|field| !field.ends_with("_timeout"))
         .map(|field| [GATEWAY_PREFIX, field].concat())
         .collect();
     let store_fields = store_fields.filter(|field| *field != "request_work");

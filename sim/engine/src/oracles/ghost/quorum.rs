@@ -122,7 +122,9 @@ mod tests {
     #[ignore = "nightly"]
     fn quorums_match_the_core_crate_for_generated_configurations() {
         for seed in 0..1000 {
-            assert_matches_core(&generate(Profile::Service, seed).cluster.configuration().unwrap());
+            assert_matches_core(
+                &generate(&Default::default(), Profile::Service, seed).cluster.configuration().unwrap(),
+            );
         }
     }
 }

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     oracle::{Oracle, Violation},
     rate::{bytes_in, lowest_rate, time_for},
-    scenario::{Action, Links, Order, Reach, Scenario, faults::Writes},
+    scenario::{Action, GATEWAY_REQUEST_TIMEOUT, Links, Order, Reach, Scenario, faults::Writes},
 };
 use iosdb_core::{
     Batch, Command, Digest, Index, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
@@ -713,7 +713,7 @@ impl Overload {
         let (rate, deadline) = (rate_without_faults(event.scenario), event.scenario.cluster.client_deadline);
         // A gateway has a timeout of its own, and goes on with a write whose client has hung up.
         let has_gateways = event.scenario.workload.etcd.clients > 1;
-        let deadline = if has_gateways { deadline.max(iosdb_gateway::REQUEST_TIMEOUT) } else { deadline };
+        let deadline = if has_gateways { deadline.max(GATEWAY_REQUEST_TIMEOUT) } else { deadline };
         let Overload { offered_bytes, ended_bytes, goodput_bytes, settling, .. } = *self;
         let ended_bytes = if has_gateways { goodput_bytes } else { ended_bytes };
         let (waiting_bytes, catch_up_bytes) =

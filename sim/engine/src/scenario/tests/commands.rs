@@ -73,7 +73,7 @@ fn commands_mix_with_each_other_with_faults_and_with_workloads() {
         "at 1s c0 watch k expect 1\npartition c0 | rest for=5s\nc1 put k a",
         "c0 lock x ttl=1s\nc1 watch x/ expect 1\nc1 ls x/ expect 1\ncrash c0\nwait 2s",
         "at 1s c0 incr n expect unknown\nat 1001ms crash c0",
-        "workload ops=30 watches=1 etcd_clients=1\nc0 delete --prefix k\nc0 put z 1; get z expect \"OK; 1\"",
+        "workload ops=30 watches=1\nc0 delete --prefix k\nc0 put z 1; get z expect \"OK; 1\"",
     ] {
         let outcome = run(&text.parse().unwrap());
         assert_eq!(outcome.violation, None, "{text}");

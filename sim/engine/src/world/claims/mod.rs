@@ -488,7 +488,7 @@ impl World {
         }
     }
 
-    pub(super) fn trace_claim(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
+    pub fn trace_claim(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
         if self.listener.is_some() {
             self.trace(TraceEvent::Claim { client, label, text: text() });
         }

@@ -73,7 +73,7 @@ impl World {
 
     /// Whether the fault budget (the limit on damage that the cluster must survive) admits a change. An invalid change
     /// is always admitted: every member will refuse it, so it can do no harm.
-    pub(in crate::world) fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
+    pub fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
         Configuration::new(change.draft.clone()).ok().is_none_or(|configuration| self.budget.admit(configuration))
     }
 

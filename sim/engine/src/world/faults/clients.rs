@@ -85,8 +85,10 @@ impl World {
     /// must leave it closed.
     pub(in crate::world) fn continue_close(&mut self, client_id: u8, is_closed: bool) {
         let client = &self.clients[usize::from(client_id)];
-        // Closing the native client does not end etcd calls. They end with the process.
-        let has_native_requests = || client.pending.iter().any(|position| !self.is_etcd_call(client_id, *position));
+        // Closing the native client does not end the calls of other protocols. They end with the process.
+        let is_native =
+            |position: &usize| !self.workloads.iter().any(|workload| workload.awaits_operation(self, *position));
+        let has_native_requests = || client.pending.iter().any(is_native);
         if is_closed && !has_native_requests() && client.watches.is_empty() {
             self.crash_client(client_id);
         } else if is_closed {

@@ -67,7 +67,7 @@ impl World {
             // a later step.
             remove.remove(roster.node);
         }
-        if self.change_member_as_etcd_call(add, remove) {
+        if self.offer(|workload, world| workload.change_members(world, add, remove)) {
             return;
         }
         let needs_new_quorum_spec = roster.in_force.draft.quorum.describes_members() && wanted != members;

@@ -1,0 +1,218 @@
+//! The interface between the world and its workloads.
+//!
+//! A *workload* is a kind of simulated client, together with the oracles that check what it receives. It has three
+//! parts:
+//! - A [`Workload`] has no data. The world calls it at the start and the end of a run, and for each [`WorldEvent`].
+//! - A [`WorkloadState`] holds the clients and oracles of one run.
+//! - Each [`Step`] is an item that the workload has put into the event queue.
+//!
+//! The world stores the state, and the workload borrows it with [`World::state_mut`]. The reason is that calls are
+//! reentrant: a workload steps a node, and the node's reply reaches the same workload before that step returns.
+
+use super::{
+    World,
+    event_queue::{Class, Handle},
+    scheduled::Scheduled,
+    trace_event::MessageId,
+};
+use crate::{oracle::Oracle, oracles::WorkloadState, scenario::Scenario};
+use iosdb_core::{ConnectionId, Input, NodeId, NodeSet, Span, Time, message::ClientResponse};
+use std::{any::Any, fmt::Debug};
+
+/// A kind of simulated client. Except for `create`, the world calls it only in runs for which it has created a state.
+pub trait Workload: Sync {
+    /// The name by which [`Scenario::required_workloads`] refers to the workload.
+    fn name(&self) -> &'static str;
+
+    /// Returns `None` if the scenario does not use the workload.
+    fn create(&self, scenario: &Scenario) -> Option<Box<dyn WorkloadState>>;
+
+    /// Schedules the first steps. The members and the native clients exist by now.
+    fn start(&self, _world: &mut World) {}
+
+    fn on_event(&self, _world: &mut World, _event: WorldEvent<'_>) {}
+
+    /// Describes the work that must finish before the liveness phase can end.
+    fn unfinished_work(&self, _world: &World) -> Option<String> {
+        None
+    }
+
+    /// The additional time that the workload needs in the liveness phase.
+    fn recovery_time(&self, _world: &World) -> Span {
+        Span::ZERO
+    }
+
+    // ---- For workloads that speak another protocol than the native one.
+
+    /// Sends the operation at this position of the history. Returns false to leave that to the native client.
+    fn send_operation(&self, _world: &mut World, _position: usize) -> bool {
+        false
+    }
+
+    /// Whether the workload has sent the operation at this position of the history, and still waits for its outcome.
+    fn awaits_operation(&self, _world: &World, _position: usize) -> bool {
+        false
+    }
+
+    /// Requests a membership change of the plan. Returns false to leave that to the simulated operator.
+    fn change_members(&self, _world: &mut World, _add: NodeSet, _remove: NodeSet) -> bool {
+        false
+    }
+
+    /// The sizes of the tables in a member's gateway, for the oracles that look for leaks.
+    fn gateway_sizes(&self, _world: &World, _id: NodeId) -> Vec<(&'static str, usize)> {
+        Vec::new()
+    }
+
+    /// Closes all connections of a member's gateway when the run is over. Returns its last inputs for the node.
+    fn close_gateway(&self, _world: &mut World, _id: NodeId) -> Vec<Input> {
+        Vec::new()
+    }
+}
+
+/// Something that has happened in the world, and to which a workload may react. In contrast, an
+/// [`Event`](crate::oracles::Event) goes to oracles, which cannot change the run.
+#[derive(Clone, Copy, Debug)]
+#[rustfmt::skip]
+pub enum WorldEvent<'a> {
+    /// The oracles of progress have just sampled the cluster.
+    Sampled,
+    /// The stable members have repaired themselves, so clients may send requests again.
+    SilenceEnded,
+    /// The calm stretch is about to begin. It measures failovers with native clients only.
+    CalmBegins,
+
+    /// The node has completed an orderly shutdown. `MemberStops` follows.
+    MemberShutDown(NodeId),
+    /// The member's process is about to end.
+    MemberStops { id: NodeId, is_power_loss: bool },
+    MemberResumed(NodeId),
+    /// The node responds on a connection of its gateway.
+    GatewayResponse { id: NodeId, connection: ConnectionId, response: &'a ClientResponse },
+    /// The node closes a connection of its gateway.
+    GatewayConnectionClosed { id: NodeId, connection: ConnectionId },
+
+    /// The client's process has died, so its pending requests will never complete.
+    ClientRestarted(u8),
+    /// All connections of the client break.
+    ClientDisconnected(u8),
+    ClientResumed(u8),
+}
+
+/// An item that a workload has put into the event queue.
+pub trait Step: Debug {
+    /// Identifies the step in the run's digest: a number for its kind that no other item uses, and two details.
+    fn fingerprint(&self) -> (u64, u64, u64);
+
+    /// The link and the id of the message, if the step is the arrival of one. It then waits while the link is clogged.
+    fn message(&self) -> Option<((u8, u8), MessageId)> {
+        None
+    }
+
+    fn run(self: Box<Self>, world: &mut World);
+}
+
+/// The workloads that a world can run, in the order in which it calls them.
+#[derive(Clone, Default)]
+pub struct Registry(Vec<&'static dyn Workload>);
+
+impl Registry {
+    /// Adds a workload. It is called before those that are already registered.
+    #[must_use]
+    pub fn with(mut self, workload: &'static dyn Workload) -> Self {
+        self.0.insert(0, workload);
+        self
+    }
+
+    /// The name of a workload that the scenario needs, and that is not registered.
+    fn missing(&self, scenario: &Scenario) -> Option<&'static str> {
+        scenario.required_workloads().find(|name| !self.contains(name))
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.iter().any(|workload| workload.name() == name)
+    }
+}
+
+/// The registered workloads, and the state of those that the current run uses.
+#[derive(Default)]
+pub(super) struct Workloads {
+    pub registry: Registry,
+    active: Vec<&'static dyn Workload>,
+    pub states: Vec<Box<dyn WorkloadState>>,
+}
+
+impl Workloads {
+    pub fn new(registry: Registry) -> Self {
+        Self { registry, ..Self::default() }
+    }
+
+    pub fn reset(&mut self, scenario: &Scenario) {
+        self.active.clear();
+        self.states.clear();
+        for workload in &self.registry.0 {
+            if let Some(state) = workload.create(scenario) {
+                self.active.push(*workload);
+                self.states.push(state);
+            }
+        }
+    }
+
+    /// The workloads of the current run.
+    pub fn iter(&self) -> impl Iterator<Item = &'static dyn Workload> {
+        self.active.iter().copied()
+    }
+}
+
+impl World {
+    pub fn registry(&self) -> &Registry {
+        &self.workloads.registry
+    }
+
+    /// The state of a workload. Panics if the run does not use the workload.
+    pub fn state<S: WorkloadState>(&self) -> &S {
+        let mut states = self.workloads.states.iter();
+        states.find_map(|state| (&**state as &dyn Any).downcast_ref()).expect("the run uses the workload")
+    }
+
+    /// Like [`World::state`], but for changing it.
+    pub fn state_mut<S: WorkloadState>(&mut self) -> &mut S {
+        let mut states = self.workloads.states.iter_mut();
+        states.find_map(|state| (&mut **state as &mut dyn Any).downcast_mut()).expect("the run uses the workload")
+    }
+
+    /// Schedules a step of a workload.
+    pub fn schedule_step(&mut self, at: Time, step: impl Step + 'static) -> Handle {
+        self.queue.put(at, Class::Ready, Scheduled::Workload(Box::new(step)))
+    }
+
+    /// Fails the run if it needs a workload that is not registered. Otherwise it would pass without testing anything.
+    pub(super) fn check_required_workloads(&mut self) {
+        if let Some(name) = self.workloads.registry.missing(&self.scenario) {
+            let text = format!(
+                "the scenario needs the workload {name}, which is not registered in this simulator; \
+                 replay it with the `sim` binary"
+            );
+            self.report_violation(Oracle::Assertion, text);
+        }
+    }
+
+    pub(super) fn notify(&mut self, event: WorldEvent<'_>) {
+        self.for_each_workload(|workload, world| workload.on_event(world, event));
+    }
+
+    pub(super) fn for_each_workload(&mut self, mut call: impl FnMut(&dyn Workload, &mut World)) {
+        for position in 0..self.workloads.active.len() {
+            call(self.workloads.active[position], self);
+        }
+    }
+
+    /// Offers a task to one workload after the other, until one accepts it. Returns false if none does.
+    pub(super) fn offer(&mut self, mut accept: impl FnMut(&dyn Workload, &mut World) -> bool) -> bool {
+        (0..self.workloads.active.len()).any(|position| accept(self.workloads.active[position], self))
+    }
+
+    pub(super) fn gateway_sizes(&self, id: NodeId) -> Vec<(&'static str, usize)> {
+        self.workloads.iter().flat_map(|workload| workload.gateway_sizes(self, id)).collect()
+    }
+}

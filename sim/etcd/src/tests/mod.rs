@@ -1,0 +1,98 @@
+//! Tests of whole runs with etcd clients. `iosdb-sim` tests the same properties without them.
+
+mod words;
+
+use crate::Etcd;
+use iosdb_checker::history::Outcome;
+use iosdb_sim::{
+    Counter, Oracle, Scenario,
+    internals::{
+        Profile,
+        diagram::{Window, diagram},
+        generate, narrate,
+        world::{World, trace_event::TraceEvent, workload::Registry},
+    },
+};
+use std::collections::BTreeSet;
+
+fn world() -> World {
+    World::new(Registry::default().with(&Etcd))
+}
+
+fn parse(lines: &str) -> Scenario {
+    format!("ios-scenario 1\n{lines}\n").parse().unwrap()
+}
+
+/// Checks that neither a reused world, nor a trace, a diagram or the refinement check changes a run.
+fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
+    let outcome = world().run(scenario);
+    assert_eq!(outcome.violation, None, "{scenario}");
+    let (trace, traced) = reused.listen(scenario, Vec::new(), |trace, _, event| trace.push(event.clone()));
+    assert_eq!(traced, outcome, "{scenario}");
+    let mut sent = BTreeSet::new();
+    for event in &trace {
+        match event {
+            TraceEvent::Sent { message_id, .. } => assert!(sent.insert(*message_id), "{event} twice"),
+            TraceEvent::Delivered { message_id } | TraceEvent::Lost { message_id, .. } => {
+                assert!(sent.contains(message_id), "{event} before it was sent");
+            }
+            _ => {}
+        }
+    }
+    let (diagram, drawn) = diagram(reused, "", "", scenario, Window { events_max: usize::MAX, ..Window::default() });
+    assert_eq!((drawn, diagram.messages.len()), (traced, sent.len()), "{scenario}");
+    let refined = reused.run(&format!("{scenario}refinement on\n").parse().unwrap());
+    assert_eq!((refined.violation, refined.digest), (None, outcome.digest), "{scenario}");
+}
+
+#[test]
+fn observing_a_run_does_not_change_it() {
+    let scenario = parse(
+        "workload ops=10 etcd_clients=2 etcd_calls=6 etcd_watch_requests=4 etcd_lease_calls=6 etcd_json=on\n\
+         at 300ms crash leader power for=50ms\nrun 600ms",
+    );
+    check_observers_change_nothing(&mut world(), &scenario);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn observing_generated_runs_does_not_change_them() {
+    let registry = world().registry().clone();
+    let scenarios = (0..).map(|seed| generate(&registry, Profile::Service, seed));
+    let reused = &mut world();
+    for scenario in scenarios.filter(|scenario| scenario.workload.etcd.clients > 0).take(12) {
+        check_observers_change_nothing(reused, &scenario);
+    }
+}
+
+#[test]
+fn a_long_run_shows_the_latest_etcd_calls() {
+    let scenario = parse("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");
+    let story = narrate(&mut world(), "a test", &scenario, None).text;
+    let mut rest = story.as_str();
+    for part in ["operations answered", " (etcd ", ") -> ", "c0 put last v", "ends: ok"] {
+        rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order:\n{story}")).1;
+    }
+}
+
+#[test]
+fn the_trace_counts_calls_as_the_summary_does() {
+    let faults: String = (1..4).map(|second| format!("at {second}s crash all power for=10ms\n")).collect();
+    let scenario =
+        parse(&format!("workload ops=20 think=0s..400ms etcd_clients=1 etcd_calls=20\n{faults}at 3s crash c0\nrun 4s"));
+    let (counts, outcome) = world().listen(&scenario, [0; 3], |counts, _, event| match event {
+        TraceEvent::OperationBegan { .. } => counts[0] += 1,
+        TraceEvent::OperationEnded { outcome: Outcome::Done { .. }, .. } => counts[1] += 1,
+        TraceEvent::OperationEnded { outcome: Outcome::NotDone, .. } => counts[2] += 1,
+        _ => {}
+    });
+    let [answered, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
+    assert_eq!(counts, [outcome.operations, answered, not_done]);
+}
+
+#[test]
+fn an_assertion_of_the_plan_sees_the_outcome_of_an_etcd_call() {
+    let lines = "workload ops=30 watches=1 etcd_clients=1\nc0 delete --prefix k\nc0 put z 1; get z expect \"OK; 1\"";
+    let outcome = world().run(&lines.parse().unwrap());
+    assert_eq!((outcome.violation, outcome.checks.get(Oracle::Assertion)), (None, 1));
+}
