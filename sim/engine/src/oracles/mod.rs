@@ -6,12 +6,15 @@
 //!
 //! Simulated clients and the phases of a run may read what an oracle knows, such as the model's state.
 
+#[path = "../workloads/backups/archive_oracle.rs"]
 pub mod archive;
 mod audit;
 mod allowances;
 pub mod availability;
+#[path = "../workloads/backups/copy_oracle.rs"]
 mod backup;
 pub mod callers;
+#[path = "../workloads/claims/oracle/mod.rs"]
 pub mod claims;
 mod client_check;
 mod clones;
@@ -33,10 +36,12 @@ mod rights;
 mod roles;
 mod scrub;
 mod survival;
+#[path = "../workloads/requests/undo_oracle.rs"]
 mod undo;
 pub mod view;
 pub mod waiters;
 pub mod wall_clocks;
+#[path = "../workloads/watches/oracle.rs"]
 pub mod watches;
 
 pub use event::{Earlier, Event, Kind, Tally};

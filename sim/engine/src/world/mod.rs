@@ -45,18 +45,22 @@
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
 //! only if a trace is requested.
 
+#[path = "../workloads/backups/archiver.rs"]
 mod archiver;
 mod audit;
+#[path = "../workloads/backups/mod.rs"]
 mod backups;
 mod bit_flips;
 mod bit_rot;
 mod bulk_lane;
 mod calm;
+#[path = "../workloads/claims/mod.rs"]
 mod claims;
 pub mod client;
 mod client_driver;
 mod clogged_links;
 pub mod clock;
+#[path = "../workloads/commands.rs"]
 mod commands;
 mod coverage;
 pub mod determinism;
@@ -86,13 +90,17 @@ mod resources;
 mod script;
 mod silence;
 mod subject;
+#[path = "../workloads/requests/mod.rs"]
 mod store_clients;
 pub mod timeline;
 mod trace;
 pub mod trace_event;
+#[path = "../workloads/requests/undo.rs"]
 mod undo;
+#[path = "../workloads/requests/users.rs"]
 pub mod users;
 mod wall_clocks;
+#[path = "../workloads/watches/mod.rs"]
 mod watches;
 pub mod workload;
 

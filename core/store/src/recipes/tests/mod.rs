@@ -1,7 +1,7 @@
 //! Scripted tests of the recipes (leases, locks, semaphores and elections) against a real store. Each test checks one
 //! rule. Its script is a transcript of the recipes' inputs (marked with `>`) and outputs.
 //!
-//! `sim/engine/src/world/claims/` runs the same recipes with faults, and checks mutual exclusion.
+//! `sim/engine/src/workloads/claims/` runs the same recipes with faults, and checks mutual exclusion.
 
 use super::*;
 use crate::{Event, Keys, List, Operation, Store, Watch, request::encode};
