@@ -35,6 +35,7 @@ mod story;
 mod subject;
 mod sweep;
 mod words;
+mod workloads;
 mod world;
 
 pub use oracle::{Oracle, Violation};
@@ -67,7 +68,7 @@ pub mod internals {
         };
     }
     pub mod oracles {
-        pub use crate::oracles::{Event, Kind, Verdict, WorkloadState, callers, claims, fixture, leaks, view};
+        pub use crate::oracles::{Event, Kind, Verdict, WorkloadState, callers, fixture, leaks, view};
     }
     pub mod scenario {
         pub use crate::scenario::{
@@ -84,8 +85,14 @@ pub mod internals {
     pub mod words {
         pub use crate::words::{brief, cited};
     }
+    pub mod workloads {
+        pub use crate::workloads::{
+            claims::oracle::CLAIM_NAME,
+            requests::{draw_key_group, users},
+        };
+    }
     pub mod world {
-        pub use crate::world::{Moment, Phase, World, client, event_queue, network, trace_event, users, workload};
+        pub use crate::world::{Moment, Phase, World, client, event_queue, network, trace_event, workload};
     }
     pub use crate::{
         failover::FailoverTimes,

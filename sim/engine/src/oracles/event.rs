@@ -2,14 +2,11 @@
 
 use super::{
     Verdict,
-    archive::{Archive, ArchiveEvent},
     availability::Availability,
-    claims::ClaimLog,
     health::Injected,
     message_budget::Progress,
     model_check::ModelCheck,
     view::{ClusterView, Member},
-    watches::Watches,
 };
 use crate::{
     choice::Chooser,
@@ -18,25 +15,17 @@ use crate::{
     oracles::ghost::Ghost,
     outcome::Counters,
     scenario::{Action, Scenario, faults::Writes},
-    subject::AnyService,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, Note, OpenError, Output,
-    Revision, Span, Time,
-    client::{self, ClientInput, ClientOutput, WatchEnd, WatchId},
+    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, Note, OpenError, Output, Span,
+    Time,
+    client::{self, ClientInput, ClientOutput},
     journal::Recovered,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, PeerMessage, Quarantine},
-    service::Machine,
+    message::{ClientRequest, ClientResponse, PeerMessage, Quarantine},
 };
-use iosdb_store::{
-    recipes::{End, Fence, Holding, Leader},
-    undo::{Scope, Step},
-};
-use std::{
-    any::Any,
-    cell::{RefCell, RefMut},
-};
+use iosdb_store::recipes::End;
+use std::cell::{RefCell, RefMut};
 
 /// Something that has happened, and a read-only view of the run at that moment.
 #[derive(Clone, Copy)]
@@ -57,8 +46,6 @@ pub struct Event<'a> {
 pub struct Earlier<'a> {
     pub model: Option<&'a ModelCheck>,
     pub availability: Option<&'a Availability>,
-    pub watches: Option<&'a Watches>,
-    pub claims: Option<&'a ClaimLog>,
 }
 
 /// What the oracles have checked and seen. It goes into the report, and no verdict depends on it.
@@ -162,34 +149,14 @@ pub enum Kind<'a> {
     OperationEnded { position: usize, outcome: &'a client::Outcome, is_readable: bool },
     /// A client of either protocol stops waiting for an operation, for whatever reason.
     WaitEnded { position: usize, is_done: bool },
-    WatchBegan { client: u8, watch: WatchId, request: &'a Bytes, from: Revision },
-    WatchAnswered { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
-    WatchEnded { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
-    WatchCancelled { client: u8, watch: WatchId },
-    /// The first offer of a snapshot for a backup, which began when everything up to `required` was chosen.
-    BackupOffered { id: NodeId, index: Index, required: Index },
-    /// `blank` is the state before the first entry.
-    BackupCopied { id: NodeId, snapshot: &'a DurableSnapshot, stream: &'a [u8], blank: &'a Machine<AnyService> },
-    Archive { archive: &'a Archive, what: ArchiveEvent<'a> },
-    UndoSent { request: &'a Bytes, scope: Scope },
-    UndoReported { step: &'a Step<'a>, scope: Scope },
-
-    // ---- Locks, elections and semaphores.
-    /// `holding.until` is in simulated time.
-    ClaimHeld { client: u8, holding: &'a Holding },
-    /// `is_refused`: the recipe has just met a denial, an alarm or a limit. `rights` and `model` check those.
-    RecipeEnded { client: u8, end: &'a End, is_refused: bool },
-    /// The client knows that it holds nothing, or has died.
-    ClaimDropped(u8),
-    /// The store has answered the revocation of the claim's lease.
-    ClaimReleased { client: u8, fence: &'a Fence },
-    ObserverBegan(u8),
-    ObserverEnded(u8),
-    LeaderObserved { client: u8, leader: Option<&'a Leader> },
 
     // ---- Workloads.
-    /// An event that only the oracles of one workload understand. See [`Event::of_workload`].
-    Workload(&'a dyn Any),
+    /// An operator has copied a whole snapshot of the member.
+    BackupCopied(NodeId),
+    /// A client's lock, leadership, permit or observation of an election has ended.
+    RecipeEnded { client: u8, end: &'a End },
+    /// The kind of the event in a workload's own check. Other oracles never see it.
+    Workload,
 
     // ---- Load.
     LoadBegan(Writes),
@@ -206,12 +173,6 @@ impl<'a> Event<'a> {
     #[cold]
     pub fn violation(&self, oracle: Oracle, text: String) -> Verdict {
         Err(Violation { oracle, time: self.now, text })
-    }
-
-    /// The contents of a [`Kind::Workload`], if they have this type.
-    pub fn of_workload<T: Any>(&self) -> Option<&'a T> {
-        let Kind::Workload(contents) = self.kind else { return None };
-        contents.downcast_ref()
     }
 
     pub fn count(&self, oracle: Oracle) {
@@ -256,13 +217,5 @@ impl<'a> Event<'a> {
 
     pub fn availability(&self) -> &'a Availability {
         self.earlier.availability.expect("an oracle comes after those that it builds on")
-    }
-
-    pub fn watches(&self) -> &'a Watches {
-        self.earlier.watches.expect("an oracle comes after those that it builds on")
-    }
-
-    pub fn claims(&self) -> &'a ClaimLog {
-        self.earlier.claims.expect("an oracle comes after those that it builds on")
     }
 }

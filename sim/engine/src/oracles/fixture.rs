@@ -3,10 +3,8 @@
 use super::{
     Earlier, Event, Kind, Tally, Verdict,
     availability::Availability,
-    claims::ClaimLog,
     model_check::ModelCheck,
     view::{ClusterView, Member, OperationRecord},
-    waiters::RecipeWaits,
 };
 use crate::{oracle::Oracle, oracles::ghost::Ghost, scenario::Scenario, subject::AnyService};
 use bytes::Bytes;
@@ -79,7 +77,7 @@ impl Fixture {
 
     pub fn event<'a>(&'a self, kind: Kind<'a>) -> Event<'a> {
         let Self { now, scenario, ghost, tally, model, availability, .. } = self;
-        let earlier = Earlier { model: Some(model), availability: Some(availability), ..Earlier::default() };
+        let earlier = Earlier { model: Some(model), availability: Some(availability) };
         Event { kind, now: *now, is_safety_phase: true, scenario, cluster: self, ghost, earlier, tally }
     }
 }
@@ -132,10 +130,6 @@ impl ClusterView for Fixture {
 
     fn working_connections(&self, _: u8) -> Option<Vec<(ConnectionId, NodeId)>> {
         Some(Vec::new())
-    }
-
-    fn recipe_waits(&self, _: u8, _: &ClaimLog) -> RecipeWaits {
-        RecipeWaits::default()
     }
 
     fn history(&self) -> &History {

@@ -76,7 +76,7 @@ impl Leaks {
             Kind::Rested { id, gateway } if event.scenario.workload.quiet > DEFAULT_TOKEN_TTL => {
                 return self.check(event, id, gateway);
             }
-            Kind::BackupCopied { id, .. } if has_snapshot_in_memory(&census_of(&event.cluster.node(id))) => {
+            Kind::BackupCopied(id) if has_snapshot_in_memory(&census_of(&event.cluster.node(id))) => {
                 self.with_snapshot_in_memory.insert(id);
             }
             Kind::Note { note: Note::Expired { .. }, .. } => {

@@ -4,18 +4,14 @@
 //!
 //! The [`ghost`] checks the protocol. It has one method for each kind of event, and other oracles read it.
 //!
+//! An oracle that concerns only one workload belongs to that workload's [`WorkloadState`].
+//!
 //! Simulated clients and the phases of a run may read what an oracle knows, such as the model's state.
 
-#[path = "../workloads/backups/archive_oracle.rs"]
-pub mod archive;
 mod audit;
 mod allowances;
 pub mod availability;
-#[path = "../workloads/backups/copy_oracle.rs"]
-mod backup;
 pub mod callers;
-#[path = "../workloads/claims/oracle/mod.rs"]
-pub mod claims;
 mod client_check;
 mod clones;
 mod divergence;
@@ -36,13 +32,9 @@ mod rights;
 mod roles;
 mod scrub;
 mod survival;
-#[path = "../workloads/requests/undo_oracle.rs"]
-mod undo;
 pub mod view;
 pub mod waiters;
 pub mod wall_clocks;
-#[path = "../workloads/watches/oracle.rs"]
-pub mod watches;
 
 pub use event::{Earlier, Event, Kind, Tally};
 
@@ -54,7 +46,12 @@ pub type Verdict = Result<(), Violation>;
 /// The clients and oracles of a [workload](crate::world::workload) in one run.
 pub trait WorkloadState: Any {
     /// Passes an event to the workload's oracles. They may build on the model and on the oracle `availability`.
-    fn observe(&mut self, event: &Event<'_>) -> Verdict;
+    fn observe(&mut self, _event: &Event<'_>) -> Verdict {
+        Ok(())
+    }
+
+    /// Adds what a client waits for, so that the oracle `wakeup` can check that it is told in time.
+    fn add_waits(&self, _event: &Event<'_>, _client: u8, _waits: &mut waiters::ClientWaits) {}
 }
 
 /// Gives `body` a stack frame of its own. That of a rare check holds a whole node, and each call probes all its pages.
@@ -70,13 +67,9 @@ pub struct Oracles {
     pub rights: rights::Rights,
     allowances: allowances::Allowances,
     lease_duration: lease_duration::LeaseDuration,
-    undos: undo::Undos,
-    archive: archive::ArchiveCheck,
     divergence: divergence::Divergence,
     clocks: wall_clocks::ClockCheck,
     clients: client_check::ClientChecks,
-    pub watches: watches::Watches,
-    pub claims: claims::ClaimLog,
     history: history_check::HistoryCheck,
     pub availability: availability::Availability,
     /// The same promise for the slowest delays of the scenario, if it has slow ones.
@@ -108,13 +101,9 @@ impl Oracles {
             rights: Default::default(),
             allowances: Default::default(),
             lease_duration: Default::default(),
-            undos: Default::default(),
-            archive: Default::default(),
             divergence: Default::default(),
             clocks: Default::default(),
             clients: client_check::ClientChecks::new(scenario),
-            watches: watches::Watches::new(scenario),
-            claims: Default::default(),
             history: history_check::HistoryCheck { subject },
             availability: availability::Availability::new(scenario),
             slow_availability: availability::Availability::slow(scenario),
@@ -129,6 +118,11 @@ impl Oracles {
             message_budget: Default::default(),
             leaks: Default::default(),
         }
+    }
+
+    /// The oracles that those of a workload build on.
+    pub fn as_earlier(&self) -> Earlier<'_> {
+        Earlier { model: Some(&self.model), availability: Some(&self.availability) }
     }
 
     /// Returns the first violation. All oracles see the event even then, because a run with `refinement only` goes on.
@@ -170,17 +164,10 @@ impl Oracles {
         keep(self.rights.observe(&event));
         keep(self.allowances.observe(&event));
         keep(self.lease_duration.observe(&event));
-        keep(self.undos.observe(&event));
-        keep(self.archive.observe(&event));
-        keep(backup::Backups.observe(&event));
         keep(self.divergence.observe(&event));
         keep(self.clocks.observe(&event));
         keep(callers::Callers.observe(&event));
         keep(self.clients.observe(&event));
-        keep(self.watches.observe(&event));
-        event.earlier.watches = Some(&self.watches);
-        keep(self.claims.observe(&event));
-        event.earlier.claims = Some(&self.claims);
         keep(self.history.observe(&event));
         keep(self.availability.observe(&event));
         if let Some(oracle) = &mut self.slow_availability {
@@ -188,11 +175,11 @@ impl Oracles {
         }
         event.earlier.availability = Some(&self.availability);
         keep(self.roles.observe(&event));
-        for workload in workloads {
+        for workload in &mut *workloads {
             keep(workload.observe(&event));
         }
         keep(clones::Clones.observe(&event));
-        keep(self.waiters.observe(&event));
+        keep(self.waiters.observe(&event, workloads));
         keep(self.overload.observe(&event));
         keep(self.survival.observe(&event));
         keep(health::Health.observe(&event));

@@ -7,7 +7,7 @@
 //! - no stable member has an incomplete log or an unreadable record, and
 //! - every session and lease has expired, unless its time to live is too long for the phase (see `EXPIRY_FACTOR`).
 
-use super::{Event, Kind, claims::LEASE_MAX};
+use super::{Event, Kind};
 use crate::{
     oracle::{Oracle, Violation},
     scenario::{Liveness, Scenario},
@@ -17,6 +17,9 @@ use iosdb_core::{
     message::{Role, Status},
     service::{Costs, Timed},
 };
+
+/// The longest time to live of a claim's lease.
+pub const LEASE_MAX: Span = Span::millis(1500);
 
 /// Sessions and leases are required to expire only if the phase lasts at least this many times their time to live.
 const EXPIRY_FACTOR: u64 = 4;

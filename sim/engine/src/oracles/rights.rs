@@ -211,10 +211,7 @@ impl Rights {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        oracles::fixture::Fixture,
-        world::users::{SETUP, certified},
-    };
+    use crate::{oracles::callers::certified, oracles::fixture::Fixture, world::logins::SETUP};
     use bytes::Bytes;
     use iosdb_core::{Revision, Sequence, Span, message::ReadMode};
     use iosdb_store::{Keys, Operation, Watch, encode};

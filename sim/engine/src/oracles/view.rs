@@ -1,6 +1,5 @@
 //! What an oracle may read of members and clients, besides the events that it has seen.
 
-use super::{claims::ClaimLog, waiters::RecipeWaits};
 use crate::subject::AnyService;
 use bytes::Bytes;
 use iosdb_checker::history::History;
@@ -37,7 +36,6 @@ pub trait ClusterView {
     /// A client's connections and their members. `None` if the client is paused or connecting, or if a connection does
     /// not work.
     fn working_connections(&self, client: u8) -> Option<Vec<(ConnectionId, NodeId)>>;
-    fn recipe_waits(&self, client: u8, claims: &ClaimLog) -> RecipeWaits;
     fn history(&self) -> &History;
     fn records(&self) -> &[OperationRecord];
     /// The write of a load whose latest attempt has this key, while its client waits for it.

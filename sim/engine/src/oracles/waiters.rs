@@ -36,12 +36,8 @@
 //! The TTL of a lease counts from the execution of its refresh, and not from the log time of that batch. So a lease's
 //! time is up only when that holds for the batch that the leader has executed with the longest delay.
 
-use super::{Event, Kind, Verdict, availability::is_timely, watches::CONSUME_DELAY_MAX};
-use crate::{
-    oracle::{Oracle, Violation},
-    rate::limits_resources,
-    scenario::Scenario,
-};
+use super::{Event, Kind, Verdict, WorkloadState, availability::is_timely};
+use crate::{oracle::Oracle, rate::limits_resources, scenario::Scenario};
 use iosdb_core::{
     Index, NodeId, Note, Output, Revision, Span, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
@@ -49,6 +45,9 @@ use iosdb_core::{
     service::{Timed, Watchable},
 };
 use std::collections::BTreeMap;
+
+/// The longest time that a client takes to consume an answer.
+pub const CONSUME_DELAY_MAX: Span = Span::millis(20);
 
 /// How long a leader may stay idle while it has work, in election timeouts.
 const IDLE_LEADER_TIMEOUTS: u64 = 2;
@@ -85,7 +84,7 @@ struct Wait {
 
 /// A waiter and how far it has got. Any progress changes this value, and so starts a new [`Wait`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Waiter {
+pub enum Waiter {
     Watch { watch: WatchId, next: Revision },
     Recipe(RecipeWait),
 }
@@ -100,14 +99,15 @@ pub enum RecipeWait {
     Observer { attempts_ended: u64 },
 }
 
-/// The state of a client's recipes.
+/// What the watches and recipes of a client wait for.
 #[derive(Default)]
-pub struct RecipeWaits {
-    /// Whether the client observes an election, or has a claim in the queue.
+pub struct ClientWaits {
+    /// Whether the client has a watch, observes an election, or has a claim in the queue.
     pub has_waiter: bool,
     /// Whether a refresh of a claim's lease is unanswered.
     pub is_refreshing: bool,
-    pub waits: Vec<RecipeWait>,
+    /// The waiters whose awaited event has happened.
+    pub waiters: Vec<Waiter>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -131,10 +131,10 @@ impl Waiters {
     }
 
     #[inline(always)]
-    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+    pub fn observe(&mut self, event: &Event<'_>, workloads: &[Box<dyn WorkloadState>]) -> Verdict {
         self.observe_execution(event);
         match event.kind {
-            Kind::Sample { .. } => self.check_waiters(event, event.now)?,
+            Kind::Sample { .. } => self.check_waiters(event, workloads)?,
             Kind::Note { id, note } => self.on_note(id, note),
             Kind::OperatorRequested => self.on_operator_request(),
             Kind::ClientRestarted(client) => self.disturb(client, event.now),
@@ -212,38 +212,38 @@ impl Waiters {
         }
     }
 
-    fn check_waiters(&mut self, event: &Event<'_>, now: Time) -> Verdict {
-        self.check_idle_leader(event, now)?;
+    fn check_waiters(&mut self, event: &Event<'_>, workloads: &[Box<dyn WorkloadState>]) -> Verdict {
+        self.check_idle_leader(event, event.now)?;
         // Clients are not checked if resources are limited: an event may then queue behind any amount of other work.
         if !self.has_limited_resources {
-            (0..event.scenario.cluster.clients)
-                .try_for_each(|client_id| self.check_client_waits(event, client_id, now))?;
+            for client_id in 0..event.scenario.cluster.clients {
+                let mut client = ClientWaits::default();
+                workloads.iter().for_each(|workload| workload.add_waits(event, client_id, &mut client));
+                self.check_client_waits(event, client_id, client)?;
+            }
         }
         Ok(())
     }
 
-    fn check_client_waits(&mut self, event: &Event<'_>, client_id: u8, now: Time) -> Verdict {
-        let (recipes, path) =
-            (event.cluster.recipe_waits(client_id, event.claims()), &self.paths[usize::from(client_id)]);
-        let has_waiter = event.watches().has_watch(client_id) || recipes.has_waiter;
-        let health = has_waiter.then(|| self.path_health(event, client_id, path)).flatten();
+    fn check_client_waits(&mut self, event: &Event<'_>, client_id: u8, client: ClientWaits) -> Verdict {
+        let now = event.now;
+        let path = &self.paths[usize::from(client_id)];
+        let health = client.has_waiter.then(|| self.path_health(event, client_id, path)).flatten();
         let Some((healthy_since, executed_revision)) = health.filter(|(since, _)| *since <= now) else {
             self.paths[usize::from(client_id)].waits.clear();
             return Ok(());
         };
-        let watches =
-            event.watches().lagging(client_id, event.model()).map(|(watch, next)| Waiter::Watch { watch, next });
         let wait_of = |waiter: Waiter| {
             let known = path.waits.iter().find(|wait| wait.waiter == waiter).copied();
             let wait = known.unwrap_or(Wait { waiter, revision: event.model().latest_change(), executed_at: None });
             let is_executed = executed_revision.is_none_or(|revision| revision >= wait.revision);
             Wait { executed_at: is_executed.then_some(wait.executed_at.unwrap_or(now)), ..wait }
         };
-        let waits: Vec<Wait> = watches.chain(recipes.waits.into_iter().map(Waiter::Recipe)).map(wait_of).collect();
+        let waits: Vec<Wait> = client.waiters.into_iter().map(wait_of).collect();
         let bound = event.scenario.cluster.options.election_timeout + CONSUME_DELAY_MAX;
         let is_overdue = |wait: &&Wait| {
             // A client cannot obtain a claim while a refresh of the claim's lease is unanswered.
-            let is_refreshing = matches!(wait.waiter, Waiter::Recipe(_)) && recipes.is_refreshing;
+            let is_refreshing = matches!(wait.waiter, Waiter::Recipe(_)) && client.is_refreshing;
             !is_refreshing && wait.executed_at.is_some_and(|at| now.since(at) > bound)
         };
         let overdue = waits.iter().find(is_overdue).copied();

@@ -33,7 +33,7 @@ pub enum Expected {
 
 /// How a request has ended.
 #[derive(Clone, Debug)]
-pub(crate) struct Observed {
+pub struct Observed {
     /// The most exact result of the last command.
     pub result: Expected,
     /// What the client prints, with ` | ` between lines.

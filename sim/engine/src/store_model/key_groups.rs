@@ -27,8 +27,3 @@ impl KeyGroup {
         if self.end == b"\0" { Keys::From(first) } else { Keys::Between(first, self.end) }
     }
 }
-
-/// Whether this key is reserved for the etcd calls that are not recorded in the history.
-pub fn is_etcd_key(key: &[u8]) -> bool {
-    key.starts_with(b"etcd/")
-}

@@ -18,7 +18,7 @@ mod tests;
 mod undo;
 mod users;
 
-pub use key_groups::{KeyGroup, is_etcd_key};
+pub use key_groups::KeyGroup;
 pub use random_requests::{ALARM_MEMBERS, RandomRequests, is_random_key, random_key};
 pub use users::Users;
 

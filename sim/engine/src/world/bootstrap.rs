@@ -1,6 +1,6 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
-use super::{World, users::SETUP};
+use super::{World, logins::SETUP};
 use crate::{
     choice::Stream, coverage::Mark, oracles::Kind, outcome::Counter, store_model::random_key, subject::AnyService,
 };
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// The state of a new cluster.
-    pub(super) fn initial_state(&self, configuration: &Configuration) -> Machine<AnyService> {
+    pub fn initial_state(&self, configuration: &Configuration) -> Machine<AnyService> {
         self.state_of(self.empty_service(), configuration)
     }
 

@@ -36,7 +36,7 @@ const QUIET_TIMEOUTS_MAX: u64 = 24;
 const OPERATIONS_PER_TIMEOUT: u64 = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct Calm {
+pub struct Calm {
     stage: Stage,
     stage_began_at: Time,
     /// The stable member that the simulator crashed after the cluster had healed, if that member has stayed down.
@@ -66,7 +66,7 @@ enum Stage {
 }
 
 impl Calm {
-    pub(super) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         !matches!(self.stage, Stage::NotBegun | Stage::Over)
     }
 
@@ -94,7 +94,7 @@ impl World {
         self.prepare_failover(Some(LeaderFault::Crash));
         self.emit(Kind::WorkBegan(&self.progress()));
         (0..self.scenario.cluster.clients).for_each(|client_id| self.resume_client(client_id));
-        self.resume_claims();
+        self.notify(WorldEvent::CalmBegan);
         true
     }
 
@@ -171,7 +171,7 @@ impl World {
             }
             Stage::Quiet { .. } if self.is_quiet_time_over(now, elapsed) => {
                 self.enter_stage(Stage::Over);
-                self.release_claims();
+                self.notify(WorldEvent::WorkMustEnd);
             }
             Stage::Quiet { operations_begun }
                 if elapsed.times(OPERATIONS_PER_TIMEOUT) >= self.timeouts(operations_begun) =>

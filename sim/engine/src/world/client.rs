@@ -1,10 +1,8 @@
 //! A simulated client: the real client state machine, its connections and its pending operations.
 
 use super::{
-    claims::Recipes,
     event_queue::Handle,
     scheduled::{IncarnationNumber, Scheduled},
-    store_clients::StoreClient,
 };
 use crate::scenario::{Operation, Verb};
 use bytes::Bytes;
@@ -13,11 +11,10 @@ use iosdb_checker::history::{
     store::{self, encode_request},
 };
 use iosdb_core::{
-    ConnectionId, NodeId, Revision, Time,
-    client::{Client, ClientInput, EndpointId, Outcome, WatchId},
+    Caller, ConnectionId, NodeId, Time,
+    client::{Client, ClientInput, EndpointId, Outcome},
 };
 use iosdb_store::{ExecutionError, WorkLimits};
-use std::collections::BTreeMap;
 
 pub use crate::oracles::view::{OperationRecord, Origin};
 
@@ -49,15 +46,6 @@ pub struct SimClient {
     pub pending: Vec<usize>,
     /// The number of operations that the client must still complete in the liveness phase.
     pub final_operations_left: u8,
-    /// The watches of the current process, each with the revision from which it continues.
-    pub watches: BTreeMap<WatchId, Revision>,
-    /// The number of watches begun, over all incarnations.
-    pub watches_begun: u64,
-    /// The state of the client's locks, elections and semaphores.
-    pub recipes: Recipes,
-    /// The state of the client's bank transfers or random requests.
-    pub store_client: StoreClient,
-    pub undo_client: super::undo::UndoClient,
     /// Set at the first random request to a service other than the store.
     pub(crate) actor: Option<Box<dyn crate::subject::Actor>>,
 }
@@ -94,7 +82,7 @@ impl EndpointState {
 }
 
 /// A connection between a client incarnation and a member incarnation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct SimConnection {
     /// The client and its incarnation.
     pub client: (u8, IncarnationNumber),
@@ -106,6 +94,8 @@ pub struct SimConnection {
     pub is_broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.
     pub is_closed: bool,
+    /// In a run with user accounts, set by the first request.
+    pub caller: Option<Caller>,
 }
 
 /// Encodes an operation for the store.

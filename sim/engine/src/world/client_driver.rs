@@ -7,7 +7,6 @@
 
 use super::{
     Phase, World,
-    claims::Recipes,
     client::{
         EndpointState, OperationRecord, Origin, SimClient, SimConnection, apply_range_limit, encode, history_outcome,
         to_history_verbs,
@@ -19,7 +18,6 @@ use super::{
     process::DEFERRED_MAX,
     resources::request_bytes,
     scheduled::{IncarnationNumber, Scheduled},
-    store_clients::StoreClient,
     subject::subject_history_outcome,
     trace_event::{Loss, MessageId, TraceEvent},
     workload::WorldEvent,
@@ -27,9 +25,15 @@ use super::{
 use crate::{
     choice::Stream,
     coverage::sometimes,
+    oracle::Oracle,
     oracles::Kind,
     outcome::Counter,
-    scenario::{Cluster, Endpoint, MessageKind, Operation, Reach, event::Subject},
+    scenario::{
+        Cluster, Endpoint, MessageKind, Operation, Reach,
+        assertion::{Expected, Observed},
+        event::Subject,
+    },
+    words::cited,
 };
 use bytes::Bytes;
 use iosdb_checker::history;
@@ -41,7 +45,7 @@ use iosdb_core::{
     },
     message::{Body, ClientRequest, ReadMode, Refusal},
 };
-use std::{collections::BTreeMap, fmt, mem};
+use std::{fmt, mem};
 
 /// Probability, per million, that a read-only operation goes through the log anyway.
 const LOGGED_READS_PPM: u32 = 100_000;
@@ -88,16 +92,9 @@ impl World {
                 operations_generated: 0,
                 pending: Vec::new(),
                 final_operations_left: 0,
-                watches: BTreeMap::new(),
-                watches_begun: 0,
-                recipes: Recipes::default(),
-                store_client: StoreClient::default(),
-                undo_client: Default::default(),
                 actor: None,
             });
-            self.begin_watches(client_id);
-            self.begin_claims(client_id);
-            self.schedule_store_request(client_id);
+            self.notify(WorldEvent::ClientStarted(client_id));
             for _ in 0..self.scenario.workload.in_flight {
                 self.schedule_next_operation(client_id);
             }
@@ -155,8 +152,9 @@ impl World {
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client_end, member_end) = self.link_ends(connection);
                 self.network.arrived(member_end, client_end);
-                self.announce_response(client_end - self.scenario.cluster.nodes, connection);
-                self.deliver_to_client(client_end - self.scenario.cluster.nodes, item);
+                let client = client_end - self.scenario.cluster.nodes;
+                self.notify(WorldEvent::ResponseArrives { client, connection });
+                self.deliver_to_client(client, item);
             }
             Scheduled::ConnectionBroken { connection } => {
                 let client = self.connections[connection.0 as usize].client.0;
@@ -166,19 +164,13 @@ impl World {
                 self.deliver_to_client(client.0, item)
             }
             Scheduled::BeginOperation { client, .. } => self.deliver_to_client(client, item),
-            Scheduled::Watch { client: (client_id, incarnation), .. }
-            | Scheduled::Claim { client: (client_id, incarnation), .. }
-            | Scheduled::Refresh { client: (client_id, incarnation), .. }
-            | Scheduled::StoreRequest { client: (client_id, incarnation) }
-                if self.clients[usize::from(client_id)].incarnation == incarnation =>
-            {
-                self.deliver_to_client(client_id, item);
+            Scheduled::Workload(ref step) => {
+                let (client_id, incarnation) = step.client().expect("the step belongs to a client");
+                // Otherwise the client's process has ended.
+                if self.clients[usize::from(client_id)].incarnation == incarnation {
+                    self.deliver_to_client(client_id, item);
+                }
             }
-            // The client's process has ended.
-            Scheduled::Watch { .. }
-            | Scheduled::Claim { .. }
-            | Scheduled::Refresh { .. }
-            | Scheduled::StoreRequest { .. } => {}
             other => unreachable!("{other:?} concerns no client"),
         }
     }
@@ -272,7 +264,14 @@ impl World {
         let connection = process.is_running().then_some(ConnectionId(self.connections.len() as u64));
         if connection.is_some() {
             let node = (node, process.incarnation);
-            self.connections.push(SimConnection { client, endpoint, node, is_broken: false, is_closed: false });
+            self.connections.push(SimConnection {
+                client,
+                endpoint,
+                node,
+                is_broken: false,
+                is_closed: false,
+                caller: None,
+            });
         }
         let at = self.now() + self.network.notification_delay(node.0, client_end, u64::from(attempt));
         self.queue.put(at, Class::Ready, Scheduled::ConnectResult { client, endpoint, attempt, connection });
@@ -299,7 +298,7 @@ impl World {
     /// Breaks all connections to an incarnation that has ended. A client is notified unless its link is blocked.
     pub(super) fn break_connections(&mut self, node: (NodeId, IncarnationNumber)) {
         for position in 0..self.connections.len() {
-            let state = self.connections[position];
+            let state = &self.connections[position];
             if state.node == node && !state.is_broken {
                 let client_end = self.scenario.cluster.nodes + state.client.0;
                 if !self.network.is_blocked(node.0.0, client_end) {
@@ -324,22 +323,7 @@ impl World {
         let input = match item {
             Scheduled::BeginOperation { client, number } => return self.begin_generated(client, number),
             Scheduled::ClientTimer { .. } => ClientInput::Wake,
-            // A claim is a client's bid for a lock, a leadership or a semaphore permit. The client is shutting down, so
-            // this step of its claim is dropped. The client's next incarnation begins new claims.
-            Scheduled::Claim { .. } if client.close_deadline.is_some() => return,
-            Scheduled::Claim { step, .. } => {
-                let inputs = self.step_claim(client_id, *step);
-                return inputs.into_iter().for_each(|input| self.step_client(client_id, input));
-            }
-            Scheduled::Watch { step, .. } => match self.watch_input(client_id, step) {
-                Some(input) => input,
-                None => return,
-            },
-            Scheduled::Refresh { line, .. } => return self.refresh_lease(client_id, line),
-            Scheduled::StoreRequest { .. } => match self.next_store_request(client_id) {
-                Some(input) => input,
-                None => return,
-            },
+            Scheduled::Workload(step) => return step.run(self),
             Scheduled::Response { connection, response, .. } => match self.endpoint_of(connection) {
                 Some(endpoint) => ClientInput::Received { endpoint, response },
                 None => return,
@@ -383,8 +367,8 @@ impl World {
     }
 
     /// The client's endpoint that currently uses this connection, if any.
-    pub(super) fn endpoint_of(&self, connection: ConnectionId) -> Option<EndpointId> {
-        let state = self.connections[connection.0 as usize];
+    pub fn endpoint_of(&self, connection: ConnectionId) -> Option<EndpointId> {
+        let state = &self.connections[connection.0 as usize];
         let client = &self.clients[usize::from(state.client.0)];
         let is_current =
             client.incarnation == state.client.1 && client.endpoints[state.endpoint].connection == Some(connection);
@@ -392,7 +376,7 @@ impl World {
     }
 
     /// Runs one step of a client and performs its outputs.
-    pub(super) fn step_client(&mut self, client_id: u8, input: ClientInput) {
+    pub fn step_client(&mut self, client_id: u8, input: ClientInput) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.client_outputs);
         self.emit(Kind::ClientStepBegins { client: client_id, input: &input });
@@ -429,10 +413,7 @@ impl World {
         if let ClientOutput::Complete { operation, outcome } = &output {
             self.count_outcome(client_id, *operation, outcome);
         }
-        if self.pass_to_archiver(&output)
-            || self.end_store_request(client_id, &output)
-            || self.pass_to_claim(client_id, &output)
-        {
+        if self.offer(|workload, world| workload.on_client_output(world, client_id, &output)) {
             return;
         }
         let client = &mut self.clients[usize::from(client_id)];
@@ -479,19 +460,23 @@ impl World {
                 self.outcome.counters.count(Counter::AddressesLearned);
             }
             ClientOutput::Complete { operation, outcome } => self.complete(client_id, operation, outcome),
-            ClientOutput::Events { watch, next, payload } => self.on_events(client_id, watch, next, &payload),
-            ClientOutput::WatchEnded { watch, why } => self.watch_ended(client_id, watch, &why),
+            ClientOutput::Events { watch, .. } => {
+                self.report_violation(
+                    Oracle::Watch,
+                    format!("c{client_id} gets events of {}, which it never began", cited(&watch)),
+                );
+            }
             ClientOutput::Note(note) => {
                 if self.listener.is_some() {
                     self.trace(TraceEvent::ClientNote { client: client_id, note });
                 }
                 self.count_client_note(&note);
             }
-            ClientOutput::Closed => {}
+            ClientOutput::WatchEnded { .. } | ClientOutput::Closed => {}
         }
     }
 
-    pub(super) fn send_request(&mut self, connection: ConnectionId, request: ClientRequest) {
+    pub fn send_request(&mut self, connection: ConnectionId, request: ClientRequest) {
         if let ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } = &request {
             let client = self.connections[connection.0 as usize].client.0;
             let mut pending = self.clients[usize::from(client)].pending.iter();
@@ -633,7 +618,7 @@ impl World {
         let records = &mut self.records;
         let slot = client.pending.iter().position(|position| u64::from(records[*position].number) == operation.0);
         let Some(position) = slot.map(|slot| client.pending.swap_remove(slot)) else {
-            return self.complete_command(client_id, operation, &outcome);
+            return;
         };
         let record = &mut records[position];
         self.outcome.counters.count(match &outcome {
@@ -717,17 +702,14 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         client.endpoints.resize(client.endpoints.len().max(members.len()), EndpointState::default());
         (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
-        client.watches.clear();
         client.close_deadline = None;
-        self.end_claims(client_id);
+        self.notify(WorldEvent::ClientStops(client_id));
         self.emit(Kind::ClientRestarted(client_id));
         let client = &mut self.clients[usize::from(client_id)];
         client.deferred.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
         let deferred_begins = mem::take(&mut client.deferred);
         let pending = mem::take(&mut client.pending);
         self.notify(WorldEvent::ClientRestarted(client_id));
-        self.restart_archiver(client_id);
-        self.drop_commands(client_id);
         self.disconnect_client(client_id, false);
         for position in pending {
             let OperationRecord { number, origin, .. } = self.records[position];
@@ -739,9 +721,7 @@ impl World {
             self.emit(Kind::WaitEnded { position, is_done: false });
             self.after_operation(client_id, number, origin, false);
         }
-        self.begin_watches(client_id);
-        self.begin_claims(client_id);
-        self.schedule_store_request(client_id);
+        self.notify(WorldEvent::ClientStarted(client_id));
         let now = self.now();
         for item in deferred_begins {
             self.queue.put(now, Class::Ready, item);
@@ -751,7 +731,7 @@ impl World {
 
     /// Breaks all connections of a client, including those being opened. `notify` says whether to tell the client,
     /// and is false if the client's process is dead.
-    pub(super) fn disconnect_client(&mut self, client_id: u8, notify: bool) {
+    pub fn disconnect_client(&mut self, client_id: u8, notify: bool) {
         self.notify(WorldEvent::ClientDisconnected(client_id));
         for endpoint in 0..self.clients[usize::from(client_id)].endpoints.len() {
             let endpoint_state = &mut self.clients[usize::from(client_id)].endpoints[endpoint];
@@ -798,5 +778,26 @@ impl World {
             ClientNote::Moved { redirected: true, .. } => self.outcome.counters.count(Counter::Redirects),
             _ => {}
         }
+    }
+
+    /// Gives a number to an operation that is not in the history, and makes its line wait for it.
+    pub fn begin_unrecorded(&mut self, line: usize, client: u8, text: &dyn ToString, needs_quorum: bool) -> u32 {
+        self.await_operation(Some(line), client);
+        self.clients[usize::from(client)].operations_begun += 1;
+        let (number, request) = (self.clients[usize::from(client)].operations_begun, text.to_string());
+        self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Plan, needs_quorum });
+        number
+    }
+
+    /// `why` is the answer, or the reason why there is none.
+    pub fn end_unrecorded(&mut self, client: u8, number: u32, observed: &Observed, why: String) {
+        let outcome = match observed.result {
+            Expected::NotDone => history::Outcome::NotDone,
+            Expected::Unknown => history::Outcome::Unknown,
+            _ => history::Outcome::Done { revision: None, answers: Vec::new() },
+        };
+        self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(why) });
+        self.script.on_operation_ended(client, number, observed);
+        self.after_operation(client, number, Origin::Plan, observed.is_ok);
     }
 }

@@ -73,10 +73,8 @@ impl World {
                 self.deliver_to_member(node.0, item)
             }
             Scheduled::Line { line, it: triggering_node } => self.run_plan_line(line, triggering_node),
-            Scheduled::Backup { node, request } => self.send_backup_request(node, *request),
             Scheduled::Fleet { .. } => unreachable!("a fleet has its own loop"),
             Scheduled::CloneHello { node } => self.greet_as_clone(node),
-            Scheduled::Archiver { is_tick } => self.step_archiver(is_tick),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Request { .. }
@@ -88,11 +86,8 @@ impl World {
             | Scheduled::ConnectResult { .. }
             | Scheduled::ConnectionBroken { .. }
             | Scheduled::ClientTimer { .. }
-            | Scheduled::BeginOperation { .. }
-            | Scheduled::Watch { .. }
-            | Scheduled::Claim { .. }
-            | Scheduled::Refresh { .. }
-            | Scheduled::StoreRequest { .. } => self.process_client_item(item),
+            | Scheduled::BeginOperation { .. } => self.process_client_item(item),
+            Scheduled::Workload(ref step) if step.client().is_some() => self.process_client_item(item),
             Scheduled::Workload(step) => step.run(self),
             Scheduled::FinalOperation { client } => self.begin_final_operation(client),
         }
@@ -499,8 +494,7 @@ impl World {
         let sim_connection = self
             .connections
             .get(position)
-            .filter(|sim_connection| sim_connection.node == (id, incarnation) && !sim_connection.is_closed)
-            .copied();
+            .filter(|sim_connection| sim_connection.node == (id, incarnation) && !sim_connection.is_closed);
         if let Some(sim_connection) = sim_connection {
             let client = self.scenario.cluster.nodes + sim_connection.client.0;
             let key = MessageKey { subject, number: connection.0 };

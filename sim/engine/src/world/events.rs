@@ -5,14 +5,12 @@ use super::{
     client::{SimClient, SimConnection},
     network::Network,
     process::{Impairment, Process},
-    workload::WorldEvent,
+    workload::{WorldEvent, find_state},
 };
 use crate::{
     oracles::{
-        Earlier, Event, Kind,
-        claims::ClaimLog,
+        Earlier, Event, Kind, Oracles, Verdict, WorkloadState,
         view::{ClusterView, Member, OperationRecord, Origin},
-        waiters::RecipeWaits,
     },
     scenario::{GATEWAY_REQUEST_TIMEOUT, Operation, Scenario, Verb},
 };
@@ -27,6 +25,24 @@ impl World {
 
     /// Emits an event. Returns false if it is a violation.
     pub fn passes(&mut self, kind: Kind<'_>) -> bool {
+        self.judge(kind, |oracles, states, event| oracles.observe(event, states))
+    }
+
+    /// Lets the oracles in the state of a workload check something that only they understand. Returns false if it is a
+    /// violation.
+    pub fn check<S: WorkloadState>(&mut self, check: impl FnOnce(&mut S, &Event<'_>) -> Verdict) -> bool {
+        self.judge(Kind::Workload, |oracles, states, event| {
+            check(find_state(states), &Event { earlier: oracles.as_earlier(), ..*event })
+        })
+    }
+
+    /// Calls `judge` with an event of this kind, and reports the violation that it returns, if any.
+    #[inline(always)]
+    fn judge(
+        &mut self,
+        kind: Kind<'_>,
+        judge: impl FnOnce(&mut Oracles, &mut [Box<dyn WorkloadState>], &Event<'_>) -> Verdict,
+    ) -> bool {
         if self.scenario.is_lifecycle {
             return true;
         }
@@ -35,7 +51,7 @@ impl World {
         let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };
         let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
         let event = Event { kind, now, is_safety_phase, scenario, cluster, ghost, earlier: Earlier::default(), tally };
-        let Err(violation) = self.oracles.observe(&event, &mut self.workloads.states) else { return true };
+        let Err(violation) = judge(&mut self.oracles, &mut self.workloads.states, &event) else { return true };
         self.report_violation(violation.oracle, violation.text);
         false
     }
@@ -170,10 +186,6 @@ impl ClusterView for Parts<'_> {
             (!is_dead && !self.is_cut(self.scenario.cluster.nodes + client, id.0)).then_some((connection, id))
         };
         endpoints.iter().filter_map(|endpoint| endpoint.connection).map(if_working).collect()
-    }
-
-    fn recipe_waits(&self, client: u8, claims: &ClaimLog) -> RecipeWaits {
-        self.clients[usize::from(client)].recipes.waits(client, claims, self.scenario.workload.claim.permits())
     }
 
     fn history(&self) -> &History {

@@ -22,7 +22,7 @@ use std::mem;
 impl World {
     /// The member that a target currently refers to. `triggering_member` is the member whose event triggered the line
     /// of the scenario's plan.
-    pub(super) fn resolve(&self, target: Target, triggering_member: Option<NodeId>) -> Option<NodeId> {
+    pub fn resolve(&self, target: Target, triggering_member: Option<NodeId>) -> Option<NodeId> {
         match target {
             Target::Node(node) => Some(node),
             Target::Follower => self.followers().next(),

@@ -15,7 +15,7 @@
 //! The second part requires the following:
 //! - Every operation that began before this part has ended.
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
-//! - The archive, if there is one, catches up (`archiver.rs`).
+//! - The archive, if there is one, catches up.
 //! - Every claim (a client's attempt to get the lock) ends, and the claim's key is deleted.
 //! - All stable members have executed everything that any of them had executed when the last client finished. The goal
 //!   is fixed at that moment, because keep-alives add new entries all the time, and slower members would never catch up
@@ -102,7 +102,7 @@ impl World {
         let within = self.workloads.iter().fold(within, |sum, workload| sum + workload.recovery_time(self));
         (self.phase, self.settles_at, self.catch_up_index) = (Phase::Liveness(self.now() + within), None, None);
         self.emit(Kind::WorkBegan(&self.progress()));
-        self.release_claims();
+        self.notify(WorldEvent::WorkMustEnd);
         self.notify(WorldEvent::SilenceEnded);
         self.begin_final_operations();
     }
@@ -218,19 +218,16 @@ impl World {
         let clients_done =
             self.clients.iter().all(|client| client.final_operations_left == 0 && client.pending.is_empty());
         clients_done
-            && !self.is_archiving()
+            && !self.workloads.iter().any(|workload| workload.is_sending(self))
             && self.has_caught_up()
-            && self.are_watches_and_claims_done()
+            && self.are_workloads_done()
             && self.has_converged()
     }
 
     /// Whether all watches have received their events, and all claims have ended. Once clients have fallen silent, this
     /// is no longer checked: silent clients accept no events, and a late copy of a request may still change the store.
-    fn are_watches_and_claims_done(&self) -> bool {
-        self.settles_at.is_some()
-            || self.lagging_watchers().next().is_none()
-                && self.unfinished_claims().is_none()
-                && self.unfinished_work().next().is_none()
+    fn are_workloads_done(&self) -> bool {
+        self.settles_at.is_some() || self.unfinished_work().next().is_none()
     }
 
     /// A description from each workload that has not finished.
@@ -296,7 +293,7 @@ impl World {
             .map(move |id| self.processes[usize::from(id.0)].node.as_ref().map_or_else(Default::default, indexes))
     }
 
-    pub(super) fn stable_applied_indexes(&self) -> impl Iterator<Item = Index> {
+    pub fn stable_applied_indexes(&self) -> impl Iterator<Item = Index> {
         let stable = self.budget.stable_members();
         stable
             .iter()
@@ -312,7 +309,7 @@ impl World {
             messages_sent: self.outcome.sent.total(),
             clogged_messages: self.clogged_items.len() as u64,
             operations_ended: (self.records.len() - pending) as u64
-                + self.archiver.as_ref().map_or(0, |it| it.requests_begun),
+                + self.workloads.iter().map(|workload| workload.extra_requests(self)).sum::<u64>(),
             indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),
             acceptances: self.outcome.counters.get(Counter::Accepted),
             highest_applied: self.stable_applied_indexes().max().unwrap_or(Index::ZERO),
@@ -339,14 +336,8 @@ impl World {
                 ));
             }
         }
-        for unfinished in self.unfinished_claims().map(String::from).into_iter().chain(self.unfinished_work()) {
+        for unfinished in self.unfinished_work() {
             text.push_str(&format!(" {unfinished};"));
-        }
-        for client_id in self.lagging_watchers() {
-            text.push_str(&format!(" c{client_id} still lacks events of its watches;"));
-        }
-        if self.is_archiving() {
-            text.push_str(" the archive has not caught up;");
         }
         let (commit_indexes, applied_indexes): (Vec<Index>, Vec<Index>) = self.stable_indexes().unzip();
         text.push_str(&format!(

@@ -22,10 +22,9 @@
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around their steps |
-//! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
-//! | `store_clients` | clients that send all kinds of store requests |
-//! | `users` | user accounts, and the client that administers them |
-//! | [`workload`] | the interface to other kinds of clients, such as those of etcd |
+//! | `logins` | the users of clients |
+//! | `change_log` | the changes of the store, as the oracles and the history see them |
+//! | [`workload`] | the interface to the [store's workloads](crate::workloads), and to those of other crates |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -40,28 +39,20 @@
 //! | `rehearsal` | the waits and latencies of the clients in each zone |
 //! | `fleet` | runs with command lines, several clusters and an operator |
 //! | `audit`, `determinism` | when members are audited; the comparison of two runs |
-//! | `backups`, `archiver` | backups and the archive |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
 //! only if a trace is requested.
 
-#[path = "../workloads/backups/archiver.rs"]
-mod archiver;
 mod audit;
-#[path = "../workloads/backups/mod.rs"]
-mod backups;
 mod bit_flips;
 mod bit_rot;
 mod bulk_lane;
-mod calm;
-#[path = "../workloads/claims/mod.rs"]
-mod claims;
+pub(crate) mod calm;
+mod change_log;
 pub mod client;
 mod client_driver;
 mod clogged_links;
 pub mod clock;
-#[path = "../workloads/commands.rs"]
-mod commands;
 mod coverage;
 pub mod determinism;
 pub mod disk;
@@ -79,6 +70,7 @@ mod lifecycle;
 mod limits;
 mod liveness;
 mod local_options;
+pub mod logins;
 mod lying_disk;
 pub mod network;
 mod notes;
@@ -90,18 +82,10 @@ mod resources;
 mod script;
 mod silence;
 mod subject;
-#[path = "../workloads/requests/mod.rs"]
-mod store_clients;
 pub mod timeline;
 mod trace;
 pub mod trace_event;
-#[path = "../workloads/requests/undo.rs"]
-mod undo;
-#[path = "../workloads/requests/users.rs"]
-pub mod users;
 mod wall_clocks;
-#[path = "../workloads/watches/mod.rs"]
-mod watches;
 pub mod workload;
 
 use crate::{
@@ -113,15 +97,15 @@ use crate::{
     scenario::{Action, Condition, Expect, Order, Refinement, Scenario},
     subject::{AnyService, ServiceUnderTest},
 };
-use backups::BackupCopy;
 use calm::Calm;
+use change_log::ChangeLog;
 use client::{OperationRecord, SimClient, SimConnection};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    Addresses, Caller, ConnectionId, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput,
-    recover::Recovery, wire::Encoder,
+    Addresses, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput, recover::Recovery,
+    wire::Encoder,
 };
 use network::Network;
 use plan::{Plan, ProtocolEvent};
@@ -130,13 +114,11 @@ use resources::Resources;
 use scheduled::Scheduled;
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
     rc::Rc,
     sync::Arc,
 };
 use trace_event::{Listener, MessageId, TraceEvent};
-use watches::ChangeLog;
 use workload::{Registry, Workloads};
 
 #[cfg(test)]
@@ -151,7 +133,7 @@ const ENCODE_PPM: u32 = 50_000;
 #[derive(Default)]
 pub struct World {
     /// The service that the members run, if it is not the store.
-    subject: Option<Arc<ServiceUnderTest>>,
+    pub(crate) subject: Option<Arc<ServiceUnderTest>>,
     pub scenario: Scenario,
     pub choose: Chooser,
     pub phase: Phase,
@@ -162,7 +144,7 @@ pub struct World {
     catch_up_index: Option<Index>,
     /// Whether a member has begun a new snapshot in the liveness phase because its log was full. A transfer of the old
     /// snapshot then has to start over, so lagging members are not required to catch up.
-    has_forced_snapshot: bool,
+    pub(crate) has_forced_snapshot: bool,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
     pub settles_at: Option<Time>,
     pub queue: EventQueue<Scheduled>,
@@ -176,9 +158,9 @@ pub struct World {
     unseen_violation: Option<Violation>,
     pub processes: Vec<Process>,
     pub clients: Vec<SimClient>,
-    connections: Vec<SimConnection>,
+    pub connections: Vec<SimConnection>,
     pub budget: FaultBudget,
-    calm: Calm,
+    pub(crate) calm: Calm,
     resources: Resources,
     pub oracles: Oracles,
     tally: RefCell<Tally>,
@@ -186,17 +168,11 @@ pub struct World {
     pub history: History,
     pub records: Vec<OperationRecord>,
     pub change_log: ChangeLog,
-    commands: commands::Commands,
-    /// The caller of each native connection.
-    logins: BTreeMap<ConnectionId, Caller>,
     /// The members that have joined with a new disk.
     new_disks: NodeSet,
     /// Those of them that have asked for a vote.
     vote_requests: NodeSet,
     workloads: Workloads,
-    /// The backup that an operator is currently taking.
-    backup: BackupCopy,
-    archiver: Option<archiver::Archiver>,
     fleet: fleet::Fleet,
     /// The next audit of a member is due when the run's event count reaches this number.
     next_audit_event: u64,
@@ -207,7 +183,7 @@ pub struct World {
     unsealed_recovery: Option<Recovery<AnyService>>,
     pub outcome: Outcome,
     /// The configuration that every node opens with. Only the node id differs.
-    config: Option<NodeConfig>,
+    pub config: Option<NodeConfig>,
     outputs: Vec<Output>,
     client_outputs: Vec<ClientOutput>,
     /// Present in runs that encode messages.
@@ -285,7 +261,7 @@ impl World {
             if self.outcome.violation.is_none() && !self.is_recording_only() {
                 self.emit(Kind::Ended);
                 self.rebuild();
-                self.inspect_archive();
+                self.for_each_workload(|workload, world| workload.finish(world));
                 self.audit_at_end();
             }
         }))
@@ -342,10 +318,9 @@ impl World {
         (self.oracles, self.tally) = (Oracles::new(&self.scenario, self.subject.clone()), RefCell::default());
         (self.resources, self.calm) = (Resources::new(scenario), Calm::default());
         self.records.clear();
-        (self.change_log, self.commands) = (ChangeLog::new(&self.scenario), Default::default());
-        (self.logins, self.new_disks, self.vote_requests) = Default::default();
+        self.change_log = ChangeLog::new(&self.scenario);
+        (self.new_disks, self.vote_requests) = Default::default();
         self.workloads.reset(&self.scenario);
-        (self.backup, self.archiver) = Default::default();
         (self.next_audit_event, self.quiet_periods) = Default::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
@@ -406,7 +381,6 @@ impl World {
         self.check_required_workloads();
         self.create_clients();
         self.for_each_workload(|workload, world| workload.start(world));
-        self.create_archiver();
         self.begin_script();
         if self.listener.is_some() && self.scenario.order != Order::Independent {
             self.trace_priorities();
@@ -472,7 +446,7 @@ impl World {
     }
 
     /// The duration of `count` election timeouts.
-    fn timeouts(&self, count: u64) -> Span {
+    pub fn timeouts(&self, count: u64) -> Span {
         self.scenario.cluster.options.election_timeout.times(count)
     }
 

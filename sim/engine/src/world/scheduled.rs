@@ -1,10 +1,7 @@
 //! Items of the event queue. Each takes effect at its scheduled time, unless it is cancelled or its target has
 //! restarted.
 
-use super::{
-    bulk_lane::LaneSignal, claims::ClaimStep, faults::Occurrence, fleet::FleetStep, trace_event::MessageId,
-    watches::WatchStep, workload::Step,
-};
+use super::{bulk_lane::LaneSignal, faults::Occurrence, fleet::FleetStep, trace_event::MessageId, workload::Step};
 use crate::{choice::mix, scenario::event::Subject};
 use iosdb_core::{
     ConnectionId, DiskResult, Input, NodeId, OpId,
@@ -105,42 +102,14 @@ pub enum Scheduled {
         /// The position among the client's generated operations.
         number: u32,
     },
-    /// A client begins a watch, consumes its events, or ends it.
-    Watch {
-        /// The client and its incarnation.
-        client: (u8, IncarnationNumber),
-        step: WatchStep,
-    },
-    /// An event for a client's claim (a lock, leadership or semaphore permit).
-    Claim {
-        /// The client and its incarnation.
-        client: (u8, IncarnationNumber),
-        step: Box<ClaimStep>,
-    },
-    /// A client refreshes the lease of a `lease keep`, which is at this position in the plan.
-    Refresh {
-        /// The client and its incarnation.
-        client: (u8, IncarnationNumber),
-        line: usize,
-    },
-    /// A client of the bank workload, or a client that makes random requests to the store, sends its next request; see
-    /// `store_clients.rs`.
-    StoreRequest {
-        /// The client and its incarnation.
-        client: (u8, IncarnationNumber),
-    },
     /// An item that a workload has scheduled for itself.
     Workload(Box<dyn Step>),
     /// A client attempts the next operation of the liveness phase.
     FinalOperation { client: u8 },
-    /// An operator asks for the next part of a backup.
-    Backup { node: NodeId, request: Box<ClientRequest> },
     /// An event for a process of a machine, in a scenario with the directive `lifecycle`.
     Fleet { node: (NodeId, IncarnationNumber), step: FleetStep },
     /// The clone of a member greets the other members again.
     CloneHello { node: NodeId },
-    /// The follower of the archive is polled. Each tick schedules the next.
-    Archiver { is_tick: bool },
     /// A line of the fault plan is executed.
     Line {
         /// The line's position in the plan.
@@ -183,15 +152,9 @@ impl Scheduled {
             Scheduled::DiskBlocked { node, blocked } => (20, u64::from(node.0.0), u64::from(*blocked)),
             Scheduled::ClientTimer { client } => (13, u64::from(client.0), 0),
             Scheduled::BeginOperation { client, number } => (14, u64::from(*client), u64::from(*number)),
-            Scheduled::Watch { client, .. } => (21, u64::from(client.0), u64::from(client.1)),
-            Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
-            Scheduled::Refresh { client, line } => (80, u64::from(client.0), *line as u64),
-            Scheduled::StoreRequest { client } => (23, u64::from(client.0), u64::from(client.1)),
             Scheduled::Workload(step) => step.fingerprint(),
-            Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
             Scheduled::Fleet { node, .. } => (48, u64::from(node.0.0), 0),
             Scheduled::CloneHello { node } => (49, u64::from(node.0), 0),
-            Scheduled::Archiver { is_tick } => (50, u64::from(*is_tick), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
             Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),

@@ -3,7 +3,7 @@
 //! Faults happen in the *safety phase* of a run. Then the faults of the *stable* members end. These members must repair
 //! themselves in the *silent phase*, which has no client traffic, and must serve clients in the *liveness phase*.
 
-use super::*;
+use super::{workload::WorldEvent, *};
 use crate::{
     choice::mix,
     generator::{Profile, tests::runnable},
@@ -404,13 +404,16 @@ fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
 #[test]
 fn detects_unrestorable_backup() {
     let (mut world, id) = started_world();
-    world.begin_backup(id);
-    let tag = world.backup.tag();
+    world.workloads.reset(&"workload archive=1s".parse().unwrap());
+    world.notify(WorldEvent::Inspected(id));
+    let tag = crate::workloads::backups::FIRST_TAG + 1;
     let meta = SnapshotMeta { index: Index(9), state_hash: 7, log_hash: 0, block: 64, length: 3, checksum: 0 };
     let snapshot = Some(Box::new(DurableSnapshot { meta, revision: Revision(1) }));
-    world.on_backup_response(id, &ClientResponse::Snapshot { tag, snapshot, written: 0 });
+    let response = &ClientResponse::Snapshot { tag, snapshot, written: 0 };
+    world.notify(WorldEvent::SnapshotResponse { id, response });
     assert_eq!(violated_oracle(&world), None);
-    world.on_backup_response(id, &ClientResponse::SnapshotBlock { tag, payload: bytes::Bytes::from_static(b"bad") });
+    let response = &ClientResponse::SnapshotBlock { tag, payload: bytes::Bytes::from_static(b"bad") };
+    world.notify(WorldEvent::SnapshotResponse { id, response });
     assert_eq!(violated_oracle(&world), Some(Oracle::Restore));
 }
 
@@ -505,6 +508,7 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
                 node,
                 is_broken: false,
                 is_closed: false,
+                caller: None,
             });
             (world, node, ConnectionId(0))
         };

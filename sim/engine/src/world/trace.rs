@@ -126,7 +126,7 @@ impl World {
     #[cold]
     pub(super) fn trace_connection(&mut self, connection: Option<ConnectionId>) {
         if let Some(connection) = connection {
-            let opened = self.connections[connection.0 as usize];
+            let opened = &self.connections[connection.0 as usize];
             self.trace(TraceEvent::Connected { client: opened.client.0, node: opened.node.0 });
         }
     }
@@ -261,6 +261,12 @@ impl World {
     pub(super) fn trace_wait(&mut self, item: &Scheduled) {
         if let Some(message_id) = message_id_of(item) {
             self.trace(TraceEvent::HeldByClog { message_id });
+        }
+    }
+
+    pub fn trace_claim(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
+        if self.listener.is_some() {
+            self.trace(TraceEvent::Claim { client, label, text: text() });
         }
     }
 }

@@ -8,15 +8,22 @@
 //!
 //! The world stores the state, and the workload borrows it with [`World::state_mut`]. The reason is that calls are
 //! reentrant: a workload steps a node, and the node's reply reaches the same workload before that step returns.
+//!
+//! The oracles of a workload see all events of the world in [`WorkloadState::observe`]. The workload shows them what
+//! its own clients receive with [`World::check`].
 
 use super::{
     World,
     event_queue::{Class, Handle},
-    scheduled::Scheduled,
+    scheduled::{IncarnationNumber, Scheduled},
     trace_event::MessageId,
 };
-use crate::{oracle::Oracle, oracles::WorkloadState, scenario::Scenario};
-use iosdb_core::{ConnectionId, Input, NodeId, NodeSet, Span, Time, message::ClientResponse};
+use crate::{
+    oracle::Oracle,
+    oracles::WorkloadState,
+    scenario::{Action, Scenario, assertion::Observed},
+};
+use iosdb_core::{ConnectionId, Input, NodeId, NodeSet, Span, Time, client::ClientOutput, message::ClientResponse};
 use std::{any::Any, fmt::Debug};
 
 /// A kind of simulated client. Except for `create`, the world calls it only in runs for which it has created a state.
@@ -32,6 +39,27 @@ pub trait Workload: Sync {
 
     fn on_event(&self, _world: &mut World, _event: WorldEvent<'_>) {}
 
+    /// Called after a run without a violation, for the last checks.
+    fn finish(&self, _world: &mut World) {}
+
+    /// Whether only this workload writes the key. The history for the linearizability check omits such keys. The world
+    /// calls this for all registered workloads.
+    fn owns_key(&self, _key: &[u8]) -> bool {
+        false
+    }
+
+    // ---- For the liveness phase.
+
+    /// Whether the workload still sends new requests. The members need to catch up only once that has ended.
+    fn is_sending(&self, _world: &World) -> bool {
+        false
+    }
+
+    /// The number of requests so far that are not in the history, and that the budget of messages must allow for.
+    fn extra_requests(&self, _world: &World) -> u64 {
+        0
+    }
+
     /// Describes the work that must finish before the liveness phase can end.
     fn unfinished_work(&self, _world: &World) -> Option<String> {
         None
@@ -40,6 +68,35 @@ pub trait Workload: Sync {
     /// The additional time that the workload needs in the liveness phase.
     fn recovery_time(&self, _world: &World) -> Span {
         Span::ZERO
+    }
+
+    // ---- For workloads that use the native clients.
+
+    /// Handles an output of a native client. Returns false if it does not belong to a request or watch of the workload.
+    fn on_client_output(&self, _world: &mut World, _client: u8, _output: &ClientOutput) -> bool {
+        false
+    }
+
+    /// Whether the workload has a watch that must end before the client reports that it is closed.
+    fn has_open_watch(&self, _world: &World, _client: u8) -> bool {
+        false
+    }
+
+    // ---- For workloads that run lines of the plan.
+
+    /// Runs the line at this position, and returns whether it had an effect. `None` if the action is of another kind.
+    fn run_line(&self, _world: &mut World, _line: usize, _action: &Action) -> Option<bool> {
+        None
+    }
+
+    /// What the watch of a line has received so far. `None` if the workload does not know that watch.
+    fn watched(&self, _world: &World, _line: usize) -> Option<Observed> {
+        None
+    }
+
+    /// Whether a watch of the client has not yet received all of its events.
+    fn has_lagging_watch(&self, _world: &World, _client: u8) -> bool {
+        false
     }
 
     // ---- For workloads that speak another protocol than the native one.
@@ -77,26 +134,42 @@ pub trait Workload: Sync {
 pub enum WorldEvent<'a> {
     /// The oracles of progress have just sampled the cluster.
     Sampled,
+    /// Clients must now finish their work. For example, they release their locks.
+    WorkMustEnd,
     /// The stable members have repaired themselves, so clients may send requests again.
     SilenceEnded,
     /// The calm stretch is about to begin. It measures failovers with native clients only.
     CalmBegins,
+    /// The calm stretch has begun, and the native clients run again.
+    CalmBegan,
 
     /// The node has completed an orderly shutdown. `MemberStops` follows.
     MemberShutDown(NodeId),
     /// The member's process is about to end.
     MemberStops { id: NodeId, is_power_loss: bool },
     MemberResumed(NodeId),
+    /// The simulated operator has sent the requests of an `inspect` line to the member.
+    Inspected(NodeId),
+    /// The node has sent the operator the description or a block of a snapshot.
+    SnapshotResponse { id: NodeId, response: &'a ClientResponse },
     /// The node responds on a connection of its gateway.
     GatewayResponse { id: NodeId, connection: ConnectionId, response: &'a ClientResponse },
     /// The node closes a connection of its gateway.
     GatewayConnectionClosed { id: NodeId, connection: ConnectionId },
 
-    /// The client's process has died, so its pending requests will never complete.
+    /// A new process of the client is ready for requests. That is the first one, or one after a restart.
+    ClientStarted(u8),
+    /// The client begins an orderly shutdown. `ClientStops` follows once it is closed.
+    ClientCloses(u8),
+    /// The client's process ends. The oracles do not know that yet.
+    ClientStops(u8),
+    /// The client has a new process, so the requests of the old one will never complete.
     ClientRestarted(u8),
     /// All connections of the client break.
     ClientDisconnected(u8),
     ClientResumed(u8),
+    /// A response is about to be passed to the native client.
+    ResponseArrives { client: u8, connection: ConnectionId },
 }
 
 /// An item that a workload has put into the event queue.
@@ -109,12 +182,18 @@ pub trait Step: Debug {
         None
     }
 
+    /// The client and its incarnation, if the step belongs to the process of a native client. It then waits while the
+    /// client is paused, and is dropped if the process has ended.
+    fn client(&self) -> Option<(u8, IncarnationNumber)> {
+        None
+    }
+
     fn run(self: Box<Self>, world: &mut World);
 }
 
-/// The workloads that a world can run, in the order in which it calls them.
-#[derive(Clone, Default)]
-pub struct Registry(Vec<&'static dyn Workload>);
+/// The workloads that a world can run, in the order in which it calls them. The default has those of the store.
+#[derive(Clone)]
+pub struct Registry(pub(crate) Vec<&'static dyn Workload>);
 
 impl Registry {
     /// Adds a workload. It is called before those that are already registered.
@@ -127,6 +206,10 @@ impl Registry {
     /// The name of a workload that the scenario needs, and that is not registered.
     fn missing(&self, scenario: &Scenario) -> Option<&'static str> {
         scenario.required_workloads().find(|name| !self.contains(name))
+    }
+
+    pub(super) fn owns_key(&self, key: &[u8]) -> bool {
+        self.0.iter().any(|workload| workload.owns_key(key))
     }
 
     pub fn contains(&self, name: &str) -> bool {
@@ -164,6 +247,11 @@ impl Workloads {
     }
 }
 
+pub(super) fn find_state<S: WorkloadState>(states: &mut [Box<dyn WorkloadState>]) -> &mut S {
+    let found = states.iter_mut().find_map(|state| (&mut **state as &mut dyn Any).downcast_mut());
+    found.expect("the run uses the workload")
+}
+
 impl World {
     pub fn registry(&self) -> &Registry {
         &self.workloads.registry
@@ -177,13 +265,17 @@ impl World {
 
     /// Like [`World::state`], but for changing it.
     pub fn state_mut<S: WorkloadState>(&mut self) -> &mut S {
-        let mut states = self.workloads.states.iter_mut();
-        states.find_map(|state| (&mut **state as &mut dyn Any).downcast_mut()).expect("the run uses the workload")
+        find_state(&mut self.workloads.states)
     }
 
     /// Schedules a step of a workload.
     pub fn schedule_step(&mut self, at: Time, step: impl Step + 'static) -> Handle {
         self.queue.put(at, Class::Ready, Scheduled::Workload(Box::new(step)))
+    }
+
+    /// A client with its current incarnation, for [`Step::client`].
+    pub fn client_process(&self, client: u8) -> (u8, IncarnationNumber) {
+        (client, self.clients[usize::from(client)].incarnation)
     }
 
     /// Fails the run if it needs a workload that is not registered. Otherwise it would pass without testing anything.
@@ -210,6 +302,13 @@ impl World {
     /// Offers a task to one workload after the other, until one accepts it. Returns false if none does.
     pub(super) fn offer(&mut self, mut accept: impl FnMut(&dyn Workload, &mut World) -> bool) -> bool {
         (0..self.workloads.active.len()).any(|position| accept(self.workloads.active[position], self))
+    }
+
+    /// Returns whether the line had an effect.
+    pub(super) fn run_line_in_workload(&mut self, line: usize, action: &Action) -> bool {
+        let mut positions = 0..self.workloads.active.len();
+        let has_effect = positions.find_map(|position| self.workloads.active[position].run_line(self, line, action));
+        has_effect.expect("a workload runs each line that the world does not")
     }
 
     pub(super) fn gateway_sizes(&self, id: NodeId) -> Vec<(&'static str, usize)> {

@@ -15,7 +15,7 @@ use iosdb_gateway::messages::{
     authpb,
     etcdserverpb::{self as pb, watch_request::RequestUnion},
 };
-use iosdb_sim::{Oracle, Random, internals::world::users};
+use iosdb_sim::{Oracle, Random, internals::workloads::users};
 use iosdb_store::auth::AuthRequest;
 
 /// `eve:first` and `eve:wrong`, for [`users::LIMITED_USER`].

@@ -10,7 +10,10 @@ use iosdb_gateway::messages::etcdserverpb::{
     request_op::Request,
     response_op::Response,
 };
-use iosdb_sim::{Random, internals::store_model::KeyGroup};
+use iosdb_sim::{
+    Random,
+    internals::{store_model::KeyGroup, workloads::draw_key_group},
+};
 
 /// The number of keys that random calls write.
 pub(super) const KEY_COUNT: u64 = 5;
@@ -149,7 +152,7 @@ impl Driver<'_> {
         let (executed, compacted, state) =
             (executed_revision(self.world), self.state().check.compacted, self.etcd_client(client));
         let (value, lease, unwritten_keys) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
-        let group = self.world.draw_key_group(KeyGroup::ETCD, random);
+        let group = draw_key_group(&self.world.scenario, KeyGroup::ETCD, random);
         let around_queue = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });
         RequestGenerator { random, executed, compacted, group, around_queue, value, lease, unwritten_keys }
     }

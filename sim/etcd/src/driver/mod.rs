@@ -37,7 +37,7 @@ use iosdb_sim::{
     Counter, Random, Scenario,
     internals::{
         choice::Stream,
-        oracles::{Event, Kind, Verdict, WorkloadState},
+        oracles::{Event, Verdict, WorkloadState},
         scenario::EtcdWorkload,
         world::{
             Phase, World,
@@ -110,7 +110,12 @@ impl Workload for Etcd {
             WorldEvent::ClientRestarted(client) => driver.restart_etcd_client(client),
             WorldEvent::ClientDisconnected(client) => driver.disconnect_etcd_client(client),
             WorldEvent::ClientResumed(client) => driver.wake_etcd_client(client),
+            _ => {}
         }
+    }
+
+    fn owns_key(&self, key: &[u8]) -> bool {
+        key.starts_with(b"etcd/")
     }
 
     /// Describes a lagging watch, or a call that still waits for a lock. Returns `None` while the leader is not one
@@ -267,8 +272,11 @@ impl Driver<'_> {
     }
 
     /// Passes an event to the oracles. Returns false if it is a violation.
-    fn report(&mut self, event: EtcdEvent) -> bool {
-        self.world.passes(Kind::Workload(&event))
+    fn report(&mut self, etcd_event: EtcdEvent) -> bool {
+        self.world.check(|state: &mut State, event| {
+            state.retention.observe_etcd(&etcd_event);
+            state.check.observe_etcd(event, &etcd_event)
+        })
     }
 
     fn create_clients(&mut self) {

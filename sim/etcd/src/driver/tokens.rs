@@ -1,7 +1,7 @@
 //! Performs the logins of etcd clients, if the simulated run has user accounts.
 //!
-//! The first client has the certificate of `root`. Every other client is a *tenant*: a client with restricted rights
-//! (see [`users`]). A tenant logs in whenever a call is denied for lack of a valid token, as etcd's Go client does. The
+//! The first client has the certificate of `root`. Every other client is a *tenant*: a client with restricted rights.
+//! A tenant logs in whenever a call is denied for lack of a valid token, as etcd's Go client does. The
 //! tenant then uses the new token at every member. The requests that a gateway passes to its node are checked like
 //! native requests.
 
@@ -14,7 +14,7 @@ use iosdb_gateway::{
 };
 use iosdb_sim::{
     Oracle,
-    internals::world::{Phase, users},
+    internals::{oracles::callers, world::Phase},
 };
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -23,7 +23,7 @@ impl Driver<'_> {
     /// Tells a gateway who is at the other end of a new connection.
     pub(super) fn identify_etcd_connection(&mut self, node: NodeId, connection: ConnectionId, client: u8) {
         if self.world.scenario.workload.users {
-            let caller = if client == 0 { users::certified(client) } else { users::stranger(client) };
+            let caller = if client == 0 { callers::certified(client) } else { callers::stranger(client) };
             self.gateway(node).set_caller(connection, caller);
             self.gateway(node).set_confidential(connection);
         }
@@ -54,7 +54,7 @@ impl Driver<'_> {
 
     /// Logs in with the newest password, or sometimes with a wrong one.
     fn authenticate(&mut self, client: u8) {
-        let (name, is_wrong) = (users::user_of(client), self.etcd_client(client).unique_number(0).is_multiple_of(7));
+        let (name, is_wrong) = (callers::user_of(client), self.etcd_client(client).unique_number(0).is_multiple_of(7));
         let user = self.world.oracles.model.model.state().users.users.get(name).filter(|_| !is_wrong);
         let password = user.and_then(|user| user.password.clone());
         let (is_wrong, password) = (password.is_none(), password.unwrap_or_else(|| "wrong".into()));

@@ -27,8 +27,9 @@ use iosdb_sim::{
     Scenario,
     internals::{
         coverage::{Mark, sometimes},
-        oracles::{Event, claims::CLAIM_NAME},
+        oracles::Event,
         scenario::ClaimKind,
+        workloads::CLAIM_NAME,
     },
 };
 

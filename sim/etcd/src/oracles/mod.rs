@@ -118,10 +118,10 @@ impl EtcdCheck {
             }
             _ => {}
         }
-        event.of_workload().map_or(Ok(()), |etcd_event| self.observe_etcd(event, etcd_event))
+        Ok(())
     }
 
-    fn observe_etcd(&mut self, event: &Event<'_>, etcd_event: &EtcdEvent) -> Result<(), Violation> {
+    pub fn observe_etcd(&mut self, event: &Event<'_>, etcd_event: &EtcdEvent) -> Result<(), Violation> {
         match *etcd_event {
             EtcdEvent::GatewayTurned { id, has_leader, is_learner, is_available, oldest } => {
                 self.setbacks.entry(id).or_default().is_unavailable = !is_available;

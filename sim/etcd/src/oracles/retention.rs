@@ -25,17 +25,18 @@ pub struct RetentionCheck {
 }
 
 impl RetentionCheck {
+    pub fn observe_etcd(&mut self, etcd_event: &EtcdEvent) {
+        if let EtcdEvent::Called { question: Question::Compact(revision), .. } = etcd_event {
+            self.requested.insert(Revision(revision.cast_unsigned()));
+        }
+    }
+
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let (retention, default) = (event.scenario.cluster.retention, Retention::default());
         match event.kind {
             _ if retention.small_bytes == default.small_bytes && retention.time == default.time
                 || retention.store_bytes != default.store_bytes => {}
             Kind::Changed(change) => _ = self.executed_at.insert(change.revision, event.now),
-            Kind::Workload(_) => {
-                if let Some(EtcdEvent::Called { question: Question::Compact(revision), .. }) = event.of_workload() {
-                    self.requested.insert(Revision(revision.cast_unsigned()));
-                }
-            }
             Kind::Requested { id, connection, request } if is_gateway(connection) => {
                 if let Body::Write { payload, .. } = &request.body
                     && let Some(Operation::Compact { revision }) = List::new(payload).items().next()

@@ -49,7 +49,7 @@ impl Called {
             number: None,
         };
         let mut called = Self { oracle: EtcdCheck::new(&fixture.scenario), fixture, context };
-        assert_eq!(called.sees(Kind::Workload(&EtcdEvent::Called { context, question: question.clone() })), None);
+        assert_eq!(called.is_told(EtcdEvent::Called { context, question: question.clone() }), None);
         called
     }
 
@@ -57,8 +57,12 @@ impl Called {
         violated(self.oracle.observe(&self.fixture.event(kind)))
     }
 
+    fn is_told(&mut self, etcd_event: EtcdEvent) -> Option<Oracle> {
+        violated(self.oracle.observe_etcd(&self.fixture.event(Kind::Workload), &etcd_event))
+    }
+
     fn gets(&mut self, reply: Reply<Bytes>) -> Option<Oracle> {
-        self.sees(Kind::Workload(&EtcdEvent::Replied { context: self.context, reply }))
+        self.is_told(EtcdEvent::Replied { context: self.context, reply })
     }
 
     fn gets_refusal(mut self, refusal: Refusal) -> Self {
@@ -69,7 +73,7 @@ impl Called {
 
     fn waits(mut self, millis: u64) -> Option<Oracle> {
         self.fixture.now = Time::ZERO + Span::millis(millis);
-        (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.sees(Kind::Workload(&EtcdEvent::Awaited(self.context))))
+        (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.is_told(EtcdEvent::Awaited(self.context)))
     }
 }
 
@@ -82,7 +86,7 @@ fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
     let refused = || Called::new("", &Question::ListLeases).gets_refusal(Refusal::Expired);
     assert_eq!([refused().waits(500), refused().waits(501)], [None, Some(Oracle::Availability)]);
     let mut watching = Called::new("", &Question::Watch);
-    watching.sees(Kind::Workload(&EtcdEvent::WatchRequested { client: 0, request: Default::default() }));
+    watching.is_told(EtcdEvent::WatchRequested { client: 0, request: Default::default() });
     assert_eq!([Called::new("", &Question::Watch).waits(1), watching.waits(1)], [None, Some(Oracle::Wakeup)]);
 }
 

@@ -273,7 +273,7 @@ impl Overload {
             }
             // Losing a lease can be a violation only if the scenario sets the TTL. Otherwise the TTL is random,
             // and might be shorter than any round trip.
-            Kind::RecipeEnded { client, end: End::Lost, .. } if event.scenario.workload.lease > Span::ZERO => {
+            Kind::RecipeEnded { client, end: End::Lost } if event.scenario.workload.lease > Span::ZERO => {
                 self.check_stability(event, || format!("the lease of c{client}"))?
             }
             _ => {}

@@ -7,10 +7,10 @@
 //! - The follower never reports more than it has stored, and never finds that its cluster has lost changes.
 //! - A follower that is stopped first stores all changes so far.
 
-use super::{Event, Kind};
 use crate::{
     coverage::Mark,
     oracle::{Oracle, Violation},
+    oracles::Event,
     store_model::State,
     subject::{AnyService, Random},
     words::cited,
@@ -74,9 +74,7 @@ pub struct ArchiveCheck {
 }
 
 impl ArchiveCheck {
-    #[inline(always)]
-    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        let Kind::Archive { archive, what } = event.kind else { return Ok(()) };
+    pub fn observe(&mut self, event: &Event<'_>, archive: &Archive, what: ArchiveEvent<'_>) -> Result<(), Violation> {
         self.check(event, archive, what).or_else(|problem| event.violation(Oracle::Restore, problem.0))
     }
 
@@ -161,12 +159,15 @@ fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &Stat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::{
+        Kind,
+        fixture::{Fixture, violated},
+    };
 
     #[test]
     fn a_follower_must_not_vouch_for_an_empty_archive() {
         let (fixture, archive) = (Fixture::new(""), &Archive::default());
-        let check = |what| violated(ArchiveCheck::default().observe(&fixture.event(Kind::Archive { archive, what })));
+        let check = |what| violated(ArchiveCheck::default().observe(&fixture.event(Kind::Workload), archive, what));
         assert_eq!(check(ArchiveEvent::Reports(UnixTime::UNKNOWN)), None);
         assert_eq!([ArchiveEvent::Reports(UnixTime(1)), ArchiveEvent::Stopped].map(check), [Some(Oracle::Restore); 2]);
     }

@@ -1,21 +1,22 @@
 //! The driver of the real [`Follower`], which keeps an archive of the run's cluster, as `ios backup --follow` does.
 //!
 //! The follower lives in the process of the first client, and sends its requests through that client. The operator of
-//! `backups.rs` copies its bases. With `archive_faults`, the follower also crashes alone, objects get lost, and tasks
+//! the parent module copies its bases. With `archive_faults`, the follower also crashes alone, objects get lost, and tasks
 //! of the storage are slow, fail before or after their effect, or take effect after a crash.
 //!
 //! In the liveness phase the archive must catch up, and the follower must report that. It is then stopped.
 
-use super::{Phase, World, scheduled::Scheduled, trace_event::TraceEvent};
+use super::{
+    Driver, State,
+    archive_oracle::{Archive, ArchiveEvent},
+};
 use crate::{
     coverage::{Mark, sometimes},
-    oracles::{
-        Kind,
-        archive::{Archive, ArchiveEvent},
-        wall_clocks::START,
-    },
+    oracles::wall_clocks::START,
     scenario::Target,
     subject::Random,
+    workloads::ARCHIVE_IDS,
+    world::{Phase, World, trace_event::TraceEvent, workload::Step},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -31,8 +32,7 @@ use iosdb_store::{
 use std::{collections::BTreeMap, mem};
 
 const CLIENT: u8 = 0;
-/// Above the operation ids of all other parts of a client.
-const FIRST_ID: u64 = 1 << 62;
+const FIRST_ID: u64 = ARCHIVE_IDS.start;
 /// A base fails if its member is silent for this many election timeouts.
 const BASE_TIMEOUTS: u64 = 2;
 
@@ -83,18 +83,40 @@ fn new_follower(options: FollowOptions, archive: &Archive, now: Time) -> Followe
     Follower::new(options, archive.catalog(), now, UnixTime::from_nanos(START.0 + now.0))
 }
 
-impl World {
+impl State {
+    pub(super) fn is_archiving(&self) -> bool {
+        self.archiver.as_ref().is_some_and(|archiver| archiver.stage != Stage::Stopped)
+    }
+}
+
+/// The follower of the archive is polled. Each tick schedules the next.
+#[derive(Debug)]
+struct Poll {
+    is_tick: bool,
+}
+
+impl Step for Poll {
+    fn fingerprint(&self) -> (u64, u64, u64) {
+        (50, self.is_tick.into(), 0)
+    }
+
+    fn run(self: Box<Self>, world: &mut World) {
+        Driver { world }.step_archiver(self.is_tick);
+    }
+}
+
+impl Driver<'_> {
     pub(super) fn create_archiver(&mut self) {
-        let (step, mut random) = (self.scenario.workload.archive, Random::new(self.choose, u8::MAX - 1, 0));
-        if step == Span::ZERO || self.subject.is_some() {
+        let (step, mut random) = (self.world.scenario.workload.archive, Random::new(self.world.choose, u8::MAX - 1, 0));
+        if step == Span::ZERO || self.world.subject.is_some() {
             return;
         }
-        let options = match self.scenario.workload.has_bursts() {
+        let options = match self.world.scenario.workload.has_bursts() {
             true => FollowOptions::default(),
-            false => draw_options(&mut random, step, self.scenario.workload.archive_faults),
+            false => draw_options(&mut random, step, self.world.scenario.workload.archive_faults),
         };
         let archive = Archive { keep_for: options.keep_for, ..Archive::default() };
-        self.archiver = Some(Archiver {
+        self.state_mut().archiver = Some(Archiver {
             follower: new_follower(options, &archive, Time::ZERO),
             archive,
             options,
@@ -108,42 +130,42 @@ impl World {
             reported: UnixTime::UNKNOWN,
             lost_position: 0,
         });
-        self.schedule_after(Some(step), Scheduled::Archiver { is_tick: true });
+        self.world.schedule_step(self.world.now() + step, Poll { is_tick: true });
     }
 
     fn archiver(&mut self) -> &mut Archiver {
-        self.archiver.as_mut().expect("the run has an archive")
+        self.state_mut().archiver.as_mut().expect("the run has an archive")
     }
 
-    pub(super) fn is_archiving(&self) -> bool {
-        self.archiver.as_ref().is_some_and(|archiver| archiver.stage != Stage::Stopped)
-    }
-
-    fn emit_archive(&mut self, what: ArchiveEvent<'_>) {
-        let archive = mem::take(&mut self.archiver().archive);
-        self.emit(Kind::Archive { archive: &archive, what });
-        self.archiver().archive = archive;
+    /// Passes an event to the oracle, if the run has an archive.
+    pub(super) fn emit_archive(&mut self, archive_event: ArchiveEvent<'_>) {
+        self.world.check(|State { archiver, archive_check, .. }, event| match archiver {
+            Some(archiver) => archive_check.observe(event, &archiver.archive, archive_event),
+            None => Ok(()),
+        });
     }
 
     fn trace_archiver(&mut self, text: impl FnOnce() -> String) {
-        if self.listener.is_some() {
-            self.trace(TraceEvent::Claim { client: CLIENT, label: "archive", text: text() });
+        if self.world.listener.is_some() {
+            self.world.trace(TraceEvent::Claim { client: CLIENT, label: "archive", text: text() });
         }
     }
 
     fn draws_archive_fault(&mut self, one_in: u64) -> bool {
-        self.scenario.workload.archive_faults
-            && self.phase == Phase::Safety
+        self.world.scenario.workload.archive_faults
+            && self.world.phase == Phase::Safety
             && self.archiver().random.below(one_in) == 0
     }
 
     /// Polls the follower: at a regular tick, or because a task has ended.
-    pub(super) fn step_archiver(&mut self, is_tick: bool) {
-        if !self.is_archiving() {
+    fn step_archiver(&mut self, is_tick: bool) {
+        if !self.state().is_archiving() {
             return;
         }
-        self.schedule_after(is_tick.then_some(self.scenario.workload.archive), Scheduled::Archiver { is_tick });
-        let (now, client) = (self.now(), &self.clients[usize::from(CLIENT)]);
+        if is_tick {
+            self.world.schedule_step(self.world.now() + self.world.scenario.workload.archive, Poll { is_tick });
+        }
+        let (now, client) = (self.world.now(), &self.world.clients[usize::from(CLIENT)]);
         if client.paused || client.close_deadline.is_some() {
             return;
         }
@@ -151,20 +173,23 @@ impl World {
             self.inject_archive_faults();
             mem::take(&mut self.archiver().storage_tasks).into_iter().for_each(|task| self.begin_task(task));
         }
-        if now > self.backup.active_at + self.timeouts(BASE_TIMEOUTS) && mem::take(&mut self.archiver().awaits_base) {
+        if now > self.state().copy.active_at + self.world.timeouts(BASE_TIMEOUTS)
+            && mem::take(&mut self.archiver().awaits_base)
+        {
             self.finish_task(&Task::TakeBase, None);
         }
         let tasks = self.archiver().follower.poll(now);
-        if tasks.is_empty() && matches!(self.phase, Phase::Liveness(_)) {
+        if tasks.is_empty() && matches!(self.world.phase, Phase::Liveness(_)) {
             self.advance_archive_stage();
         }
         tasks.into_iter().for_each(|task| self.begin_task(task));
     }
 
     fn advance_archive_stage(&mut self) {
-        let state = self.oracles.model.model.state();
+        let state = self.world.oracles.model.model.state();
         // The alarm refuses the follower's writes, and a leader with lasting faults may never store a snapshot.
-        let is_excused = state.alarms.iter().any(|it| it.kind == AlarmKind::Corrupt) || self.leader_may_be_cut_off();
+        let is_excused =
+            state.alarms.iter().any(|it| it.kind == AlarmKind::Corrupt) || self.world.leader_may_be_cut_off();
         let time = state.time();
         let Archiver { stage, follower, archive, reported, lost_position, .. } = self.archiver();
         match *stage {
@@ -193,7 +218,7 @@ impl World {
         if self.draws_archive_fault(4)
             && let Some(task) = self.archiver().orphaned_tasks.pop()
         {
-            sometimes!(self.outcome, ArchiveLateSegment, matches!(task, Task::Store(..)));
+            sometimes!(self.world.outcome, ArchiveLateSegment, matches!(task, Task::Store(..)));
             self.use_storage(&task);
         }
         if self.draws_archive_fault(50) && !self.archiver().archive.objects.is_empty() {
@@ -209,10 +234,10 @@ impl World {
 
     /// Replaces the follower, if it lives in this client's process.
     pub(super) fn restart_archiver(&mut self, client_id: u8) {
-        if client_id != CLIENT || !self.is_archiving() {
+        if client_id != CLIENT || !self.state().is_archiving() {
             return;
         }
-        let (now, archiver) = (self.now(), self.archiver());
+        let (now, archiver) = (self.world.now(), self.archiver());
         archiver.follower = new_follower(archiver.options, &archiver.archive, now);
         archiver.orphaned_tasks.append(&mut archiver.storage_tasks);
         archiver.requests.clear();
@@ -225,7 +250,8 @@ impl World {
             Task::Read(request) => self.submit_for_archive(task, request, ExecutionMode::Read(ReadMode::Leader)),
             Task::Write(request) => self.submit_for_archive(task, request, ExecutionMode::Write),
             Task::TakeBase => {
-                let (members, leader) = (self.scenario.cluster.members(), self.resolve(Target::Leader, None));
+                let (members, leader) =
+                    (self.world.scenario.cluster.members(), self.world.resolve(Target::Leader, None));
                 let any_member = *self.archiver().random.pick(&members);
                 let source = leader.filter(|_| !self.draws_archive_fault(2)).unwrap_or(any_member);
                 self.archiver().awaits_base = true;
@@ -241,12 +267,12 @@ impl World {
     }
 
     fn finish_task(&mut self, task: &Task, done: Option<Done>) {
-        let (now, done) = (self.now(), done.filter(|_| !self.draws_archive_fault(20)));
+        let (now, done) = (self.world.now(), done.filter(|_| !self.draws_archive_fault(20)));
         if let Err(error) = self.archiver().follower.finish(now, task, done) {
             self.trace_archiver(|| format!("warns: {error}"));
             self.emit_archive(ArchiveEvent::Warns(&error));
         }
-        self.schedule_after(Some(Span::ZERO), Scheduled::Archiver { is_tick: false });
+        self.world.schedule_step(self.world.now(), Poll { is_tick: false });
     }
 
     fn use_storage(&mut self, task: &Task) -> Done {
@@ -258,7 +284,7 @@ impl World {
             }
             Task::Delete(object) => {
                 objects.remove(object);
-                self.outcome.marks.insert(Mark::ArchivePruned);
+                self.world.outcome.marks.insert(Mark::ArchivePruned);
                 self.trace_archiver(|| format!("prunes {}", describe(*object)));
             }
             other => unreachable!("{other:?} needs the cluster"),
@@ -274,7 +300,7 @@ impl World {
 
     /// Takes a checked copy of a snapshot, if the follower waits for one.
     pub(super) fn offer_base(&mut self, snapshot: &[u8], index: Index) {
-        if !self.is_archiving() || !mem::take(&mut self.archiver().awaits_base) {
+        if !self.state().is_archiving() || !mem::take(&mut self.archiver().awaits_base) {
             return;
         }
         let mut filter = BackupFilter::default();
@@ -292,13 +318,13 @@ impl World {
         if let BackupRequest::Report { time, .. } = request {
             self.emit_archive(ArchiveEvent::Reports(time));
         }
-        let (deadline, archiver) = (self.now() + self.scenario.cluster.client_deadline, self.archiver());
+        let (deadline, archiver) = (self.world.now() + self.world.scenario.cluster.client_deadline, self.archiver());
         let operation = OperationId(FIRST_ID + archiver.requests_begun);
         archiver.requests_begun += 1;
         archiver.requests.insert(operation, task);
         let (caller, payload) = (Default::default(), encode_list(&[Operation::Backup(request)]).into());
         let input = ClientInput::Submit { operation, execution_mode, caller, payload, deadline, is_urgent: false };
-        self.step_client(CLIENT, input);
+        self.world.step_client(CLIENT, input);
     }
 
     /// Returns whether a client's output ends a request of a follower.
@@ -313,12 +339,6 @@ impl World {
         }
         self.finish_task(&task, reply.map(|reply| Done { reply: Some(reply), ..Done::default() }));
         true
-    }
-
-    pub(super) fn inspect_archive(&mut self) {
-        if self.archiver.is_some() {
-            self.emit_archive(ArchiveEvent::Inspected);
-        }
     }
 }
 

@@ -2,16 +2,16 @@
 //! covers all that was chosen when it began, and has the state that the members had at its index. A damaged copy
 //! is refused, or has the same contents.
 
-use super::{
-    Event, Kind,
-    callers::{ROLES, TENANTS},
-};
 use crate::{
-    oracle::{Oracle, Violation},
+    oracle::Oracle,
+    oracles::{
+        Event, Verdict,
+        callers::{ROLES, TENANTS},
+    },
     subject::{AnyService, Random},
 };
 use iosdb_core::{
-    Index, LeaseId, Span,
+    Index, LeaseId, NodeId, Span,
     audit::{self, AuditResult, Inconsistency},
     message::DurableSnapshot,
     service::{Costs, Machine, Restorer, Service},
@@ -19,23 +19,29 @@ use iosdb_core::{
 use iosdb_store::{BackupFilter, Metadata, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
 use std::collections::BTreeMap;
 
-pub struct Backups;
+pub struct CopyCheck;
 
-impl Backups {
-    #[inline(always)]
-    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        match event.kind {
-            Kind::BackupOffered { id, index, required } if index < required => {
-                event.violation(Oracle::Restore, format!("{id} offers a backup that lacks chosen writes"))
-            }
-            Kind::BackupCopied { id, snapshot, stream, blank } => {
-                event.count(Oracle::Restore);
-                self.check_copy(event, *snapshot, stream, blank).or_else(|problem| {
-                    event.violation(Oracle::Restore, format!("{id} at {}: {problem}", snapshot.meta.index))
-                })
-            }
-            _ => Ok(()),
+impl CopyCheck {
+    /// Checks the first offer of a snapshot for a backup, which began when everything up to `required` was chosen.
+    pub fn check_offer(&self, event: &Event<'_>, id: NodeId, index: Index, required: Index) -> Verdict {
+        if index < required {
+            return event.violation(Oracle::Restore, format!("{id} offers a backup that lacks chosen writes"));
         }
+        Ok(())
+    }
+
+    /// Checks a complete copy. `blank` is the state before the first entry.
+    pub fn check(
+        &mut self,
+        event: &Event<'_>,
+        id: NodeId,
+        snapshot: DurableSnapshot,
+        stream: &[u8],
+        blank: &Machine<AnyService>,
+    ) -> Verdict {
+        event.count(Oracle::Restore);
+        self.check_copy(event, snapshot, stream, blank)
+            .or_else(|problem| event.violation(Oracle::Restore, format!("{id} at {}: {problem}", snapshot.meta.index)))
     }
 
     #[inline(never)]
@@ -143,14 +149,16 @@ fn ttl_of(store: &Store, lease: LeaseId) -> Option<Span> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
-    use iosdb_core::NodeId;
+    use crate::oracles::{
+        Kind,
+        fixture::{Fixture, violated},
+    };
 
     #[test]
     fn a_backup_must_cover_what_was_chosen() {
         let fixture = Fixture::new("");
-        let offer = |index| fixture.event(Kind::BackupOffered { id: NodeId(0), index, required: Index(5) });
-        let verdicts = [4, 5].map(|index| violated(Backups.observe(&offer(Index(index)))));
+        let event = fixture.event(Kind::Workload);
+        let verdicts = [4, 5].map(|index| violated(CopyCheck.check_offer(&event, NodeId(0), Index(index), Index(5))));
         assert_eq!(verdicts, [Some(Oracle::Restore), None]);
     }
 }

@@ -1,21 +1,37 @@
-//! A simulated operator takes a backup by copying a member's snapshot, block by block.
+//! A simulated operator takes a backup by copying a member's snapshot, block by block. The [`archiver`] uses
+//! such copies as the bases of its archive.
 
-use super::{World, event_queue::Class, scheduled::Scheduled};
-use crate::{coverage::Mark, oracles::Kind};
+mod archive_oracle;
+mod archiver;
+mod copy_oracle;
+
+use crate::{
+    coverage::Mark,
+    oracles::{Kind, WorkloadState},
+    scenario::{Action, Scenario},
+    world::{
+        World,
+        workload::{Step, Workload, WorldEvent},
+    },
+};
+use archive_oracle::{ArchiveCheck, ArchiveEvent};
+use archiver::Archiver;
+use copy_oracle::CopyCheck;
 use iosdb_core::{
     Index, NodeId, Span, Time,
+    client::ClientOutput,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
 };
 
 /// The lowest tag of a backup request. A tag is a number that matches a response to its request.
-const FIRST_TAG: u64 = 1000;
+pub const FIRST_TAG: u64 = 1000;
 /// If the member's snapshot is missing or too old, the operator asks again after this delay, up to `RETRIES_MAX` times.
 const RETRY_DELAY: Span = Span::millis(10);
 const RETRIES_MAX: u32 = 100;
 
 /// A backup in progress.
 #[derive(Debug, Default)]
-pub struct BackupCopy {
+struct BackupCopy {
     /// The serial number of this backup. It is part of the tag, so that late answers for an earlier backup are ignored.
     number: u64,
     /// Everything up to this index was chosen when the backup began.
@@ -25,11 +41,11 @@ pub struct BackupCopy {
     blocks_received: u64,
     retries: u32,
     /// When the copy began, or its member last answered.
-    pub(super) active_at: Time,
+    active_at: Time,
 }
 
 impl BackupCopy {
-    pub(super) fn tag(&self) -> u64 {
+    fn tag(&self) -> u64 {
         FIRST_TAG + self.number
     }
 
@@ -38,79 +54,174 @@ impl BackupCopy {
     }
 }
 
-impl World {
+pub struct Backups;
+
+#[derive(Default)]
+struct State {
+    /// The backup that the operator is currently taking.
+    copy: BackupCopy,
+    archiver: Option<Archiver>,
+    archive_check: ArchiveCheck,
+}
+
+impl WorkloadState for State {}
+
+struct Driver<'w> {
+    world: &'w mut World,
+}
+
+impl Workload for Backups {
+    fn name(&self) -> &'static str {
+        "backups"
+    }
+
+    fn create(&self, scenario: &Scenario) -> Option<Box<dyn WorkloadState>> {
+        let has_inspection = scenario.plan.iter().any(|line| matches!(line.action, Action::Inspect(_)));
+        if scenario.workload.archive == Span::ZERO && !has_inspection {
+            return None;
+        }
+        Some(Box::new(State::default()))
+    }
+
+    fn start(&self, world: &mut World) {
+        Driver { world }.create_archiver();
+    }
+
+    fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
+        let mut driver = Driver { world };
+        match event {
+            WorldEvent::Inspected(id) => driver.begin_backup(id),
+            WorldEvent::SnapshotResponse { id, response } => driver.on_backup_response(id, response),
+            WorldEvent::ClientRestarted(client) => driver.restart_archiver(client),
+            _ => {}
+        }
+    }
+
+    fn finish(&self, world: &mut World) {
+        Driver { world }.emit_archive(ArchiveEvent::Inspected);
+    }
+
+    fn is_sending(&self, world: &World) -> bool {
+        world.state::<State>().is_archiving()
+    }
+
+    fn extra_requests(&self, world: &World) -> u64 {
+        world.state::<State>().archiver.as_ref().map_or(0, |archiver| archiver.requests_begun)
+    }
+
+    fn unfinished_work(&self, world: &World) -> Option<String> {
+        self.is_sending(world).then(|| "the archive has not caught up".into())
+    }
+
+    fn on_client_output(&self, world: &mut World, _: u8, output: &ClientOutput) -> bool {
+        Driver { world }.pass_to_archiver(output)
+    }
+}
+
+/// The operator asks for the next part of a backup.
+#[derive(Debug)]
+struct NextRequest {
+    node: NodeId,
+    request: ClientRequest,
+}
+
+impl Step for NextRequest {
+    fn fingerprint(&self) -> (u64, u64, u64) {
+        (24, self.node.0.into(), 0)
+    }
+
+    fn run(self: Box<Self>, world: &mut World) {
+        Driver { world }.send_backup_request(self.node, self.request);
+    }
+}
+
+impl Driver<'_> {
+    fn state(&self) -> &State {
+        self.world.state()
+    }
+
+    fn state_mut(&mut self) -> &mut State {
+        self.world.state_mut()
+    }
+
     /// Starts a backup of everything that is chosen. A backup in progress is aborted.
-    pub(super) fn begin_backup(&mut self, node: NodeId) {
-        let (number, required_index) = (self.backup.number + 1, self.ghost().chosen_prefix());
-        self.backup = BackupCopy { number, required_index, active_at: self.now(), ..BackupCopy::default() };
-        self.send_backup_request(node, self.backup.snapshot_request());
+    fn begin_backup(&mut self, node: NodeId) {
+        let (number, required_index) = (self.state().copy.number + 1, self.world.ghost().chosen_prefix());
+        self.state_mut().copy =
+            BackupCopy { number, required_index, active_at: self.world.now(), ..BackupCopy::default() };
+        self.send_backup_request(node, self.state().copy.snapshot_request());
     }
 
     /// Sends the operator's next request, unless the member is down or paused.
-    pub(super) fn send_backup_request(&mut self, node: NodeId, request: ClientRequest) {
-        let process = &self.processes[usize::from(node.0)];
+    fn send_backup_request(&mut self, node: NodeId, request: ClientRequest) {
+        let process = &self.world.processes[usize::from(node.0)];
         if process.is_running() && !process.paused {
-            self.send_operator_request(node, request);
+            self.world.send_operator_request(node, request);
         }
     }
 
     /// Handles a response to a backup request, and sends the next request.
-    pub(super) fn on_backup_response(&mut self, node: NodeId, response: &ClientResponse) {
-        if response.key() != RequestKey::Tag(self.backup.tag()) {
+    fn on_backup_response(&mut self, node: NodeId, response: &ClientResponse) {
+        if response.key() != RequestKey::Tag(self.state().copy.tag()) {
             return;
         }
-        self.backup.active_at = self.now();
+        self.state_mut().copy.active_at = self.world.now();
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                 // A later offer means that the first snapshot is gone, and the copy starts again.
-                if self.backup.source.is_none() {
-                    let (index, required) = (snapshot.meta.index, self.backup.required_index);
-                    self.emit(Kind::BackupOffered { id: node, index, required });
+                if self.state().copy.source.is_none() {
+                    let (index, required) = (snapshot.meta.index, self.state().copy.required_index);
+                    self.world.check(|_: &mut State, event| CopyCheck.check_offer(event, node, index, required));
                 }
-                (self.backup.source, self.backup.blocks_received) = (Some((node, **snapshot)), 0);
-                self.backup.stream.clear();
+                self.state_mut().copy.source = Some((node, **snapshot));
+                self.state_mut().copy.blocks_received = 0;
+                self.state_mut().copy.stream.clear();
             }
             ClientResponse::Snapshot { snapshot: None, .. } => {
-                self.backup.retries += 1;
-                self.backup.source = None;
-                if self.backup.retries < RETRIES_MAX {
+                self.state_mut().copy.retries += 1;
+                self.state_mut().copy.source = None;
+                if self.state().copy.retries < RETRIES_MAX {
                     // The snapshot of a large load takes long, above all on a disk of limited throughput.
-                    let is_slow = self.scenario.disk.throughput > 0 || self.backup.retries > RETRIES_MAX * 3 / 4;
-                    let delay = if is_slow { self.timeouts(1) } else { RETRY_DELAY };
-                    self.schedule_backup_request(node, delay, self.backup.snapshot_request());
+                    let is_slow =
+                        self.world.scenario.disk.throughput > 0 || self.state().copy.retries > RETRIES_MAX * 3 / 4;
+                    let delay = if is_slow { self.world.timeouts(1) } else { RETRY_DELAY };
+                    self.schedule_backup_request(node, delay, self.state().copy.snapshot_request());
                 }
                 return;
             }
             ClientResponse::SnapshotBlock { payload, .. } => {
-                self.backup.stream.extend_from_slice(payload);
-                self.backup.blocks_received += 1;
+                self.state_mut().copy.stream.extend_from_slice(payload);
+                self.state_mut().copy.blocks_received += 1;
             }
             // The member could not read the block this time, so it is requested again.
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
             _ => return,
         }
         let Some((from, snapshot @ DurableSnapshot { meta, .. })) =
-            self.backup.source.filter(|(from, _)| *from == node)
+            self.state().copy.source.filter(|(from, _)| *from == node)
         else {
             return;
         };
-        if self.backup.blocks_received < meta.blocks() {
+        if self.state().copy.blocks_received < meta.blocks() {
             let request = ClientRequest::new(
-                self.backup.tag(),
-                Admin::SnapshotBlock { meta, number: self.backup.blocks_received },
+                self.state().copy.tag(),
+                Admin::SnapshotBlock { meta, number: self.state().copy.blocks_received },
             );
             return self.schedule_backup_request(from, Span::millis(1), request);
         }
-        self.outcome.marks.insert(Mark::BackupCopied);
-        let stream = &std::mem::take(&mut self.backup.stream);
-        let blank = &self.initial_state(&self.config.as_ref().expect("set before any node starts").configuration);
-        if self.passes(Kind::BackupCopied { id: node, snapshot: &snapshot, stream, blank }) {
+        self.world.outcome.marks.insert(Mark::BackupCopied);
+        let stream = &std::mem::take(&mut self.state_mut().copy.stream);
+        let blank =
+            &self.world.initial_state(&self.world.config.as_ref().expect("set before any node starts").configuration);
+        let is_valid = self.world.check(|_: &mut State, event| CopyCheck.check(event, node, snapshot, stream, blank));
+        self.world.emit(Kind::BackupCopied(node));
+        if is_valid {
             self.offer_base(stream, meta.index);
         }
     }
 
     fn schedule_backup_request(&mut self, node: NodeId, delay: Span, request: ClientRequest) {
-        let at = self.now() + delay;
-        self.queue.put(at, Class::Ready, Scheduled::Backup { node, request: Box::new(request) });
+        let at = self.world.now() + delay;
+        self.world.schedule_step(at, NextRequest { node, request });
     }
 }

@@ -8,18 +8,22 @@
 //! violation.
 
 mod contender;
+pub mod oracle;
 mod planned;
 mod waits;
 
-use super::{Phase, World, clock::Clock, event_queue::Class, scheduled::Scheduled, trace_event::TraceEvent};
+use super::CLAIM_IDS;
 use crate::{
     choice::Stream,
     coverage::{Mark, sometimes},
-    oracles::{
-        Kind,
-        claims::{CLAIM_NAME, GUARDED_KEY, LEASE_MAX, QUEUE_PREFIX, claim_noun, describe_leader},
+    oracles::{Event, Kind, Verdict, WorkloadState, repairs::LEASE_MAX, waiters::ClientWaits},
+    scenario::{Action, ClaimKind, Scenario},
+    world::{
+        Phase, World,
+        clock::Clock,
+        scheduled::IncarnationNumber,
+        workload::{Step, Workload, WorldEvent},
     },
-    scenario::ClaimKind,
 };
 use bytes::Bytes;
 use contender::LeasedContender;
@@ -34,6 +38,7 @@ use iosdb_store::{
     ExecutionError, List, Operation, Reply, Transaction, encode_list,
     recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
+use oracle::{CLAIM_NAME, ClaimEvent, ClaimLog, GUARDED_KEY, QUEUE_PREFIX, claim_noun, describe_leader};
 use std::{collections::BTreeMap, fmt::Debug};
 use waits::RequestLog;
 
@@ -41,7 +46,7 @@ use waits::RequestLog;
 /// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;
 /// The start of the first id range. That range belongs to a client's observer. The client's claims use later ranges.
-const OBSERVER_ID: u64 = 1 << 40;
+const OBSERVER_ID: u64 = CLAIM_IDS.start;
 /// The operation id of a holder's own writes, as an offset in the id range of its claim. Nobody waits for the outcome
 /// of these writes.
 const WRITE_ID_OFFSET: u64 = ID_RANGE_SIZE - 1;
@@ -52,14 +57,9 @@ const CLIENT_SKEW_PPM: i64 = 9000;
 /// its lease may be shorter than a round trip.
 const FAILURES_MAX: u8 = 4;
 
-/// Whether this is one of the keys that only claims and their holders write.
-pub fn is_claim_key(key: &[u8]) -> bool {
-    key == GUARDED_KEY || key.starts_with(QUEUE_PREFIX)
-}
-
 /// The recipes of one client.
 #[derive(Debug, Default)]
-pub struct Recipes {
+struct Recipes {
     claim: Option<SimClaim>,
     /// The number of claims begun, over all incarnations.
     claims_begun: u64,
@@ -100,7 +100,7 @@ struct SimClaim {
 
 /// An event for a recipe of a client.
 #[derive(Clone, Debug)]
-pub enum ClaimStep {
+enum ClaimStep {
     Begin,
     /// An input for the recipe whose id range starts at this id.
     Input(u64, RecipeInput),
@@ -141,77 +141,207 @@ impl RunningRecipe {
     }
 }
 
-impl World {
+pub struct Claims;
+
+struct State {
+    clients: Vec<Recipes>,
+    log: ClaimLog,
+}
+
+impl WorkloadState for State {
+    fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        self.log.observe(event)
+    }
+
+    fn add_waits(&self, event: &Event<'_>, client: u8, waits: &mut ClientWaits) {
+        self.clients[usize::from(client)].add_waits(client, &self.log, event.scenario.workload.claim.permits(), waits);
+    }
+}
+
+struct Driver<'w> {
+    world: &'w mut World,
+}
+
+impl Workload for Claims {
+    fn name(&self) -> &'static str {
+        "claims"
+    }
+
+    fn create(&self, scenario: &Scenario) -> Option<Box<dyn WorkloadState>> {
+        // The oracle also checks what etcd clients and commands do to the queue.
+        let has_lines =
+            scenario.plan.iter().any(|line| matches!(line.action, Action::Lock { .. } | Action::Client { .. }));
+        if scenario.workload.lockers == 0 && scenario.workload.etcd.clients == 0 && !has_lines {
+            return None;
+        }
+        let clients = (0..scenario.cluster.clients).map(|_| Recipes::default()).collect();
+        Some(Box::new(State { clients, log: ClaimLog::default() }))
+    }
+
+    fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
+        let mut driver = Driver { world };
+        match event {
+            WorldEvent::ClientStarted(client) => driver.begin_claims(client),
+            WorldEvent::ClientCloses(client) | WorldEvent::ClientStops(client) => driver.end_claims(client),
+            WorldEvent::WorkMustEnd => driver.release_claims(),
+            WorldEvent::CalmBegan => driver.resume_claims(),
+            _ => {}
+        }
+    }
+
+    fn owns_key(&self, key: &[u8]) -> bool {
+        key == GUARDED_KEY || key.starts_with(QUEUE_PREFIX)
+    }
+
+    fn unfinished_work(&self, world: &World) -> Option<String> {
+        unfinished_claims(world).map(String::from)
+    }
+
+    fn on_client_output(&self, world: &mut World, client: u8, output: &ClientOutput) -> bool {
+        Driver { world }.pass_to_claim(client, output)
+    }
+
+    fn run_line(&self, world: &mut World, line: usize, action: &Action) -> Option<bool> {
+        let Action::Lock { client, request, .. } = action else { return None };
+        Some(Driver { world }.request_lock(line, *client, request))
+    }
+}
+
+/// Describes the unfinished work of recipes at the end of a run.
+fn unfinished_claims(world: &World) -> Option<&'static str> {
+    let state: &State = world.state();
+    let has_keys = |id: NodeId| {
+        let node = world.processes[usize::from(id.0)].node.as_ref();
+        let store = node.and_then(|node| node.service().store());
+        // Exempt a member whose snapshot transfers cannot keep up with the writes. That member has to catch up only
+        // after the clients stop.
+        let is_outrun =
+            || world.has_forced_snapshot && world.stable_applied_indexes().max() > node.map(|node| node.applied());
+        store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()
+    };
+    if world.scenario.workload.lockers == 0 {
+        None
+    } else if state.clients.iter().any(|recipes| recipes.claim.is_some()) {
+        Some("a claim has not ended")
+    } else if state.log.has_stale_observer() {
+        Some("an observer has not reported the last change of the leader")
+    } else {
+        // If the leader is not a stable member, the stable members might never learn that a key is gone.
+        (!world.leader_may_be_cut_off() && world.budget.stable_members().iter().any(has_keys))
+            .then_some("the key of a claim has not been deleted")
+    }
+}
+
+/// A step of a recipe, and the process in which the recipe runs.
+#[derive(Debug)]
+struct ScheduledClaim {
+    process: (u8, IncarnationNumber),
+    step: ClaimStep,
+}
+
+impl Step for ScheduledClaim {
+    fn fingerprint(&self) -> (u64, u64, u64) {
+        (22, self.process.0.into(), self.process.1.into())
+    }
+
+    fn client(&self) -> Option<(u8, IncarnationNumber)> {
+        Some(self.process)
+    }
+
+    fn run(self: Box<Self>, world: &mut World) {
+        let client = self.process.0;
+        // A client that is shutting down drops the step. Its next incarnation begins new claims.
+        if world.clients[usize::from(client)].close_deadline.is_none() {
+            for input in (Driver { world }).step_claim(client, self.step) {
+                world.step_client(client, input);
+            }
+        }
+    }
+}
+
+impl Driver<'_> {
+    fn state(&self) -> &State {
+        self.world.state()
+    }
+
+    fn state_mut(&mut self) -> &mut State {
+        self.world.state_mut()
+    }
+
+    fn recipes(&mut self, client_id: u8) -> &mut Recipes {
+        &mut self.state_mut().clients[usize::from(client_id)]
+    }
+
+    /// Passes an event to the oracle. Returns false if it is a violation.
+    fn report(&mut self, claim_event: ClaimEvent<'_>) -> bool {
+        self.world.check(|state: &mut State, event| state.log.observe_client(event, claim_event))
+    }
+
+    fn schedule_claim_step(&mut self, client_id: u8, after: Span, step: ClaimStep) {
+        let process = self.world.client_process(client_id);
+        self.world.schedule_step(self.world.now() + after, ScheduledClaim { process, step });
+    }
+
     /// Starts the recipes of a new client process. The clients with the lowest ids make claims, and those with the
     /// highest ids observe.
-    pub(super) fn begin_claims(&mut self, client_id: u8) {
-        let workload = &self.scenario.workload;
-        let observes = workload.lockers > 0 && self.scenario.cluster.clients - client_id <= workload.observers;
+    fn begin_claims(&mut self, client_id: u8) {
+        let workload = &self.world.scenario.workload;
+        let observes = workload.lockers > 0 && self.world.scenario.cluster.clients - client_id <= workload.observers;
         if client_id < workload.lockers {
             self.schedule_claim(client_id);
         }
         if observes {
             self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(CLAIM_NAME.as_bytes()), 0));
-            self.emit(Kind::ObserverBegan(client_id));
+            self.report(ClaimEvent::ObserverBegan(client_id));
             self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
     }
 
     /// Makes the lockers compete again in the calm stretch, the optional last part of a run after the cluster has
     /// healed.
-    pub(super) fn resume_claims(&mut self) {
-        let lockers = self.scenario.workload.lockers.min(self.scenario.cluster.clients);
+    fn resume_claims(&mut self) {
+        let lockers = self.world.scenario.workload.lockers.min(self.world.scenario.cluster.clients);
         (0..lockers).for_each(|client_id| self.schedule_claim(client_id));
     }
 
     /// Whether lockers begin new claims and hold them for a while.
     fn are_claims_contested(&self) -> bool {
-        self.phase == Phase::Safety || self.calm.is_running()
+        self.world.phase == Phase::Safety || self.world.calm.is_running()
     }
 
     /// Whether all claims must now end: the cluster has healed, and no calm stretch is running.
     fn are_claims_ending(&self) -> bool {
-        matches!(self.phase, Phase::Liveness(_)) && !self.calm.is_running()
+        matches!(self.world.phase, Phase::Liveness(_)) && !self.world.calm.is_running()
     }
 
     /// Drops the recipes of a client whose process ends.
-    pub(super) fn end_claims(&mut self, client_id: u8) {
+    fn end_claims(&mut self, client_id: u8) {
         self.drop_planned_locks(client_id);
         self.recipes(client_id).claim = None;
         self.recipes(client_id).observer = None;
         self.stop_holding(client_id);
     }
 
-    fn recipes(&mut self, client_id: u8) -> &mut Recipes {
-        &mut self.clients[usize::from(client_id)].recipes
-    }
-
     fn schedule_claim(&mut self, client_id: u8) {
         self.recipes(client_id).claims_begun += 1;
         let rng_key = [u64::from(client_id), self.recipes(client_id).claims_begun];
-        let pause = self.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &rng_key);
-        let at = self.scenario.workload.end_of_pause(self.now(), pause);
-        self.schedule_claim_step(client_id, at.since(self.now()), ClaimStep::Begin);
-    }
-
-    fn schedule_claim_step(&mut self, client_id: u8, after: Span, step: ClaimStep) {
-        let client = (client_id, self.clients[usize::from(client_id)].incarnation);
-        let at = self.now() + after;
-        self.queue.put(at, Class::Ready, Scheduled::Claim { client, step: Box::new(step) });
+        let pause = self.world.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &rng_key);
+        let at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
+        self.schedule_claim_step(client_id, at.since(self.world.now()), ClaimStep::Begin);
     }
 
     /// Passes a client's output to the recipe that it belongs to. Returns false if the output belongs to no recipe.
-    pub(super) fn pass_to_claim(&mut self, client_id: u8, output: &ClientOutput) -> bool {
+    fn pass_to_claim(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let (id, input) = match output {
-            ClientOutput::Complete { operation, outcome } if operation.0 >= OBSERVER_ID => {
+            ClientOutput::Complete { operation, outcome } if CLAIM_IDS.contains(&operation.0) => {
                 let request = OperationId(operation.0 % ID_RANGE_SIZE);
                 (operation.0, RecipeInput::Outcome { request, outcome: outcome.clone() })
             }
-            ClientOutput::Events { watch, payload, .. } if watch.0 >= OBSERVER_ID => {
+            ClientOutput::Events { watch, payload, .. } if CLAIM_IDS.contains(&watch.0) => {
                 (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % ID_RANGE_SIZE), payload: payload.clone() })
             }
-            ClientOutput::WatchEnded { watch, why } if watch.0 >= OBSERVER_ID => {
-                sometimes!(self.outcome, RecipeWatchCompacted, *why != WatchEnd::Closed);
+            ClientOutput::WatchEnded { watch, why } if CLAIM_IDS.contains(&watch.0) => {
+                sometimes!(self.world.outcome, RecipeWatchCompacted, *why != WatchEnd::Closed);
                 (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % ID_RANGE_SIZE) })
             }
             _ => return false,
@@ -223,7 +353,7 @@ impl World {
     }
 
     /// Processes an event for a recipe. Returns the inputs for the client.
-    pub(super) fn step_claim(&mut self, client_id: u8, step: ClaimStep) -> Vec<ClientInput> {
+    fn step_claim(&mut self, client_id: u8, step: ClaimStep) -> Vec<ClientInput> {
         let (id, input) = match step {
             // Ignore an outdated `Begin`, which was scheduled in an earlier phase.
             ClaimStep::Begin if !self.are_claims_contested() || self.recipes(client_id).claim.is_some() => {
@@ -233,15 +363,15 @@ impl World {
             ClaimStep::Input(id, input) => (id, input),
             ClaimStep::Write(fence) => return self.write_guarded(client_id, &fence).into_iter().collect(),
             ClaimStep::Compact => {
-                let compact = Operation::Compact { revision: self.change_log.latest() };
+                let compact = Operation::Compact { revision: self.world.change_log.latest() };
                 return self.submit_write(client_id, encode_list(&[compact]).into()).into_iter().collect();
             }
             ClaimStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
         };
-        self.outcome.marks.record_variant(&input);
+        self.world.outcome.marks.record_variant(&input);
         let is_store_reply = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
         let is_refused = matches!(&input, RecipeInput::Outcome { outcome, .. } if is_final_refusal(outcome));
-        let now = self.now();
+        let now = self.world.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
             Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
             Recipes { claim: Some(SimClaim { running, id: current, .. }), .. } if id == *current => {
@@ -269,7 +399,8 @@ impl World {
             }
             RecipeOutput::Report(report) => {
                 if let Report::Ended(end) = &report {
-                    self.emit(Kind::RecipeEnded { client: client_id, end, is_refused });
+                    self.report(ClaimEvent::Ended { client: client_id, end, is_refused });
+                    self.world.emit(Kind::RecipeEnded { client: client_id, end });
                 }
                 self.handle_report(client_id, id, clock, report);
                 None
@@ -284,8 +415,8 @@ impl World {
 
     /// Creates the client's next claim and returns its id.
     fn new_claim(&mut self, client_id: u8) -> u64 {
-        let (claims_begun, choose) = (self.recipes(client_id).claims_begun, self.choose);
-        let workload = &self.scenario.workload;
+        let (claims_begun, choose) = (self.recipes(client_id).claims_begun, self.world.choose);
+        let workload = &self.world.scenario.workload;
         let rng_key = [u64::from(client_id), claims_begun, 1];
         let draw = |low: u64, high: u64, salt| {
             choose.span(
@@ -297,7 +428,7 @@ impl World {
         let timeout = if choose.chance(250_000, Stream::Claim, &rng_key) { draw(1, 500, 0) } else { Span::secs(600) };
         let (ttl, hold_time) = match workload.lease {
             Span::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
-            ttl => (ttl, self.scenario.run),
+            ttl => (ttl, self.world.scenario.run),
         };
         let target = match workload.claim {
             ClaimKind::Lock => Some(Target::lock(CLAIM_NAME)),
@@ -307,7 +438,7 @@ impl World {
         };
         let is_fast = choose.chance(250_000, Stream::Claim, &[rng_key[0]]);
         let skew = i64::from(workload.claim_faults) * if is_fast { CLIENT_SKEW_PPM } else { -CLIENT_SKEW_PPM };
-        let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.now()) + timeout;
+        let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.world.now()) + timeout;
         let recipe = Claim::new(ClaimOptions { target, ttl, acquire_deadline }, choose.u64(Stream::Claim, &rng_key));
         let running = match workload.claim {
             ClaimKind::Contender => {
@@ -333,12 +464,14 @@ impl World {
         recipe_deadline: Time,
     ) -> Option<ClientInput> {
         let (operation, rng_key) = (OperationId(operation_id), [u64::from(client_id), operation_id, 0, 0, 0]);
-        let has_faults = self.scenario.workload.claim_faults && self.phase == Phase::Safety;
-        let deadline = match has_faults.then(|| self.choose.between(0, 7, Stream::Claim, &rng_key)) {
+        let has_faults = self.world.scenario.workload.claim_faults && self.world.phase == Phase::Safety;
+        let deadline = match has_faults.then(|| self.world.choose.between(0, 7, Stream::Claim, &rng_key)) {
             Some(0) => {
-                let longest = self.scenario.client_network.delay.1.times(2);
-                recipe_deadline
-                    .min(self.now() + self.choose.span((Span(1), longest + Span(1)), Stream::Claim, &rng_key[..4]))
+                let longest = self.world.scenario.client_network.delay.1.times(2);
+                recipe_deadline.min(
+                    self.world.now()
+                        + self.world.choose.span((Span(1), longest + Span(1)), Stream::Claim, &rng_key[..4]),
+                )
             }
             Some(1 | 2) if is_proclamation(&payload) => {
                 let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Full { limit: 0 }) };
@@ -348,7 +481,7 @@ impl World {
             // Delay the write, so that later writes can overtake it. That can happen in practice: a session keeps its
             // writes in order, but a driver may use several sessions.
             Some(3) if execution_mode == ExecutionMode::Write => {
-                let delay = self.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &rng_key[..4]);
+                let delay = self.world.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &rng_key[..4]);
                 self.schedule_claim_step(client_id, delay, ClaimStep::LateWrite(payload));
                 let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
                 self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
@@ -368,20 +501,20 @@ impl World {
     }
 
     fn handle_report(&mut self, client_id: u8, id: u64, clock: Clock, report: Report) {
-        let (now, is_ending) = (self.now(), self.are_claims_ending());
-        self.outcome.marks.record_variant(&report);
-        sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
+        let (now, is_ending) = (self.world.now(), self.are_claims_ending());
+        self.world.outcome.marks.record_variant(&report);
+        sometimes!(self.world.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
                 self.on_held(client_id, id, Holding { until: clock.when(now, holding.until), ..holding });
             }
             Report::Ended(_) if id == OBSERVER_ID => {
                 self.recipes(client_id).observer = None;
-                self.emit(Kind::ObserverEnded(client_id));
+                self.report(ClaimEvent::ObserverEnded(client_id));
             }
             Report::Ended(end) => {
-                sometimes!(self.outcome, ClaimLost, end == End::Lost);
-                sometimes!(self.outcome, ClaimGivenUp, end == End::TimedOut);
+                sometimes!(self.world.outcome, ClaimLost, end == End::Lost);
+                sometimes!(self.world.outcome, ClaimGivenUp, end == End::TimedOut);
                 self.recipes(client_id).claim.as_mut().expect("a recipe that is no observer is a claim").ended_at =
                     Some(clock.at(now));
                 self.stop_holding(client_id);
@@ -396,14 +529,15 @@ impl World {
                 }
             }
             Report::Proclaimed { revision } => {
-                self.outcome.marks.insert(Mark::Proclaimed);
-                self.trace_claim(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
+                self.world.outcome.marks.insert(Mark::Proclaimed);
+                self.world
+                    .trace_claim(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
             }
-            Report::NotProclaimed { .. } => self.outcome.marks.insert(Mark::ProclamationRefused),
+            Report::NotProclaimed { .. } => self.world.outcome.marks.insert(Mark::ProclamationRefused),
             Report::Leader(leader) => {
                 let leader = leader.as_ref();
-                if self.passes(Kind::LeaderObserved { client: client_id, leader }) {
-                    self.trace_claim(client_id, "observes", || format!("observes {}", describe_leader(leader)));
+                if self.report(ClaimEvent::LeaderObserved { client: client_id, leader }) {
+                    self.world.trace_claim(client_id, "observes", || format!("observes {}", describe_leader(leader)));
                 }
             }
             Report::Waiting { .. } => {}
@@ -412,18 +546,18 @@ impl World {
 
     /// Called when the application learns that it holds its claim. `holding.until` is in simulated time.
     fn on_held(&mut self, client_id: u8, id: u64, holding: Holding) {
-        let workload = &self.scenario.workload;
+        let workload = &self.world.scenario.workload;
         let (kind, should_compact) = (workload.claim, workload.claim_faults);
         let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.start_holding(client_id, &holding) {
-            self.outcome.marks.record_variant(&kind);
+            self.world.outcome.marks.record_variant(&kind);
             let is_ending = self.are_claims_ending();
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim reports that it is held");
             let hold_time = if is_ending { Span::ZERO } else { claim.hold_time };
             claim.fence = fence;
             self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));
-            let choose = self.choose;
+            let choose = self.world.choose;
             let time_during_hold = |rng_key: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, rng_key);
             if let Some(fence) = exclusive_fence.clone() {
                 // If the cluster does not answer this write, the client retries it, even after the lock is lost.
@@ -452,45 +586,39 @@ impl World {
 
     /// Returns whether the claim is newly held.
     fn start_holding(&mut self, client_id: u8, holding: &Holding) -> bool {
-        let is_new = self.oracles.claims.holding(client_id).is_none_or(|before| before.fence != holding.fence);
-        if self.passes(Kind::ClaimHeld { client: client_id, holding })
+        let is_new = self.state().log.holding(client_id).is_none_or(|before| before.fence != holding.fence);
+        if self.report(ClaimEvent::Held { client: client_id, holding })
             && is_new
             && let Some(Fence { token, .. }) = holding.fence
         {
-            let claim_noun = claim_noun(self.scenario.workload.claim);
-            self.trace_claim(client_id, "holds", || format!("gets {claim_noun}, with the token {token}"));
+            let claim_noun = claim_noun(self.world.scenario.workload.claim);
+            self.world.trace_claim(client_id, "holds", || format!("gets {claim_noun}, with the token {token}"));
         }
         is_new
     }
 
     fn stop_holding(&mut self, client_id: u8) {
-        if let Some(&Holding { fence: Some(Fence { token, .. }), .. }) = self.oracles.claims.holding(client_id) {
-            let claim_noun = claim_noun(self.scenario.workload.claim);
+        if let Some(&Holding { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
+            let claim_noun = claim_noun(self.world.scenario.workload.claim);
             let text = || format!("knows that it does not hold {claim_noun} with the token {token} any more");
-            self.trace_claim(client_id, "stops holding", text);
+            self.world.trace_claim(client_id, "stops holding", text);
         }
-        self.emit(Kind::ClaimDropped(client_id));
+        self.report(ClaimEvent::Dropped(client_id));
     }
 
     /// Cleans up a finished claim. `is_store_reply` says whether the recipe's last input was a reply from the store.
     fn finish_claim(&mut self, client_id: u8, id: u64, is_store_reply: bool) {
-        let now = self.now();
+        let now = self.world.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
         // A claim that has ended tries to revoke its lease, and gives up after one TTL. So if a reply from the store
         // finishes the claim before that TTL has passed, the lease has been revoked.
         let is_revoked =
             is_store_reply && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
-            self.emit(Kind::ClaimReleased { client: client_id, fence: &fence });
+            self.report(ClaimEvent::Released { client: client_id, fence: &fence });
         }
         if self.are_claims_contested() {
             self.schedule_claim(client_id);
-        }
-    }
-
-    pub fn trace_claim(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
-        if self.listener.is_some() {
-            self.trace(TraceEvent::Claim { client, label, text: text() });
         }
     }
 
@@ -498,15 +626,15 @@ impl World {
         let token = fence.token.to_string();
         let put = Operation::put(GUARDED_KEY, token.as_bytes());
         let fenced = Transaction::default().when(fence.compare()).then(put);
-        let write = if self.scenario.workload.tokens { fenced.operation() } else { put };
+        let write = if self.world.scenario.workload.tokens { fenced.operation() } else { put };
         let input = self.submit_write(client_id, encode_list(&[write]).into())?;
-        self.trace_claim(client_id, "guarded write", || format!("sends the write \"guarded = {token}\""));
+        self.world.trace_claim(client_id, "guarded write", || format!("sends the write \"guarded = {token}\""));
         Some(input)
     }
 
     fn submit_write(&mut self, client_id: u8, payload: Bytes) -> Option<ClientInput> {
         let operation = OperationId(self.recipes(client_id).claim.as_ref()?.id + WRITE_ID_OFFSET);
-        let deadline = self.now() + self.scenario.cluster.client_deadline;
+        let deadline = self.world.now() + self.world.scenario.cluster.client_deadline;
         Some(ClientInput::Submit {
             operation,
             execution_mode: ExecutionMode::Write,
@@ -520,11 +648,11 @@ impl World {
     /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give up
     /// too, because a dead holder's lease could outlast the run. Waiters also give up if the cluster is too slow to
     /// refresh all their leases.
-    pub(super) fn release_claims(&mut self) {
-        let do_waiters_give_up = self.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
-        for client_id in 0..self.scenario.cluster.clients {
+    fn release_claims(&mut self) {
+        let do_waiters_give_up = self.world.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
+        for client_id in 0..self.world.scenario.cluster.clients {
             self.drop_planned_locks(client_id);
-            let should_release = do_waiters_give_up || self.oracles.claims.holding(client_id).is_some();
+            let should_release = do_waiters_give_up || self.state().log.holding(client_id).is_some();
             if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
                 self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
@@ -534,35 +662,11 @@ impl World {
     /// Whether the claims need more refreshes than the cluster can commit. Each claim refreshes its lease three times
     /// per TTL.
     fn do_refreshes_exceed_capacity(&self) -> bool {
-        let (shortest, longest) = self.scenario.network.delay;
+        let (shortest, longest) = self.world.scenario.network.delay;
         let mean_round_trip = shortest + longest;
-        let claims = self.clients.iter().filter_map(|client| client.recipes.claim.as_ref());
+        let claims = self.state().clients.iter().filter_map(|recipes| recipes.claim.as_ref());
         let load_percent: u64 = claims.map(|claim| 100 * mean_round_trip.times(3).0 / claim.ttl.0).sum();
-        self.oracles.availability.commits_one_by_one(&self.scenario) && load_percent >= 100
-    }
-
-    /// Describes the unfinished work of recipes at the end of a run.
-    pub(super) fn unfinished_claims(&self) -> Option<&'static str> {
-        let has_keys = |id: NodeId| {
-            let node = self.processes[usize::from(id.0)].node.as_ref();
-            let store = node.and_then(|node| node.service().store());
-            // Exempt a member whose snapshot transfers cannot keep up with the writes. That member has to catch up only
-            // after the clients stop.
-            let is_outrun =
-                || self.has_forced_snapshot && self.stable_applied_indexes().max() > node.map(|node| node.applied());
-            store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()
-        };
-        if self.scenario.workload.lockers == 0 {
-            None
-        } else if self.clients.iter().any(|client| client.recipes.claim.is_some()) {
-            Some("a claim has not ended")
-        } else if self.oracles.claims.has_stale_observer() {
-            Some("an observer has not reported the last change of the leader")
-        } else {
-            // If the leader is not a stable member, the stable members might never learn that a key is gone.
-            (!self.leader_may_be_cut_off() && self.budget.stable_members().iter().any(has_keys))
-                .then_some("the key of a claim has not been deleted")
-        }
+        self.world.oracles.availability.commits_one_by_one(&self.world.scenario) && load_percent >= 100
     }
 }
 

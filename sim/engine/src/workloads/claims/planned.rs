@@ -1,11 +1,10 @@
 //! The lines `cX lock NAME` and `cX unlock NAME`. Each counts as one operation of its client.
 
-use super::{ClaimStep, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
+use super::{ClaimStep, Driver, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
 use crate::{
     choice::Stream,
     oracle::Oracle,
     scenario::{assertion::Expected, operation::LockRequest, words::word_of},
-    world::World,
 };
 use iosdb_core::{Span, Time};
 use iosdb_store::recipes::{Claim, ClaimOptions, End, RecipeInput, RecipeOutput, Report, Target};
@@ -29,28 +28,28 @@ enum State {
     Ended,
 }
 
-impl World {
+impl Driver<'_> {
     /// Returns false for a `lock` that the client holds or awaits, and for an `unlock` without a `lock`.
-    pub(in crate::world) fn request_lock(&mut self, line: usize, client: u8, request: &LockRequest) -> bool {
+    pub(super) fn request_lock(&mut self, line: usize, client: u8, request: &LockRequest) -> bool {
         let of_name = self.recipes(client).planned.iter().filter(|(_, lock)| lock.name == request.name);
         let current = of_name.map(|(id, lock)| (*id, lock.state)).min_by_key(|(_, state)| *state == State::Ended);
         match (request.ttl, current) {
             (Some(ttl), None | Some((_, State::Ended))) => {
                 let (id, name) = (FIRST_ID + line as u64 * ID_RANGE_SIZE, request.name.clone());
-                let acquire_deadline = self.now() + self.time_limit(Some(line));
+                let acquire_deadline = self.world.now() + self.world.time_limit(Some(line));
                 let options = ClaimOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
-                let running = RunningRecipe::new(Claim::new(options, self.choose.u64(Stream::Claim, &[id])), 0);
-                let state = State::Acquiring { operation: self.begin_unrecorded(line, client, request, false) };
+                let running = RunningRecipe::new(Claim::new(options, self.world.choose.u64(Stream::Claim, &[id])), 0);
+                let state = State::Acquiring { operation: self.world.begin_unrecorded(line, client, request, false) };
                 self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
                 self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Wake));
             }
             (None, Some((id, State::Held { .. }))) => {
-                let operation = self.begin_unrecorded(line, client, request, false);
+                let operation = self.world.begin_unrecorded(line, client, request, false);
                 self.planned_lock(client, id).state = State::Releasing { operation };
                 self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
             (None, Some(_)) => {
-                let operation = self.begin_unrecorded(line, client, request, false);
+                let operation = self.world.begin_unrecorded(line, client, request, false);
                 self.end_lock_operation(client, operation, Some("the client does not hold the lock"));
             }
             _ => return false,
@@ -64,7 +63,7 @@ impl World {
 
     fn end_lock_operation(&mut self, client: u8, number: u32, failure: Option<&str>) {
         let result = if failure.is_some() { Expected::NotDone } else { Expected::Ok };
-        self.end_unrecorded(client, number, &result.into(), failure.unwrap_or("done").into());
+        self.world.end_unrecorded(client, number, &result.into(), failure.unwrap_or("done").into());
     }
 
     pub(super) fn on_planned_lock_output(&mut self, client: u8, id: u64, output: RecipeOutput, is_store_reply: bool) {
@@ -79,7 +78,7 @@ impl World {
             (RecipeOutput::Report(Report::Held(holding) | Report::Unconfirmed(holding)), _) => {
                 lock.state = State::Held { until: holding.until };
                 if let (State::Acquiring { operation }, Some(fence)) = (before, holding.fence) {
-                    self.trace_claim(client, "holds", || {
+                    self.world.trace_claim(client, "holds", || {
                         format!("gets the lock {name}, with the token {}", fence.token)
                     });
                     self.end_lock_operation(client, operation, None);
@@ -93,20 +92,21 @@ impl World {
             }
             (RecipeOutput::Report(Report::Ended(_)), _) => {
                 lock.state = State::Ended;
-                self.trace_claim(client, "stops holding", || format!("has lost the lock {name}"));
+                self.world.trace_claim(client, "stops holding", || format!("has lost the lock {name}"));
             }
             _ => {}
         }
     }
 
     fn check_single_holder(&mut self, name: &str) {
-        self.outcome.checks.count(Oracle::Lock);
+        self.world.outcome.checks.count(Oracle::Lock);
         let is_held = |lock: &PlannedLock| {
-            word_of(&lock.name) == name && matches!(lock.state, State::Held { until } if until > self.now())
+            word_of(&lock.name) == name && matches!(lock.state, State::Held { until } if until > self.world.now())
         };
-        let holders = self.clients.iter().filter(|client| client.recipes.planned.values().any(is_held));
-        if let [one, other, ..] = holders.map(|client| client.id).collect::<Vec<_>>()[..] {
-            self.report_violation(Oracle::Lock, format!("c{one} and c{other} both hold the lock {name}"));
+        let holders =
+            self.state().clients.iter().enumerate().filter(|(_, recipes)| recipes.planned.values().any(is_held));
+        if let [one, other, ..] = holders.map(|(client, _)| client).collect::<Vec<_>>()[..] {
+            self.world.report_violation(Oracle::Lock, format!("c{one} and c{other} both hold the lock {name}"));
         }
     }
 

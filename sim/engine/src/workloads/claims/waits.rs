@@ -2,11 +2,8 @@
 //!
 //! A recipe is a client's state machine: a claim on a lock, a semaphore or leadership, or an observer of an election.
 
-use super::{Recipes, SimClaim, is_proclamation};
-use crate::oracles::{
-    claims::ClaimLog,
-    waiters::{RecipeWait, RecipeWaits},
-};
+use super::{Recipes, SimClaim, is_proclamation, oracle::ClaimLog};
+use crate::oracles::waiters::{ClientWaits, RecipeWait, Waiter};
 use bytes::Bytes;
 use iosdb_core::client::OperationId;
 use iosdb_store::{
@@ -80,7 +77,7 @@ impl Recipes {
         self.claim.as_ref().is_some_and(|claim| !claim.running.requests.pending_refreshes.is_empty())
     }
 
-    pub(in crate::world) fn waits(&self, client_id: u8, claims: &ClaimLog, permits: u8) -> RecipeWaits {
+    pub(super) fn add_waits(&self, client_id: u8, claims: &ClaimLog, permits: u8, client: &mut ClientWaits) {
         let claim = self.waiting_claim().and_then(|SimClaim { running, id, .. }| {
             let is_its_turn = claims.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
             is_its_turn
@@ -90,6 +87,8 @@ impl Recipes {
         let attempts_ended = observer.and_then(|running| running.requests.attempts_ended_if_idle());
         let waits =
             claim.into_iter().chain(attempts_ended.map(|attempts_ended| RecipeWait::Observer { attempts_ended }));
-        RecipeWaits { has_waiter: self.has_waiter(), is_refreshing: self.is_refreshing(), waits: waits.collect() }
+        client.waiters.extend(waits.map(Waiter::Recipe));
+        client.has_waiter |= self.has_waiter();
+        client.is_refreshing |= self.is_refreshing();
     }
 }

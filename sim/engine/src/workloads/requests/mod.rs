@@ -5,12 +5,23 @@
 //! share a lease, and reads the accounts at earlier revisions. Some transfers are made to fail at their second
 //! operation.
 
-use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
+mod undo;
+mod undo_oracle;
+pub mod users;
+
+use super::REQUEST_IDS;
 use crate::{
     choice::Stream,
     coverage::sometimes,
-    store_model::{KeyGroup, RandomRequests},
+    oracles::{Event, Verdict, WorkloadState},
+    scenario::Scenario,
+    store_model::{KeyGroup, RandomRequests, is_random_key},
     subject::Random,
+    world::{
+        Phase, World,
+        scheduled::IncarnationNumber,
+        workload::{Step, Workload, WorldEvent},
+    },
 };
 use iosdb_core::{
     ConnectionId, LeaseId, Revision, Span,
@@ -19,85 +30,161 @@ use iosdb_core::{
     service::Access,
 };
 use iosdb_store::{Keys, Operation, OperationReply, Range, Reply, WorkLimits, encode_list};
+use undo::UndoClient;
+use undo_oracle::Undos;
 
 /// The key prefix of the accounts. Their values are numbers.
 const ACCOUNT_PREFIX: &[u8] = b"account/";
 /// The key prefix of the pairs of keys that share a lease.
 const PAIR_PREFIX: &[u8] = b"pair/";
 /// The lowest operation id of these clients, and the lowest lease id of bank clients.
-const FIRST_ID: u64 = 1 << 60;
+const FIRST_ID: u64 = REQUEST_IDS.start;
 /// The maximum number of requests per bank client.
 const BANK_REQUESTS_MAX: u64 = 40;
 const RANDOM_REQUESTS_MAX: u64 = 80;
 /// How often a client without other such requests may begin an undo.
 const UNDO_CHANCES_MAX: u64 = 40;
 
-pub fn is_bank_key(key: &[u8]) -> bool {
-    key.starts_with(ACCOUNT_PREFIX) || key.starts_with(PAIR_PREFIX)
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct StoreClient {
+#[derive(Clone, Debug, Default)]
+struct StoreClient {
     /// The number of requests that the client has begun, over all of its incarnations.
     requests_begun: u64,
     /// The last lease that a random request was granted.
     lease: Option<LeaseId>,
     /// The lease of a bank client's next pair of keys.
     pair_lease: Option<LeaseId>,
+    undo_client: UndoClient,
 }
 
-impl World {
-    pub(super) fn sends_random_requests(&self, client_id: u8) -> bool {
-        client_id < self.scenario.workload.random_clients
+pub struct Requests;
+
+struct State {
+    clients: Vec<StoreClient>,
+    undos: Undos,
+}
+
+impl WorkloadState for State {
+    fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        self.undos.observe(event)
+    }
+}
+
+struct Driver<'w> {
+    world: &'w mut World,
+}
+
+impl Workload for Requests {
+    fn name(&self) -> &'static str {
+        "requests"
     }
 
-    /// The keys for one request of a client that would use `own` if keys were not shared.
-    pub fn draw_key_group(&self, own: KeyGroup, random: &mut Random) -> KeyGroup {
-        let workload = &self.scenario.workload;
-        match workload.shared_keys.then(|| random.below(16)) {
-            None => own,
-            Some(0) if workload.bank_clients > 0 => KeyGroup::BANK,
-            Some(4..) if workload.random_clients > 0 => KeyGroup::RANDOM,
-            Some(_) => KeyGroup::PLAIN,
+    fn create(&self, scenario: &Scenario) -> Option<Box<dyn WorkloadState>> {
+        let workload = &scenario.workload;
+        if workload.random_clients == 0 && workload.bank_clients == 0 && !workload.users && !workload.undo {
+            return None;
         }
+        let clients = vec![StoreClient::default(); scenario.cluster.clients.into()];
+        Some(Box::new(State { clients, undos: Undos::default() }))
+    }
+
+    fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
+        let mut driver = Driver { world };
+        match event {
+            WorldEvent::ClientStarted(client) => driver.schedule_store_request(client),
+            WorldEvent::ResponseArrives { client, connection } => driver.announce_response(client, connection),
+            _ => {}
+        }
+    }
+
+    fn owns_key(&self, key: &[u8]) -> bool {
+        key.starts_with(ACCOUNT_PREFIX) || key.starts_with(PAIR_PREFIX) || is_random_key(key)
+    }
+
+    fn on_client_output(&self, world: &mut World, client: u8, output: &ClientOutput) -> bool {
+        Driver { world }.end_store_request(client, output)
+    }
+}
+
+/// A client sends its next request.
+#[derive(Debug)]
+struct NextRequest {
+    process: (u8, IncarnationNumber),
+}
+
+impl Step for NextRequest {
+    fn fingerprint(&self) -> (u64, u64, u64) {
+        (23, self.process.0.into(), self.process.1.into())
+    }
+
+    fn client(&self) -> Option<(u8, IncarnationNumber)> {
+        Some(self.process)
+    }
+
+    fn run(self: Box<Self>, world: &mut World) {
+        let client = self.process.0;
+        if let Some(input) = (Driver { world }).next_store_request(client) {
+            world.step_client(client, input);
+        }
+    }
+}
+
+/// The keys for one request of a client that would use `own` if keys were not shared.
+pub fn draw_key_group(scenario: &Scenario, own: KeyGroup, random: &mut Random) -> KeyGroup {
+    let workload = &scenario.workload;
+    match workload.shared_keys.then(|| random.below(16)) {
+        None => own,
+        Some(0) if workload.bank_clients > 0 => KeyGroup::BANK,
+        Some(4..) if workload.random_clients > 0 => KeyGroup::RANDOM,
+        Some(_) => KeyGroup::PLAIN,
+    }
+}
+
+impl Driver<'_> {
+    fn client(&mut self, client_id: u8) -> &mut StoreClient {
+        &mut self.world.state_mut::<State>().clients[usize::from(client_id)]
+    }
+
+    fn sends_random_requests(&self, client_id: u8) -> bool {
+        client_id < self.world.scenario.workload.random_clients
     }
 
     /// A client that also sends random requests takes turns.
     fn is_bank_turn(&self, client_id: u8, number: u64) -> bool {
-        client_id < self.scenario.workload.bank_clients
+        client_id < self.world.scenario.workload.bank_clients
             && (number.is_multiple_of(4) || !self.sends_random_requests(client_id))
     }
 
     /// Schedules a client's next request, unless the client has reached its maximum number of requests.
-    pub(super) fn schedule_store_request(&mut self, client_id: u8) {
-        let (bursts, burst) = self.scenario.workload.bursts(self.scenario.run);
-        let (requests_max, pause_max) = if self.sends_random_requests(client_id) || self.scenario.workload.users {
+    fn schedule_store_request(&mut self, client_id: u8) {
+        let (bursts, burst) = self.world.scenario.workload.bursts(self.world.scenario.run);
+        let (requests_max, pause_max) = if self.sends_random_requests(client_id) || self.world.scenario.workload.users {
             (RANDOM_REQUESTS_MAX, Span(burst.0 / RANDOM_REQUESTS_MAX * 2))
-        } else if client_id < self.scenario.workload.bank_clients {
+        } else if client_id < self.world.scenario.workload.bank_clients {
             (BANK_REQUESTS_MAX, Span::millis(40))
         } else if self.runs_undos(client_id) {
             (UNDO_CHANCES_MAX, Span(burst.0 / UNDO_CHANCES_MAX * 2))
         } else {
             return;
         };
-        let client = &mut self.clients[usize::from(client_id)];
-        client.store_client.requests_begun += 1;
-        let (incarnation, number) = (client.incarnation, client.store_client.requests_begun);
+        let client = self.client(client_id);
+        client.requests_begun += 1;
+        let number = client.requests_begun;
         if number <= requests_max * bursts + client.undo_client.request_count {
             let pause_max = if client.undo_client.is_busy() { Span::ZERO } else { pause_max };
-            let pause = self.choose.span((Span::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
-            let item = Scheduled::StoreRequest { client: (client_id, incarnation) };
-            self.queue.put(self.scenario.workload.end_of_pause(self.now(), pause), Class::Ready, item);
+            let pause =
+                self.world.choose.span((Span::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
+            let at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
+            self.world.schedule_step(at, NextRequest { process: self.world.client_process(client_id) });
         }
     }
 
     /// Generates a client's next request.
-    pub(super) fn next_store_request(&mut self, client_id: u8) -> Option<ClientInput> {
-        if self.phase != Phase::Safety {
+    fn next_store_request(&mut self, client_id: u8) -> Option<ClientInput> {
+        if self.world.phase != Phase::Safety {
             return None;
         }
-        let StoreClient { requests_begun: number, lease, .. } = self.clients[usize::from(client_id)].store_client;
-        let has_users = self.scenario.workload.users;
+        let StoreClient { requests_begun: number, lease, .. } = *self.client(client_id);
+        let has_users = self.world.scenario.workload.users;
         let auth_request = if has_users { self.act_as_user(client_id, number) } else { None };
         let (request, read_mode) = if let Some(request) = auth_request {
             (request.into(), Some(ReadMode::Leader))
@@ -108,18 +195,19 @@ impl World {
         } else if self.is_bank_turn(client_id, number) {
             (self.bank_request(client_id), Some(ReadMode::Leader))
         } else if self.sends_random_requests(client_id) {
-            let mut random = Random::new(self.choose, client_id, number as u32);
+            let mut random = Random::new(self.world.choose, client_id, number as u32);
             // A read without a read mode goes through the log.
             let mode =
                 *random.pick(&[Some(ReadMode::Leader), Some(ReadMode::Participant), Some(ReadMode::Stale), None]);
-            let (state, granted_lease) = (self.oracles.model.model.state(), lease.unwrap_or(LeaseId::NONE));
-            let raises_alarms = self.scenario.workload.alarms;
+            let (state, granted_lease) = (self.world.oracles.model.model.state(), lease.unwrap_or(LeaseId::NONE));
+            let raises_alarms = self.world.scenario.workload.alarms;
             // A run reaches a lowered `expired_keys` limit only if several leases expire together.
-            let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
-            let group = self.draw_key_group(KeyGroup::RANDOM, &mut random);
+            let aligns_leases =
+                self.world.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
+            let group = draw_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
             let mut requests = RandomRequests { random, state, group, granted_lease, raises_alarms, aligns_leases };
-            let needs_single_operation = self.is_tenant(client_id) && number % 3 > 0;
-            if self.scenario.cluster.wall_clocks && number % 8 == 7 {
+            let needs_single_operation = self.world.is_tenant(client_id) && number % 3 > 0;
+            if self.world.scenario.cluster.wall_clocks && number % 8 == 7 {
                 (requests.history_request(), mode)
             } else {
                 (if needs_single_operation { requests.single_operation() } else { requests.request() }, mode)
@@ -136,14 +224,13 @@ impl World {
             caller: Default::default(),
             is_urgent: iosdb_store::is_refresh(&request),
             payload: request.into(),
-            deadline: self.now() + self.scenario.cluster.client_deadline,
+            deadline: self.world.now() + self.world.scenario.cluster.client_deadline,
         })
     }
 
     fn bank_request(&mut self, client_id: u8) -> Vec<u8> {
-        let (latest, choose) = (self.change_log.latest(), self.choose);
-        let StoreClient { requests_begun: number, pair_lease: lease, .. } =
-            &mut self.clients[usize::from(client_id)].store_client;
+        let (latest, choose) = (self.world.change_log.latest(), self.world.choose);
+        let StoreClient { requests_begun: number, pair_lease: lease, .. } = self.client(client_id);
         let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
         let [from, to] =
             [0, draw(1, 3, 0)].map(|shift| format!("account/{}", (draw(0, 3, 1) + shift) % 4).into_bytes());
@@ -174,34 +261,41 @@ impl World {
 
     /// Tells a client that the first part of a response has arrived, like a driver that reads the response in
     /// parts. Only clients with random requests get this input, and only for some responses.
-    pub(super) fn announce_response(&mut self, client_id: u8, connection: ConnectionId) {
+    fn announce_response(&mut self, client_id: u8, connection: ConnectionId) {
         if self.sends_random_requests(client_id)
-            && !self.clients[usize::from(client_id)].paused
-            && self.choose.chance(125_000, Stream::Backpressure, &[connection.0, self.now().0])
-            && let Some(endpoint) = self.endpoint_of(connection)
+            && !self.world.clients[usize::from(client_id)].paused
+            && self.world.choose.chance(125_000, Stream::Backpressure, &[connection.0, self.world.now().0])
+            && let Some(endpoint) = self.world.endpoint_of(connection)
         {
-            self.step_client(client_id, ClientInput::Receiving { endpoint });
+            self.world.step_client(client_id, ClientInput::Receiving { endpoint });
         }
     }
 
     /// Whether a client's output completes a bank request or a random request. If so, schedules the next request.
-    pub(super) fn end_store_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
-        let ClientOutput::Complete { operation: OperationId(id @ FIRST_ID..), outcome } = output else { return false };
+    fn end_store_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
+        let ClientOutput::Complete { operation: OperationId(id), outcome } = output else { return false };
+        if !REQUEST_IDS.contains(id) {
+            return false;
+        }
         self.on_undo_outcome(client_id, id - FIRST_ID, outcome);
         if let Outcome::Done { .. } = outcome {
             let is_random = self.sends_random_requests(client_id);
-            sometimes!(self.outcome, RandomAnswered, is_random);
-            sometimes!(self.outcome, BankAnswered, self.is_bank_turn(client_id, id - FIRST_ID));
-            sometimes!(self.outcome, Authenticated, self.oracles.model.model.state().users.status.is_enabled);
+            sometimes!(self.world.outcome, RandomAnswered, is_random);
+            sometimes!(self.world.outcome, BankAnswered, self.is_bank_turn(client_id, id - FIRST_ID));
+            sometimes!(
+                self.world.outcome,
+                Authenticated,
+                self.world.oracles.model.model.state().users.status.is_enabled
+            );
         }
         if let Outcome::Done { reply, .. } = outcome
             && self.sends_random_requests(client_id)
             && let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply)
             && let [OperationReply::Granted { lease, .. }] = outcomes[..]
         {
-            self.clients[usize::from(client_id)].store_client.lease = Some(lease);
+            self.client(client_id).lease = Some(lease);
         }
-        if self.phase == Phase::Safety {
+        if self.world.phase == Phase::Safety {
             self.schedule_store_request(client_id);
         }
         true

@@ -1,9 +1,8 @@
 //! Clients that run [undo](iosdb_store::undo) between their random requests.
 
-use super::World;
+use super::{Driver, State, draw_key_group};
 use crate::{
     coverage::Mark,
-    oracles::Kind,
     store_model::{KeyGroup, StoreModel},
     subject::Random,
 };
@@ -62,24 +61,24 @@ impl Undo {
     }
 }
 
-impl World {
+impl Driver<'_> {
     pub(super) fn runs_undos(&self, client_id: u8) -> bool {
-        self.scenario.workload.undo && (client_id == 0 || self.sends_random_requests(client_id))
+        self.world.scenario.workload.undo && (client_id == 0 || self.sends_random_requests(client_id))
     }
 
     /// Draws the client's request with this number: a step of an undo, a write that interferes with an undo, or a
     /// listing of leases. `None` if the client should send an ordinary random request.
     pub(super) fn next_undo_request(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
-        let mut random = Random::new(self.choose, client_id, !(number as u32));
-        let group = self.draw_key_group(KeyGroup::RANDOM, &mut random);
-        let client = &mut self.clients[usize::from(client_id)].undo_client;
-        if client.request_count == REQUESTS_MAX {
+        let mut random = Random::new(self.world.choose, client_id, !(number as u32));
+        let group = draw_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
+        if self.client(client_id).undo_client.request_count == REQUESTS_MAX {
             return None;
         }
         let keys = group.starting_at(group.keys[random.below(3) as usize]);
-        if client.undo.is_none() && random.below(5) == 0 {
-            client.undo = Undo::draw(&mut random, &self.oracles.model.model, keys);
+        if self.client(client_id).undo_client.undo.is_none() && random.below(5) == 0 {
+            self.client(client_id).undo_client.undo = Undo::draw(&mut random, &self.world.oracles.model.model, keys);
         }
+        let client = &mut self.client(client_id).undo_client;
         let Some(undo) = &mut client.undo else {
             let locks = *random.pick(&[None, Some(Keys::ALL), Some(Keys::ALL), Some(keys)]);
             let from = LeaseCursor { lease: *random.pick(&[0, 0, 0, 1 << 59].map(LeaseId)), key: keys.first() };
@@ -99,12 +98,12 @@ impl World {
             undo.awaited_request = number;
         }
         let scope = undo.planner.scope();
-        self.emit(Kind::UndoSent { request: &request, scope });
+        self.world.check(|state: &mut State, event| state.undos.on_request(event, &request, scope));
         Some(request)
     }
 
     pub(super) fn on_undo_outcome(&mut self, client_id: u8, number: u64, outcome: &Outcome) {
-        let slot = &mut self.clients[usize::from(client_id)].undo_client.undo;
+        let slot = &mut self.client(client_id).undo_client.undo;
         let Some(mut undo) = slot.take_if(|undo| undo.awaited_request == number) else { return };
         let is_applying = undo.applier.request().is_some();
         let result = match outcome {
@@ -117,13 +116,15 @@ impl World {
         };
         let is_page_done = undo.applier.request().is_none();
         if is_applying && is_page_done {
-            self.outcome.marks.insert(Mark::UndoApplied);
-            undo.applier
-                .steps()
-                .for_each(|step| self.emit(Kind::UndoReported { step: &step, scope: undo.planner.scope() }));
+            self.world.outcome.marks.insert(Mark::UndoApplied);
+            for step in undo.applier.steps() {
+                self.world.check(|state: &mut State, event| {
+                    state.undos.check_reported_step(event, &step, undo.planner.scope())
+                });
+            }
         }
         if result.is_ok() && (!is_page_done || undo.planner.cursor().is_some()) {
-            self.clients[usize::from(client_id)].undo_client.undo = Some(undo);
+            self.client(client_id).undo_client.undo = Some(undo);
         }
     }
 }

@@ -4,10 +4,10 @@
 //! state that the key had before the undone revisions, and must not overwrite a change made after those revisions. Both
 //! rules also hold if a delayed copy of the undo's request is executed.
 
-use super::{Event, Kind, Verdict, model_check::Execution};
 use crate::{
     coverage::{Mark, sometimes},
-    oracle::{Oracle, Violation},
+    oracle::Oracle,
+    oracles::{Event, Kind, Verdict, model_check::Execution},
     store_model::{Change, StoreModel},
     words::cited,
 };
@@ -23,28 +23,25 @@ pub struct Undos {
 }
 
 impl Undos {
-    #[inline(always)]
-    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        match event.kind {
-            Kind::UndoSent { request, scope } => {
-                let is_repeated = self.scopes.insert(request.clone(), scope).is_some();
-                sometimes!(event.tally(), UndoRepeated, is_repeated);
-            }
-            Kind::UndoReported { step, scope } => self.check_reported_step(event, step, scope)?,
-            Kind::Stepped { .. } => {
-                for execution in &event.model().executions {
-                    let Some(scope) = self.scopes.get(&execution.request) else { continue };
-                    check_writes(&event.model().model, *scope, execution)
-                        .or_else(|text| event.violation(Oracle::Undo, text))?;
-                }
-            }
-            _ => {}
+    /// Records that a client sends a request of an undo.
+    pub fn on_request(&mut self, event: &Event<'_>, request: &Bytes, scope: Scope) -> Verdict {
+        let is_repeated = self.scopes.insert(request.clone(), scope).is_some();
+        sometimes!(event.tally(), UndoRepeated, is_repeated);
+        Ok(())
+    }
+
+    pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        let Kind::Stepped { .. } = event.kind else { return Ok(()) };
+        for execution in &event.model().executions {
+            let Some(scope) = self.scopes.get(&execution.request) else { continue };
+            check_writes(&event.model().model, *scope, execution)
+                .or_else(|text| event.violation(Oracle::Undo, text))?;
         }
         Ok(())
     }
 
     /// Checks that the action which an undo reports for one key agrees with the model's later changes of that key.
-    fn check_reported_step(&self, event: &Event<'_>, step: &Step<'_>, scope: Scope) -> Verdict {
+    pub fn check_reported_step(&self, event: &Event<'_>, step: &Step<'_>, scope: Scope) -> Verdict {
         let newer = event.model().model.changes_in(scope.last.next(), Revision(u64::MAX));
         let mut newer = newer.iter().filter(|change| change.after.key == step.key);
         let is_report_correct = match step.action {

@@ -5,27 +5,22 @@
 //! up users and roles, turns authentication on, and then changes users and roles at random. This file calls every other
 //! client a *tenant*. A tenant logs in as one of two users, whose rights are granted and revoked over time. Tenants
 //! also attempt administrative requests, and try to hijack other users' sessions.
-//!
-//! In a real server, the driver handles logins over the native protocol (as opposed to etcd's). Here the simulator does
-//! so. Passwords are not hashed.
 
-use super::World;
+use super::Driver;
 use crate::{
-    choice::Stream,
-    oracles::{callers::caller_of, view::OPERATOR},
+    oracles::callers::{ROLES, TENANTS, user_of},
     store_model::Users,
     subject::Random,
+    world::logins::SETUP,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, ConnectionId, Index, Input, Sequence, Span,
+    Index, Sequence, Span,
     message::{Admin, Body, ClientRequest},
     rights::{Action, Right, UserLimits},
 };
 use iosdb_store::auth::{Allow, AuthRequest, ROOT, Subject};
 use std::num::NonZeroU32;
-
-pub use crate::oracles::callers::{ROLES, TENANTS, certified, stranger, user_of};
 
 const GRANTED_ROLES: [&str; 8] = ["a", "b", "a", "b", "ios:monitor", "ios:backup", "ios:operator", ROOT];
 /// The key ranges of permissions. Some overlap or adjoin each other. Some end just before or just after a key that
@@ -41,20 +36,6 @@ const INTERVALS: [(&[u8], &[u8]); 10] = [
     (b"~a", b""),
     (b"~a\0", b"~b/"),
     (b"~b", b"\0"),
-];
-/// The administrator's setup requests. Each is repeated whenever its effect has been undone.
-pub const SETUP: [AuthRequest<'_>; 11] = [
-    AuthRequest::AddUser { name: ROOT, password: None },
-    AuthRequest::GrantRole { user: ROOT, role: ROOT },
-    AuthRequest::AddUser { name: "ada", password: Some("first") },
-    AuthRequest::AddRole { name: "a" },
-    AuthRequest::GrantPermission { role: "a", key: b"a", end: b"~b", allow: Allow::ReadWrite },
-    AuthRequest::GrantRole { user: "ada", role: "a" },
-    AuthRequest::Enable,
-    AuthRequest::AddUser { name: "bob", password: Some("first") },
-    AuthRequest::AddRole { name: "b" },
-    AuthRequest::GrantPermission { role: "b", key: b"k1", end: b"\0", allow: Allow::Write },
-    AuthRequest::GrantRole { user: "bob", role: "b" },
 ];
 /// The only user who gets limits, because the oracles of progress expect that tenants are served.
 pub const LIMITED_USER: &str = "eve";
@@ -159,44 +140,12 @@ pub fn any_request(users: &Users, random: &mut Random) -> Bytes {
     }
 }
 
-impl World {
-    pub fn is_tenant(&self, client_id: u8) -> bool {
-        self.scenario.workload.users && client_id > 0
-    }
-
-    /// Sets the caller of a request that arrives at a member.
-    #[inline]
-    pub(super) fn set_caller(&mut self, input: &mut Input) {
-        let Input::Client { connection, request } = input else { return };
-        request.caller = match (self.scenario.workload.users, &request.body) {
-            (false, Body::Write { session, sequence, .. }) => caller_of(*session, *sequence).clone(),
-            (true, _) if *connection == OPERATOR => certified(0),
-            (true, _) if !connection.is_local() => self.log_in(*connection),
-            _ => return,
-        };
-    }
-
-    /// Returns the caller of a native connection. The first call for a connection performs its login. A tenant always
-    /// knows its current password.
-    pub(super) fn log_in(&mut self, connection: ConnectionId) -> Caller {
-        let client_id = self.connections[connection.0 as usize].client.0;
-        let (name, stranger) = (user_of(client_id), stranger(client_id));
-        let user = self.oracles.model.model.state().users.users.get(name);
-        let log_in = || match (self.choose.between(0, 15, Stream::Request, &[connection.0]), user) {
-            _ if client_id == 0 => certified(client_id),
-            (0..5, _) => certified(client_id),
-            (5, _) => stranger,
-            (6, _) | (_, None) => stranger.rejected(),
-            (_, Some(user)) => stranger.logged_in(name, user.version).expect("the name is valid"),
-        };
-        self.logins.entry(connection).or_insert_with(log_in).clone()
-    }
-
+impl Driver<'_> {
     /// Takes a client's next step as the administrator or as a tenant. Returns the auth request to send, if any.
     pub(super) fn act_as_user(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
-        let random = &mut Random::new(self.choose, client_id, 1 << 30 | number as u32);
-        let users = self.oracles.model.model.state().users.clone();
-        if self.scenario.workload.user_limits && users.status.is_enabled {
+        let random = &mut Random::new(self.world.choose, client_id, 1 << 30 | number as u32);
+        let users = self.world.oracles.model.model.state().users.clone();
+        if self.world.scenario.workload.user_limits && users.status.is_enabled {
             match LIMITS_SETUP.iter().find(|request| client_id == 0 && lacks_effect_of(&users, request)) {
                 Some(request) if random.below(4) > 0 => return Some(request.to_bytes()),
                 _ if random.below(if client_id == 0 { 4 } else { 16 }) == 0 => return Some(limits_request(random)),
@@ -209,19 +158,21 @@ impl World {
                 _ => (random.below(2) == 0).then(|| random_request(&users, random)),
             };
         }
-        let state = self.oracles.model.model.state();
-        let connections = self.clients[usize::from(client_id)].endpoints.iter().filter_map(|it| it.connection);
-        let mut logins = connections.clone().filter_map(|connection| self.logins.get(&connection));
+        let state = self.world.oracles.model.model.state();
+        let connections = self.world.clients[usize::from(client_id)].endpoints.iter().filter_map(|it| it.connection);
+        let mut logins =
+            connections.clone().filter_map(|connection| self.world.connections[connection.0 as usize].caller.as_ref());
         let is_logged_out = logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(Right::User)).is_err());
         match (random.below(8), connections.max()) {
-            (0..2, _) if is_logged_out => self.disconnect_client(client_id, true),
+            (0..2, _) if is_logged_out => self.world.disconnect_client(client_id, true),
             (2, Some(connection)) => {
                 let requests = [Admin::Status, Admin::Report, Admin::Roster, Admin::Snapshot { above: Index::ZERO }];
-                self.send_request(connection, ClientRequest::new(FIRST_TAG + number, random.pick(&requests).clone()));
+                self.world
+                    .send_request(connection, ClientRequest::new(FIRST_TAG + number, random.pick(&requests).clone()));
             }
             (3, Some(connection)) => {
                 let body = self.hijack_request(client_id, random)?;
-                self.send_request(connection, ClientRequest::new(FIRST_TAG + number, body));
+                self.world.send_request(connection, ClientRequest::new(FIRST_TAG + number, body));
             }
             (4, _) if users.status.is_enabled => return Some(random_request(&users, random)),
             _ => {}
@@ -232,11 +183,11 @@ impl World {
     /// Builds a request that tries to hijack another user's session: either a copy of the session's latest write, or a
     /// keep-alive.
     fn hijack_request(&self, client_id: u8, random: &mut Random) -> Option<Body> {
-        let key @ (session, sequence) = self.oracles.rights.latest_owned_write?;
-        let write = &self.oracles.model.writes[&key];
+        let key @ (session, sequence) = self.world.oracles.rights.latest_owned_write?;
+        let write = &self.world.oracles.model.writes[&key];
         // If authentication is turned off, the copy may be executed. That would contradict a history that records the
         // write as "not done". So a write is copied only if it was already executed, or if it is not in the history.
-        let is_harmless = write.result.is_some() || self.records.iter().all(|it| it.request != write.request);
+        let is_harmless = write.result.is_some() || self.world.records.iter().all(|it| it.request != write.request);
         let (victim, payload) = (write.callers[0].borrowed().user(), write.request.clone());
         victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {
             1.. if is_harmless => {

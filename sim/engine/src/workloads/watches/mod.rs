@@ -1,162 +1,195 @@
-//! Clients that watch keys, and the changes of the store that they wait for.
+//! Clients that watch keys.
 
-use super::{Phase, World, claims::is_claim_key, event_queue::Class, scheduled::Scheduled, store_clients::is_bank_key};
+mod oracle;
+mod planned;
+
+use super::CLAIM_IDS;
 use crate::{
     choice::Stream,
     oracles::{
-        Kind,
-        model_check::WriteKey,
-        view::{OperationRecord, Origin},
-        watches::CONSUME_DELAY_MAX,
+        Event, Kind, Verdict, WorkloadState,
+        waiters::{CONSUME_DELAY_MAX, ClientWaits, Waiter},
     },
     outcome::Counter,
-    scenario::Scenario,
-    store_model::{Change, is_etcd_key, is_random_key},
+    scenario::{Scenario, assertion::Observed},
+    world::{
+        Phase, World,
+        scheduled::IncarnationNumber,
+        workload::{Step, Workload, WorldEvent},
+    },
 };
 use bytes::Bytes;
-use iosdb_checker::history::{self, Answer, LeftOut, Verb};
 use iosdb_core::{
     Revision, Span,
-    client::{ClientInput, ExecutionMode, WatchEnd, WatchId},
+    client::{ClientInput, ClientOutput, WatchEnd, WatchId},
     message::Refusal,
 };
-use std::collections::{BTreeMap, BTreeSet};
-
-/// A cursor into the model's changes. The changes before the cursor are *recorded*: they have been passed to the check
-/// of claims (locks, leadership and semaphore permits) and to the check of the clients' history.
-#[derive(Debug, Default)]
-pub struct ChangeLog {
-    /// The first revision that is not recorded yet.
-    next: Revision,
-    /// The revision of the last recorded change.
-    latest: Revision,
-    /// The revisions that the clients' history omits. Most belong to *other workloads*: claims, the bank, random
-    /// requests and etcd clients.
-    left_out: LeftOut,
-    /// Whether other workloads write the keys of the history: [`Scenario::has_outside_writes`].
-    pub has_outside_writes: bool,
-    /// All attempts of the writes in the history. Complete only with outside writes.
-    pub attempts: BTreeSet<WriteKey>,
-}
+use oracle::{WatchCheck, WatchEvent};
+use planned::PlannedWatch;
+use std::collections::BTreeMap;
 
 /// A client's action on a watch.
 #[derive(Clone, Copy, Debug)]
-pub enum WatchStep {
+enum WatchStep {
     Begin { number: u8, from: Revision },
     BeginPlanned { line: usize, from: Revision },
     Consume { watch: WatchId, bytes: usize },
     End { watch: WatchId },
 }
 
-impl ChangeLog {
-    pub fn new(scenario: &Scenario) -> Self {
-        Self { next: Revision(2), has_outside_writes: scenario.has_outside_writes(), ..Self::default() }
+pub struct Watches;
+
+struct State {
+    clients: Vec<Watcher>,
+    planned: BTreeMap<(u8, WatchId), PlannedWatch>,
+    check: WatchCheck,
+}
+
+/// The watches of one client.
+#[derive(Clone, Default)]
+struct Watcher {
+    /// The watches of the current process, each with the revision from which it continues.
+    watches: BTreeMap<WatchId, Revision>,
+    /// The number of watches begun, over all incarnations.
+    watches_begun: u64,
+}
+
+impl WorkloadState for State {
+    fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        if let Kind::ClientRestarted(client) = event.kind {
+            self.check.forget(client);
+        }
+        Ok(())
     }
 
-    /// Removes the effects of other workloads from an outcome, because the clients' history omits those workloads.
-    pub fn without_other_workloads(&self, mut outcome: history::Outcome) -> history::Outcome {
-        self.left_out.remove_from(&mut outcome);
-        outcome
-    }
-
-    /// The revision of the last recorded change.
-    pub fn latest(&self) -> Revision {
-        self.latest
+    fn add_waits(&self, event: &Event<'_>, client: u8, waits: &mut ClientWaits) {
+        waits.has_waiter |= self.check.has_watch(client);
+        let lagging = self.check.lagging(client, event.model());
+        waits.waiters.extend(lagging.map(|(watch, next)| Waiter::Watch { watch, next }));
     }
 }
 
-fn is_history_key(scenario: &Scenario, key: &[u8]) -> bool {
-    let is_in_queue = |(name, _)| key.strip_prefix(name).is_some_and(|rest: &[u8]| rest.starts_with(b"/"));
-    let is_of_workload = is_claim_key(key) || is_bank_key(key) || is_random_key(key) || is_etcd_key(key);
-    !(is_of_workload || scenario.planned_locks().any(is_in_queue)) || scenario.planned_keys().any(|it| it == key)
+struct Driver<'w> {
+    world: &'w mut World,
 }
 
-impl World {
-    /// Records the changes of the model since the last call.
-    pub(super) fn record_changes(&mut self) {
-        match self.oracles.model.restored_revision {
-            None if self.scenario.cluster.restored => return,
-            Some(first) if self.change_log.next <= first => {
-                self.change_log.next = first.next();
-                for change in self.oracles.model.model.changes_in(Revision(0), first).to_vec() {
-                    self.emit(Kind::Changed(&change.event()));
-                    self.change_log.left_out.add_key(0, change.before.is_some(), !change.deleted);
-                }
-            }
+impl Workload for Watches {
+    fn name(&self) -> &'static str {
+        "watches"
+    }
+
+    fn create(&self, scenario: &Scenario) -> Option<Box<dyn WorkloadState>> {
+        if scenario.workload.watches == 0 && scenario.plan.iter().all(|line| line.action.watch().is_none()) {
+            return None;
+        }
+        let clients = vec![Watcher::default(); scenario.cluster.clients.into()];
+        Some(Box::new(State { clients, planned: BTreeMap::new(), check: WatchCheck::new(scenario) }))
+    }
+
+    fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
+        match event {
+            WorldEvent::ClientStarted(client) => Driver { world }.begin_watches(client),
+            WorldEvent::ClientStops(client) => world.state_mut::<State>().clients[usize::from(client)].watches.clear(),
             _ => {}
         }
-        while self.change_log.next <= self.oracles.model.model.state().revision {
-            let revision = self.change_log.next;
-            self.change_log.next = revision.next();
-            let change_number = history::store::change_count(revision);
-            let changes = self.oracles.model.model.changes_in(revision, revision.next()).to_vec();
-            if changes.is_empty() {
-                // No change has this revision, because a request made the store skip the revision.
-                self.change_log.left_out.add(change_number, false, false);
-            }
-            let is_in_history = changes.iter().any(|change| is_history_key(&self.scenario, &change.after.key));
-            let leave_out = if is_in_history { LeftOut::add_key } else { LeftOut::add };
-            // One request may change a key several times, and only its last change decides whether the key exists.
-            let mut exists = BTreeMap::new();
-            for change in &changes {
-                self.change_log.latest = revision;
-                self.emit(Kind::Changed(&change.event()));
-                let key = &change.after.key;
-                if !is_history_key(&self.scenario, key) {
-                    let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
-                    leave_out(&mut self.change_log.left_out, change_number, existed, !change.deleted);
-                }
-            }
-            let cause = self.oracles.model.executions.iter().find(|it| it.before < revision && it.after == revision);
-            let is_outside = cause.is_none_or(|execution| !self.change_log.attempts.contains(&execution.key));
-            if self.change_log.has_outside_writes && is_in_history && is_outside {
-                self.record_outside_write(revision, &changes);
-            }
-        }
     }
 
-    /// Adds to the history what another workload has done to its keys. The operation takes no time: nobody has seen the
-    /// revision before its first execution, and everybody who begins later must see it.
-    fn record_outside_write(&mut self, revision: Revision, changes: &[Change]) {
-        let modified = Some(history::store::change_count(revision));
-        let convert = |Change { deleted, after, .. }: &Change| match (deleted, after.key[..].into()) {
-            (true, key) => (Verb::Delete { key }, Answer::Deleted { found: true }),
-            (false, key) => (Verb::Put { key, value: after.value[..].into() }, Answer::Written { modified }),
-        };
-        let (verbs, answers) =
-            changes.iter().filter(|it| is_history_key(&self.scenario, &it.after.key)).map(convert).unzip();
-        let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });
-        let (now, client, origin) = (self.now().0, self.scenario.cluster.clients, Origin::Outside(revision));
-        let position = self.history.invoke(now, client.into(), verbs);
-        self.history.end(now, position, outcome);
-        let (execution_mode, request) = (ExecutionMode::Write, Bytes::new());
-        self.records.push(OperationRecord { client, number: 0, execution_mode, request, key: None, origin });
+    fn unfinished_work(&self, world: &World) -> Option<String> {
+        let client = (0..world.scenario.cluster.clients).find(|client| self.has_lagging_watch(world, *client))?;
+        Some(format!("c{client} still lacks events of its watches"))
+    }
+
+    fn on_client_output(&self, world: &mut World, client: u8, output: &ClientOutput) -> bool {
+        let mut driver = Driver { world };
+        match output {
+            ClientOutput::Events { watch, next, payload } if watch.0 < CLAIM_IDS.start => {
+                driver.on_events(client, *watch, *next, payload);
+            }
+            ClientOutput::WatchEnded { watch, why } if watch.0 < CLAIM_IDS.start => {
+                driver.watch_ended(client, *watch, why)
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn has_open_watch(&self, world: &World, client: u8) -> bool {
+        !world.state::<State>().clients[usize::from(client)].watches.is_empty()
+    }
+
+    fn watched(&self, world: &World, line: usize) -> Option<Observed> {
+        world.state::<State>().planned.values().find(|watch| watch.line == line).map(PlannedWatch::observed)
+    }
+
+    fn has_lagging_watch(&self, world: &World, client: u8) -> bool {
+        world.state::<State>().check.lagging(client, &world.oracles.model).next().is_some()
+    }
+}
+
+/// A client begins a watch, consumes its events, or ends it.
+#[derive(Debug)]
+struct ScheduledWatch {
+    process: (u8, IncarnationNumber),
+    step: WatchStep,
+}
+
+impl Step for ScheduledWatch {
+    fn fingerprint(&self) -> (u64, u64, u64) {
+        (21, self.process.0.into(), self.process.1.into())
+    }
+
+    fn client(&self) -> Option<(u8, IncarnationNumber)> {
+        Some(self.process)
+    }
+
+    fn run(self: Box<Self>, world: &mut World) {
+        let client = self.process.0;
+        if let Some(input) = (Driver { world }).watch_input(client, self.step) {
+            world.step_client(client, input);
+        }
+    }
+}
+
+/// Makes a client begin the watch of the line at this position of the plan.
+pub(super) fn schedule_planned_watch(world: &mut World, client: u8, line: usize, from: Revision) {
+    let step = WatchStep::BeginPlanned { line, from };
+    world.schedule_step(world.now(), ScheduledWatch { process: world.client_process(client), step });
+}
+
+impl Driver<'_> {
+    fn state_mut(&mut self) -> &mut State {
+        self.world.state_mut()
+    }
+
+    /// Passes an event to the oracle. Returns false if it is a violation.
+    fn report(&mut self, watch_event: WatchEvent<'_>) -> bool {
+        self.world.check(|state: &mut State, event| state.check.observe(event, watch_event))
     }
 
     /// Schedules the watches of a new client process.
-    pub(super) fn begin_watches(&mut self, client_id: u8) {
-        let incarnation = self.clients[usize::from(client_id)].incarnation;
-        for number in 0..self.scenario.workload.watches {
+    fn begin_watches(&mut self, client_id: u8) {
+        let incarnation = self.world.clients[usize::from(client_id)].incarnation;
+        for number in 0..self.world.scenario.workload.watches {
             let rng_key = [u64::from(client_id), u64::from(incarnation), u64::from(number)];
-            let at =
-                self.now() + self.choose.span((Span::ZERO, Span(self.scenario.run.0 / 2)), Stream::Watch, &rng_key);
+            let at = self.world.now()
+                + self.world.choose.span((Span::ZERO, Span(self.world.scenario.run.0 / 2)), Stream::Watch, &rng_key);
             // Some watches begin at the first revision, some later, and some wait for a revision that does not exist
             // yet.
-            let from = Revision(self.choose.between(0, 40, Stream::Watch, &[rng_key[0], rng_key[1], rng_key[2], 1]));
-            self.queue.put(
+            let from =
+                Revision(self.world.choose.between(0, 40, Stream::Watch, &[rng_key[0], rng_key[1], rng_key[2], 1]));
+            self.world.schedule_step(
                 at,
-                Class::Ready,
-                Scheduled::Watch { client: (client_id, incarnation), step: WatchStep::Begin { number, from } },
+                ScheduledWatch { process: (client_id, incarnation), step: WatchStep::Begin { number, from } },
             );
         }
     }
 
     /// The input for a client that begins, continues or ends a watch.
-    pub(super) fn watch_input(&mut self, client_id: u8, step: WatchStep) -> Option<ClientInput> {
-        let client = &mut self.clients[usize::from(client_id)];
+    fn watch_input(&mut self, client_id: u8, step: WatchStep) -> Option<ClientInput> {
+        let client = &mut self.state_mut().clients[usize::from(client_id)];
         match step {
             WatchStep::Begin { number, from } => {
-                let request = self.scenario.workload.watch(self.choose, client_id, number);
+                let request = self.world.scenario.workload.watch(self.world.choose, client_id, number);
                 Some(self.begin_watch(client_id, request, from))
             }
             WatchStep::BeginPlanned { line, from } => {
@@ -169,48 +202,54 @@ impl World {
             }
             WatchStep::End { watch } => {
                 client.watches.remove(&watch)?;
-                self.emit(Kind::WatchCancelled { client: client_id, watch });
+                self.report(WatchEvent::Cancelled { client: client_id, watch });
                 Some(ClientInput::Unwatch { watch })
             }
         }
     }
 
     fn begin_watch(&mut self, client_id: u8, request: Bytes, from: Revision) -> ClientInput {
-        let client = &mut self.clients[usize::from(client_id)];
+        let client = &mut self.state_mut().clients[usize::from(client_id)];
         let watch = WatchId(client.watches_begun);
         client.watches_begun += 1;
         client.watches.insert(watch, from);
-        self.emit(Kind::WatchBegan { client: client_id, watch, request: &request, from });
-        self.outcome.counters.count(Counter::Watches);
+        self.report(WatchEvent::Began { client: client_id, watch, request: &request, from });
+        self.world.outcome.counters.count(Counter::Watches);
         ClientInput::Watch { watch, payload: request, from }
     }
 
     /// Consumes the events that a client receives for a watch, or ends the watch.
-    pub(super) fn on_events(&mut self, client_id: u8, watch: WatchId, next: Revision, payload: &Bytes) {
+    fn on_events(&mut self, client_id: u8, watch: WatchId, next: Revision, payload: &Bytes) {
         let is_planned = self.on_planned_events(client_id, watch, payload);
-        if !self.passes(Kind::WatchAnswered { client: client_id, watch, next, payload }) {
+        if !self.report(WatchEvent::Answered { client: client_id, watch, next, payload }) {
             return;
         }
-        let client = &mut self.clients[usize::from(client_id)];
-        let incarnation = client.incarnation;
+        let incarnation = self.world.clients[usize::from(client_id)].incarnation;
+        let client = &mut self.state_mut().clients[usize::from(client_id)];
         client.watches.insert(watch, next);
         let rng_key = [u64::from(client_id), watch.0, next.0];
-        let should_end = !is_planned && !payload.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
+        let should_end =
+            !is_planned && !payload.is_empty() && self.world.choose.chance(20_000, Stream::Watch, &rng_key);
         let step = match should_end {
             true => WatchStep::End { watch },
             false if payload.is_empty() => return,
             false => WatchStep::Consume { watch, bytes: payload.len() },
         };
-        let at = self.now() + self.choose.span((Span::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
-        self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
+        let at = self.world.now() + self.world.choose.span((Span::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
+        self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
     }
 
     /// Restarts a watch after a valid refusal.
-    pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
-        let client = &mut self.clients[usize::from(client_id)];
-        let incarnation = client.incarnation;
+    fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
+        let incarnation = self.world.clients[usize::from(client_id)].incarnation;
+        let client = &mut self.state_mut().clients[usize::from(client_id)];
         let Some(next) = client.watches.remove(&watch) else { return };
-        if !self.passes(Kind::WatchEnded { client: client_id, watch, why, may_be_denied: self.is_tenant(client_id) }) {
+        if !self.report(WatchEvent::Ended {
+            client: client_id,
+            watch,
+            why,
+            may_be_denied: self.world.is_tenant(client_id),
+        }) {
             return;
         }
         if self.on_planned_watch_ended(client_id, watch, why) {
@@ -218,23 +257,19 @@ impl World {
         }
         match why {
             WatchEnd::Refused(Refusal::Compacted { oldest }) => {
-                self.outcome.counters.count(Counter::WatchesCompacted);
+                self.world.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
-                let at = self.now() + CONSUME_DELAY_MAX;
-                self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
+                let at = self.world.now() + CONSUME_DELAY_MAX;
+                self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
             }
             WatchEnd::Refused(Refusal::Denied(_)) => {
                 let step = WatchStep::Begin { number: watch.0 as u8, from: next };
-                let delay = (self.phase == Phase::Safety).then_some(Span(self.scenario.run.0 / 20));
-                self.schedule_after(delay, Scheduled::Watch { client: (client_id, incarnation), step });
+                if self.world.phase == Phase::Safety {
+                    let at = self.world.now() + Span(self.world.scenario.run.0 / 20);
+                    self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
+                }
             }
             WatchEnd::Closed | WatchEnd::Refused(_) => {}
         }
-    }
-
-    /// The clients with a watch that has not yet received all its events.
-    pub(super) fn lagging_watchers(&self) -> impl Iterator<Item = u8> {
-        let is_lagging = |client: &u8| self.oracles.watches.lagging(*client, &self.oracles.model).next().is_some();
-        (0..self.scenario.cluster.clients).filter(is_lagging)
     }
 }

@@ -5,9 +5,9 @@
 //! events arrive in order, none is repeated or missing, the events of one revision arrive together, and no progress
 //! report goes beyond an undelivered event.
 
-use super::{Event, Kind, Verdict, model_check::ModelCheck};
 use crate::{
-    oracle::{Oracle, Violation},
+    oracle::Oracle,
+    oracles::{Event, Verdict, model_check::ModelCheck},
     outcome::Counter,
     scenario::Scenario,
     store_model::Change,
@@ -15,15 +15,21 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span,
+    Revision,
     client::{WatchEnd, WatchId},
     message::Refusal,
 };
 use iosdb_store::{List, Watch};
 use std::collections::BTreeMap;
 
-/// The longest time that a client takes to consume an answer.
-pub const CONSUME_DELAY_MAX: Span = Span::millis(20);
+/// What happens to a watch of a native client.
+#[derive(Clone, Copy)]
+pub enum WatchEvent<'a> {
+    Began { client: u8, watch: WatchId, request: &'a Bytes, from: Revision },
+    Answered { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
+    Ended { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
+    Cancelled { client: u8, watch: WatchId },
+}
 
 /// A watch of a client.
 #[derive(Clone, Debug)]
@@ -34,28 +40,30 @@ struct SimWatch {
 }
 
 /// The open watches of each client.
-pub struct Watches(Vec<BTreeMap<WatchId, SimWatch>>);
+pub struct WatchCheck(Vec<BTreeMap<WatchId, SimWatch>>);
 
-impl Watches {
+impl WatchCheck {
     pub fn new(scenario: &Scenario) -> Self {
         Self(vec![BTreeMap::new(); scenario.cluster.clients.into()])
     }
 
-    #[inline(always)]
-    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        match event.kind {
-            Kind::ClientRestarted(client) => self.0[usize::from(client)].clear(),
-            Kind::WatchBegan { client, watch, request, from } => {
+    /// Forgets the watches of a client whose process has ended.
+    pub fn forget(&mut self, client: u8) {
+        self.0[usize::from(client)].clear();
+    }
+
+    pub fn observe(&mut self, event: &Event<'_>, watch_event: WatchEvent<'_>) -> Verdict {
+        match watch_event {
+            WatchEvent::Began { client, watch, request, from } => {
                 self.0[usize::from(client)].insert(watch, SimWatch { request: request.clone(), next: from });
             }
-            Kind::WatchCancelled { client, watch } => _ = self.0[usize::from(client)].remove(&watch),
-            Kind::WatchAnswered { client, watch, next, payload } => {
+            WatchEvent::Cancelled { client, watch } => _ = self.0[usize::from(client)].remove(&watch),
+            WatchEvent::Answered { client, watch, next, payload } => {
                 self.check_events(event, client, watch, next, payload)?
             }
-            Kind::WatchEnded { client, watch, why, may_be_denied } => {
+            WatchEvent::Ended { client, watch, why, may_be_denied } => {
                 self.check_end(event, client, watch, why, may_be_denied)?
             }
-            _ => {}
         }
         Ok(())
     }
@@ -152,7 +160,10 @@ fn matching_changes<'m>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
+    use crate::oracles::{
+        Kind,
+        fixture::{Fixture, violated},
+    };
     use iosdb_core::{Index, LeaseId};
     use iosdb_store::{Event, Keys, Metadata, Operation, Pair, encode_list};
 
@@ -171,16 +182,16 @@ mod tests {
     const EVENTS: [Event<'_>; 4] = [put(2, b"a"), put(3, b"b"), put(3, b"c"), put(4, b"d")];
 
     /// A store in which `EVENTS` happened and revision 2 is compacted. The first client has a watch from revision 2.
-    fn with_watch() -> (Fixture, Watches, WatchId) {
+    fn with_watch() -> (Fixture, WatchCheck, WatchId) {
         let mut fixture = Fixture::new("");
         let [a, b, c, d] = EVENTS.map(|event| Operation::put(event.pair.key, event.pair.value));
         for request in [&[a][..], &[b, c], &[d], &[Operation::Compact { revision: Revision(3) }]] {
             fixture.model.model.write(Index(1), 0, &encode_list(request));
         }
         let (watch, request) = (WatchId(100), Watch::new(Keys::ALL).to_bytes());
-        let mut watches = Watches::new(&fixture.scenario);
-        let began = Kind::WatchBegan { client: 0, watch, request: &request, from: Revision(2) };
-        watches.observe(&fixture.event(began)).unwrap();
+        let mut watches = WatchCheck::new(&fixture.scenario);
+        let began = WatchEvent::Began { client: 0, watch, request: &request, from: Revision(2) };
+        watches.observe(&fixture.event(Kind::Workload), began).unwrap();
         (fixture, watches, watch)
     }
 
@@ -191,7 +202,7 @@ mod tests {
         let (fixture, mut watches, watch) = with_watch();
         violated(answers.iter().try_for_each(|(events, next)| {
             let (next, payload) = (Revision(*next), &encode_list(events).into());
-            watches.observe(&fixture.event(Kind::WatchAnswered { client: 0, watch, next, payload }))
+            watches.observe(&fixture.event(Kind::Workload), WatchEvent::Answered { client: 0, watch, next, payload })
         }))
     }
 
@@ -219,8 +230,8 @@ mod tests {
         for (oldest, expected) in [(3, None), (2, Some(Oracle::Watch)), (4, Some(Oracle::Watch))] {
             let (fixture, mut watches, watch) = with_watch();
             let why = &WatchEnd::Refused(Refusal::Compacted { oldest: Revision(oldest) });
-            let ended = Kind::WatchEnded { client: 0, watch, why, may_be_denied: false };
-            assert_eq!(violated(watches.observe(&fixture.event(ended))), expected);
+            let ended = WatchEvent::Ended { client: 0, watch, why, may_be_denied: false };
+            assert_eq!(violated(watches.observe(&fixture.event(Kind::Workload), ended)), expected);
         }
     }
 }

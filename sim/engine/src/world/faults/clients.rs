@@ -9,7 +9,7 @@ use crate::{
         ClientId, Endpoint,
         faults::{CloseClient, CrashClient, Disconnect, PauseClient},
     },
-    world::{World, trace_event::TraceEvent},
+    world::{World, trace_event::TraceEvent, workload::WorldEvent},
 };
 use iosdb_core::client::ClientInput;
 
@@ -65,7 +65,7 @@ impl Fault for CloseClient {
         }
         client.close_deadline = Some(deadline);
         world.outcome.counters.count(Counter::ClientCloses);
-        world.end_claims(client_id);
+        world.notify(WorldEvent::ClientCloses(client_id));
         world.emit(Kind::ClientDisturbed { client: client_id, until: deadline });
         world.step_client(client_id, ClientInput::Close { deadline });
         true
@@ -89,7 +89,8 @@ impl World {
         let is_native =
             |position: &usize| !self.workloads.iter().any(|workload| workload.awaits_operation(self, *position));
         let has_native_requests = || client.pending.iter().any(is_native);
-        if is_closed && !has_native_requests() && client.watches.is_empty() {
+        let has_watch = || self.workloads.iter().any(|workload| workload.has_open_watch(self, client_id));
+        if is_closed && !has_native_requests() && !has_watch() {
             self.crash_client(client_id);
         } else if is_closed {
             self.report_violation(Oracle::Liveness, format!("c{client_id} is closed before its requests have ended"));

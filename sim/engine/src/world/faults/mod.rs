@@ -22,13 +22,14 @@ pub(super) use replacement::NewDisk;
 
 use super::{
     Phase, World,
+    client::Origin,
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
 };
 use crate::{
     oracles::Kind,
     outcome::Counter,
-    scenario::{Action, Target},
+    scenario::{Action, Command, CommandKind, Target},
 };
 use iosdb_core::NodeId;
 use std::fmt;
@@ -209,12 +210,16 @@ impl World {
         }
         match action {
             Action::Client { .. } | Action::Lock { .. } if self.subject.is_some() => false,
-            Action::Client { client, command, .. } => self.submit_command(line, client, command),
+            Action::Client { client, command: Command { kind: CommandKind::Recorded(operation), .. }, .. } => {
+                self.await_operation(Some(line), client);
+                self.submit_operation(client, operation, Origin::Plan);
+                true
+            }
+            Action::Client { .. } | Action::Lock { .. } => self.run_line_in_workload(line, &action),
             Action::Call { client, call, .. } => {
                 self.submit_call(line, client, &call);
                 true
             }
-            Action::Lock { client, request, .. } => self.request_lock(line, client, &request),
             Action::Wait(_) | Action::ExpectLeader(_) => true,
             _ => self.begin_fault(&action, Occurrence { line, target: target.map(|node| (node, 0)), nth: 0 }),
         }

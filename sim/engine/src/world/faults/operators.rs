@@ -7,7 +7,7 @@ use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::faults::Inspect,
-    world::{World, client::OperationRecord, client_driver::OPERATOR},
+    world::{World, client::OperationRecord, client_driver::OPERATOR, workload::WorldEvent},
 };
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
@@ -32,7 +32,7 @@ impl Fault for Inspect {
         for request in inspection_requests().into_iter().chain(world.duplicate_writes()) {
             world.send_operator_request(occurrence.node(), request);
         }
-        world.begin_backup(occurrence.node());
+        world.notify(WorldEvent::Inspected(occurrence.node()));
         true
     }
 }
@@ -60,7 +60,7 @@ fn inspection_requests() -> Vec<ClientRequest> {
 impl World {
     /// Sends an operator's request to a member. The operator ignores the answer, but the oracles still check that
     /// answer.
-    pub(in crate::world) fn send_operator_request(&mut self, node: NodeId, request: ClientRequest) {
+    pub fn send_operator_request(&mut self, node: NodeId, request: ClientRequest) {
         // A plan line triggered by an earlier request may have stopped the process.
         if !self.processes[usize::from(node.0)].is_running() {
             return;
@@ -89,7 +89,7 @@ impl World {
                 _ => return,
             },
             ClientResponse::Snapshot { .. } | ClientResponse::SnapshotBlock { .. } => {
-                return self.on_backup_response(node, response);
+                return self.notify(WorldEvent::SnapshotResponse { id: node, response });
             }
             _ => return,
         };

@@ -203,7 +203,7 @@ impl World {
     }
 
     /// How long a line waits for its request.
-    pub(super) fn time_limit(&self, line: Option<usize>) -> Span {
+    pub fn time_limit(&self, line: Option<usize>) -> Span {
         let Some(line) = line else {
             return self.timeouts(ELECTION_TIMEOUTS) + self.scenario.cluster.lease.map_or(Span::ZERO, |it| it.duration);
         };
@@ -303,7 +303,9 @@ impl World {
         match awaited {
             Awaited::Turn { needs_leader } => !needs_leader || leader.is_some(),
             Awaited::Deadline | Awaited::Watch => false,
-            Awaited::CaughtUp(client) => self.lagging_watchers().all(|other| other != *client),
+            Awaited::CaughtUp(client) => {
+                !self.workloads.iter().any(|workload| workload.has_lagging_watch(self, *client))
+            }
             Awaited::Leader(leaders) => leaders.holds(leader, self.script.earlier_leader),
             Awaited::Operation { outcome, .. } => outcome.is_some(),
         }
@@ -343,7 +345,8 @@ impl World {
     }
 
     fn conclude_watch(&mut self, line: usize) {
-        let (action, observed) = (self.scenario.plan[line].action.clone(), self.commands.watched(line));
+        let action = self.scenario.plan[line].action.clone();
+        let observed = self.workloads.iter().find_map(|workload| workload.watched(self, line));
         let holds = action.expectation().is_none_or(|it| it.result.holds(observed.as_ref()));
         let fact = match observed {
             None => "the watch has not begun".into(),

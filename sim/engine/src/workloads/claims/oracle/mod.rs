@@ -11,15 +11,15 @@
 //!
 //! What holders believe is checked only if the clocks are steady. Fencing must work with any clocks.
 
-use super::{Event, Kind, Verdict};
 use crate::{
     coverage::sometimes,
-    oracle::{Oracle, Violation},
+    oracle::Oracle,
+    oracles::{Event, Kind, Verdict},
     outcome::Counter,
     scenario::ClaimKind,
 };
 use bytes::Bytes;
-use iosdb_core::{Revision, Span};
+use iosdb_core::Revision;
 use iosdb_store::{
     Event as Change,
     recipes::{End, Fence, Holding, Leader},
@@ -30,13 +30,28 @@ use std::collections::BTreeMap;
 pub const CLAIM_NAME: &str = "lock";
 /// The key prefix of the queue of claims.
 pub const QUEUE_PREFIX: &[u8] = b"lock/";
-/// The longest time to live of a claim's lease.
-pub const LEASE_MAX: Span = Span::millis(1500);
 /// The key that holders write.
 pub const GUARDED_KEY: &[u8] = b"guarded";
 
 /// The rate error of members' clocks that recipes tolerate beside that of their own, in parts per million.
 const SKEW_PPM_MAX: i32 = 500;
+
+/// What a client's recipes report.
+#[derive(Clone, Copy)]
+#[rustfmt::skip]
+pub enum ClaimEvent<'a> {
+    /// `holding.until` is in simulated time.
+    Held { client: u8, holding: &'a Holding },
+    /// `is_refused`: the recipe has just met a denial, an alarm or a limit. `rights` and `model` check those.
+    Ended { client: u8, end: &'a End, is_refused: bool },
+    /// The client knows that it holds nothing, or has died.
+    Dropped(u8),
+    /// The store has answered the revocation of the claim's lease.
+    Released { client: u8, fence: &'a Fence },
+    ObserverBegan(u8),
+    ObserverEnded(u8),
+    LeaderObserved { client: u8, leader: Option<&'a Leader> },
+}
 
 /// The claims as clients see them, and as the store has executed them.
 #[derive(Debug)]
@@ -121,22 +136,27 @@ impl ClaimLog {
         replaced
     }
 
-    #[inline(always)]
-    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+    pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
             // The plan may use the same keys for something else.
-            Kind::Changed(change) if event.scenario.planned_keys().any(|key| key == change.pair.key) => {}
-            Kind::Changed(change) => self.check_claim_change(event, change)?,
-            Kind::ClaimHeld { client, holding } => self.check_holder(event, client, holding)?,
-            Kind::ClaimDropped(client) => _ = self.holders.remove(&client),
-            Kind::ClaimReleased { client, fence } => self.check_released(event, client, fence)?,
-            Kind::RecipeEnded { client, end: End::Failed(why), is_refused: false } => {
+            Kind::Changed(change) if event.scenario.planned_keys().any(|key| key == change.pair.key) => Ok(()),
+            Kind::Changed(change) => self.check_claim_change(event, change),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn observe_client(&mut self, event: &Event<'_>, claim_event: ClaimEvent<'_>) -> Verdict {
+        match claim_event {
+            ClaimEvent::Held { client, holding } => self.check_holder(event, client, holding)?,
+            ClaimEvent::Dropped(client) => _ = self.holders.remove(&client),
+            ClaimEvent::Released { client, fence } => self.check_released(event, client, fence)?,
+            ClaimEvent::Ended { client, end: End::Failed(why), is_refused: false } => {
                 return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {why}"));
             }
-            Kind::ObserverBegan(client) => self.begin_observing(client),
-            Kind::ObserverEnded(client) => _ = self.observers.remove(&client),
-            Kind::LeaderObserved { client, leader } => self.check_observed(event, client, leader)?,
-            _ => {}
+            ClaimEvent::ObserverBegan(client) => self.begin_observing(client),
+            ClaimEvent::ObserverEnded(client) => _ = self.observers.remove(&client),
+            ClaimEvent::LeaderObserved { client, leader } => self.check_observed(event, client, leader)?,
+            ClaimEvent::Ended { .. } => {}
         }
         Ok(())
     }

@@ -30,6 +30,11 @@ struct Run {
 }
 
 impl Run {
+    fn report(&mut self, claim_event: ClaimEvent<'_>) {
+        let verdict = self.claims.observe_client(&self.fixture.event(Kind::Workload), claim_event);
+        self.violated = self.violated.or(violated(verdict));
+    }
+
     fn emit(&mut self, kind: Kind<'_>) {
         self.violated = self.violated.or(violated(self.claims.observe(&self.fixture.event(kind))));
     }
@@ -47,8 +52,8 @@ fn violated_oracle(claim: ClaimKind, events: impl FnOnce(&mut Run)) -> Option<Or
 fn lock_has_one_holder_and_growing_tokens() {
     let two_claims = |until, token| {
         violated_oracle(ClaimKind::Lock, |run| {
-            run.emit(Kind::ClaimHeld { client: 0, holding: &holding(5, until) });
-            run.emit(Kind::ClaimHeld { client: 1, holding: &holding(token, Time::NEVER) });
+            run.report(ClaimEvent::Held { client: 0, holding: &holding(5, until) });
+            run.report(ClaimEvent::Held { client: 1, holding: &holding(token, Time::NEVER) });
         })
     };
     assert_eq!(two_claims(Time::ZERO, 6), None);
@@ -61,7 +66,7 @@ fn semaphore_has_no_more_holders_than_permits() {
     let held_by = |clients: u8| {
         violated_oracle(ClaimKind::Semaphore(2), |run| {
             (0..clients).for_each(|client_id| {
-                run.emit(Kind::ClaimHeld {
+                run.report(ClaimEvent::Held {
                     client: client_id,
                     holding: &holding(9 - u64::from(client_id), Time::NEVER),
                 })
@@ -75,7 +80,7 @@ fn semaphore_has_no_more_holders_than_permits() {
 fn key_exists_until_the_holders_deadline() {
     let deleted = |until| {
         violated_oracle(ClaimKind::Lock, |run| {
-            run.emit(Kind::ClaimHeld { client: 0, holding: &holding(5, until) });
+            run.report(ClaimEvent::Held { client: 0, holding: &holding(5, until) });
             change(run, b"lock/5", 5, None);
         })
     };
@@ -87,7 +92,7 @@ fn key_is_gone_after_an_acknowledged_release() {
     let released = |last_value| {
         violated_oracle(ClaimKind::Lock, |run| {
             [Some(""), last_value].into_iter().for_each(|value| change(run, b"lock/5", 5, value));
-            run.emit(Kind::ClaimReleased { client: 0, fence: &fence(5) });
+            run.report(ClaimEvent::Released { client: 0, fence: &fence(5) });
         })
     };
     assert_eq!((released(None), released(Some(""))), (None, LOCK_VIOLATION));
@@ -109,12 +114,12 @@ fn guarded_writes_and_proclaimed_values_never_decrease() {
 fn observer_reports_real_leaders_in_order() {
     let observed = |tokens: &[u64], is_stale: bool| {
         violated_oracle(ClaimKind::Election, |run| {
-            run.emit(Kind::ObserverBegan(0));
+            run.report(ClaimEvent::ObserverBegan(0));
             for (token, value) in [(5, Some("0")), (6, Some("0")), (7, Some("0")), (5, None)] {
                 change(run, &fence(token).key, token, value);
             }
             for token in tokens {
-                run.emit(Kind::LeaderObserved {
+                run.report(ClaimEvent::LeaderObserved {
                     client: 0,
                     leader: Some(&Leader { fence: fence(*token), value: "0".into() }),
                 });

@@ -1,0 +1,60 @@
+//! The watches of `watch` lines in the plan.
+
+use super::Driver;
+use crate::{
+    scenario::assertion::{Expected, Observed},
+    world::trace_event::TraceEvent,
+};
+use bytes::Bytes;
+use iosdb_core::client::{WatchEnd, WatchId};
+use iosdb_store::{Event, List};
+
+pub(super) struct PlannedWatch {
+    pub line: usize,
+    /// The lines that `ios watch` prints, without their revisions.
+    events: Vec<Vec<u8>>,
+    refusal: Option<String>,
+}
+
+impl PlannedWatch {
+    /// What the watch has received so far.
+    pub fn observed(&self) -> Observed {
+        match &self.refusal {
+            Some(why) => Observed { text: format!("error: {why}").into(), ..Expected::NotDone.into() },
+            None => Observed { text: self.events.join(&b" | "[..]), ..Expected::value(self.events.len()).into() },
+        }
+    }
+}
+
+impl Driver<'_> {
+    /// Returns the request of the line's watch.
+    pub(super) fn begin_planned_watch(&mut self, line: usize, client: u8, id: WatchId) -> Bytes {
+        self.state_mut().planned.insert((client, id), PlannedWatch { line, events: Vec::new(), refusal: None });
+        self.world.scenario.plan[line].action.watch().expect("the line has a watch").clone()
+    }
+
+    /// Returns false if the watch is one of the workload.
+    pub(super) fn on_planned_events(&mut self, client: u8, id: WatchId, payload: &[u8]) -> bool {
+        let Some(watch) = self.state_mut().planned.get_mut(&(client, id)) else { return false };
+        let printed = |Event { pair, deleted, .. }: Event<'_>| match deleted {
+            true => [b"delete ", pair.key].concat(),
+            false => [b"put ", pair.key, b", ", pair.value].concat(),
+        };
+        watch.events.extend(List::new(payload).items().map(printed));
+        for event in List::<Event<'_>>::new(payload).items() {
+            let text = format!("{} @ revision {}", printed(event).escape_ascii(), event.revision);
+            self.world.trace(TraceEvent::Remark(format!("The watch of c{client} prints: {text}.")));
+        }
+        true
+    }
+
+    /// Returns false if the watch is one of the workload.
+    pub(super) fn on_planned_watch_ended(&mut self, client: u8, id: WatchId, why: &WatchEnd) -> bool {
+        let Some(watch) = self.state_mut().planned.get_mut(&(client, id)) else { return false };
+        if let WatchEnd::Refused(refusal) = why {
+            watch.refusal = Some(refusal.to_string());
+            self.world.trace(TraceEvent::Remark(format!("The watch of c{client} ends: {refusal}.")));
+        }
+        true
+    }
+}

@@ -1,0 +1,118 @@
+//! Passes the changes of the store to the oracles, and keeps those of other workloads out of the clients' history.
+
+use super::World;
+use crate::{
+    oracles::{
+        Kind,
+        model_check::WriteKey,
+        view::{OperationRecord, Origin},
+    },
+    scenario::Scenario,
+    store_model::Change,
+};
+use bytes::Bytes;
+use iosdb_checker::history::{self, Answer, LeftOut, Verb};
+use iosdb_core::{Revision, client::ExecutionMode};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A cursor into the model's changes. The changes before the cursor are *recorded*: they have been passed to the check
+/// of claims (locks, leadership and semaphore permits) and to the check of the clients' history.
+#[derive(Debug, Default)]
+pub struct ChangeLog {
+    /// The first revision that is not recorded yet.
+    next: Revision,
+    /// The revision of the last recorded change.
+    latest: Revision,
+    /// The revisions that the clients' history omits. Most belong to *other workloads*: claims, the bank, random
+    /// requests and etcd clients.
+    left_out: LeftOut,
+    /// Whether other workloads write the keys of the history: [`Scenario::has_outside_writes`].
+    pub has_outside_writes: bool,
+    /// All attempts of the writes in the history. Complete only with outside writes.
+    pub attempts: BTreeSet<WriteKey>,
+}
+
+impl ChangeLog {
+    pub fn new(scenario: &Scenario) -> Self {
+        Self { next: Revision(2), has_outside_writes: scenario.has_outside_writes(), ..Self::default() }
+    }
+
+    /// Removes the effects of other workloads from an outcome, because the clients' history omits those workloads.
+    pub fn without_other_workloads(&self, mut outcome: history::Outcome) -> history::Outcome {
+        self.left_out.remove_from(&mut outcome);
+        outcome
+    }
+
+    /// The revision of the last recorded change.
+    pub fn latest(&self) -> Revision {
+        self.latest
+    }
+}
+
+impl World {
+    fn is_history_key(&self, key: &[u8]) -> bool {
+        let is_in_queue = |(name, _)| key.strip_prefix(name).is_some_and(|rest: &[u8]| rest.starts_with(b"/"));
+        let is_of_workload = self.registry().owns_key(key) || self.scenario.planned_locks().any(is_in_queue);
+        !is_of_workload || self.scenario.planned_keys().any(|planned| planned == key)
+    }
+
+    /// Records the changes of the model since the last call.
+    pub(super) fn record_changes(&mut self) {
+        match self.oracles.model.restored_revision {
+            None if self.scenario.cluster.restored => return,
+            Some(first) if self.change_log.next <= first => {
+                self.change_log.next = first.next();
+                for change in self.oracles.model.model.changes_in(Revision(0), first).to_vec() {
+                    self.emit(Kind::Changed(&change.event()));
+                    self.change_log.left_out.add_key(0, change.before.is_some(), !change.deleted);
+                }
+            }
+            _ => {}
+        }
+        while self.change_log.next <= self.oracles.model.model.state().revision {
+            let revision = self.change_log.next;
+            self.change_log.next = revision.next();
+            let change_number = history::store::change_count(revision);
+            let changes = self.oracles.model.model.changes_in(revision, revision.next()).to_vec();
+            if changes.is_empty() {
+                // No change has this revision, because a request made the store skip the revision.
+                self.change_log.left_out.add(change_number, false, false);
+            }
+            let is_in_history = changes.iter().any(|change| self.is_history_key(&change.after.key));
+            let leave_out = if is_in_history { LeftOut::add_key } else { LeftOut::add };
+            // One request may change a key several times, and only its last change decides whether the key exists.
+            let mut exists = BTreeMap::new();
+            for change in &changes {
+                self.change_log.latest = revision;
+                self.emit(Kind::Changed(&change.event()));
+                let key = &change.after.key;
+                if !self.is_history_key(key) {
+                    let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
+                    leave_out(&mut self.change_log.left_out, change_number, existed, !change.deleted);
+                }
+            }
+            let cause = self.oracles.model.executions.iter().find(|it| it.before < revision && it.after == revision);
+            let is_outside = cause.is_none_or(|execution| !self.change_log.attempts.contains(&execution.key));
+            if self.change_log.has_outside_writes && is_in_history && is_outside {
+                self.record_outside_write(revision, &changes);
+            }
+        }
+    }
+
+    /// Adds to the history what another workload has done to its keys. The operation takes no time: nobody has seen the
+    /// revision before its first execution, and everybody who begins later must see it.
+    fn record_outside_write(&mut self, revision: Revision, changes: &[Change]) {
+        let modified = Some(history::store::change_count(revision));
+        let convert = |Change { deleted, after, .. }: &Change| match (deleted, after.key[..].into()) {
+            (true, key) => (Verb::Delete { key }, Answer::Deleted { found: true }),
+            (false, key) => (Verb::Put { key, value: after.value[..].into() }, Answer::Written { modified }),
+        };
+        let (verbs, answers) = changes.iter().filter(|it| self.is_history_key(&it.after.key)).map(convert).unzip();
+        let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });
+        let (now, client, origin) = (self.now().0, self.scenario.cluster.clients, Origin::Outside(revision));
+        let position = self.history.invoke(now, client.into(), verbs);
+        self.history.end(now, position, outcome);
+        let (execution_mode, request) = (ExecutionMode::Write, Bytes::new());
+        self.records.push(OperationRecord { client, number: 0, execution_mode, request, key: None, origin });
+    }
+}
