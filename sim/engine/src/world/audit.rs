@@ -1,17 +1,29 @@
 //! Chooses when members are audited.
 
 use super::{World, client_driver::OPERATOR};
-use crate::{choice::Stream, oracles::Kind};
-use iosdb_core::{ConnectionId, Input, NodeId};
+use crate::{choice::Stream, oracles::Kind, subject::AnyService};
+use iosdb_core::{ConnectionId, Input, NodeId, recover::Recovery};
 
 /// The average number of events between two audits.
 const EVENTS_PER_AUDIT: u64 = 1024;
+
+/// The checks that do not run at every event, and what they need to remember until they are due.
+#[derive(Default)]
+pub(super) struct PendingChecks {
+    /// The next audit of a member is due when the run's event count reaches this number.
+    pub next_audit_event: u64,
+    /// The number of quiet periods of the workload that are over. Leaks are checked at the end of each.
+    pub quiet_periods: u64,
+    /// For `rebuilding.rs`: a recovery from the disks as they were at the end of the safety phase, without sealing
+    /// them first. (No member can start from a sealed disk.)
+    pub unsealed_recovery: Option<Recovery<AnyService>>,
+}
 
 impl World {
     /// Runs the checks that are too costly for every event, if they are due.
     #[inline]
     pub(super) fn audit_if_due(&mut self) {
-        if self.outcome.events >= self.next_audit_event && !self.is_recording_only() {
+        if self.outcome.events >= self.pending_checks.next_audit_event && !self.is_recording_only() {
             self.audit_random_member();
         }
     }
@@ -19,7 +31,7 @@ impl World {
     #[cold]
     fn audit_random_member(&mut self) {
         let (choose, event) = (self.choose, self.outcome.events);
-        self.next_audit_event = event + choose.between(1, 2 * EVENTS_PER_AUDIT, Stream::Audit, &[event]);
+        self.pending_checks.next_audit_event = event + choose.between(1, 2 * EVENTS_PER_AUDIT, Stream::Audit, &[event]);
         self.audit(NodeId(choose.between(0, self.processes.len() as u64 - 1, Stream::Audit, &[event, 1]) as u8));
         self.rebuild_during_faults();
     }

@@ -142,7 +142,7 @@ impl World {
             self.report_violation(Oracle::Durability, text);
         }
         let facts = self.budget.record_durable(id, action);
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_durable(id, &facts);
         }
         let is_record =
@@ -150,9 +150,9 @@ impl World {
         let has_records = facts.iter().any(is_record);
         for fact in facts {
             self.mark_durable(id, &fact);
-            let was_chosen = self.listener.is_some() && self.is_chosen(&fact);
+            let was_chosen = self.is_traced() && self.is_chosen(&fact);
             self.ghost().on_durable(now, id, &fact);
-            if self.listener.is_some() && !was_chosen && self.is_chosen(&fact) {
+            if self.is_traced() && !was_chosen && self.is_chosen(&fact) {
                 self.trace_chosen(&fact);
             }
         }

@@ -81,13 +81,15 @@ impl Calm {
 impl World {
     /// Begins the calm stretch, if the scenario has one that has not begun yet. Returns whether it began.
     pub(super) fn begin_calm(&mut self) -> bool {
-        if !self.scenario.has_calm_stretch || self.calm.stage != Stage::NotBegun {
+        if !self.scenario.has_calm_stretch || self.liveness.calm.stage != Stage::NotBegun {
             return false;
         }
-        (self.settles_at, self.catch_up_index) = (None, None);
+        (self.liveness.settles_at, self.liveness.catch_up_index) = (None, None);
         self.notify(WorldEvent::CalmBegins);
         let is_member = |id: &NodeId| self.ghost.as_ref().is_some_and(|ghost| !ghost.is_removed(*id));
-        if let Some(id) = self.calm.down_member.filter(|id| is_member(id) && self.are_all_running_members_stable()) {
+        if let Some(id) =
+            self.liveness.calm.down_member.filter(|id| is_member(id) && self.are_all_running_members_stable())
+        {
             self.budget.restore_stable_member(id);
             self.start(id);
         }
@@ -101,7 +103,7 @@ impl World {
     fn enter_stage(&mut self, stage: Stage) {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         let longest_stage = if stage == Stage::Over { Span::ZERO } else { self.timeouts(QUIET_TIMEOUTS_MAX) };
-        (self.calm.stage, self.calm.stage_began_at) = (stage, self.now());
+        (self.liveness.calm.stage, self.liveness.calm.stage_began_at) = (stage, self.now());
         self.phase = Phase::Liveness(self.now() + longest_stage + within);
     }
 
@@ -153,8 +155,8 @@ impl World {
 
     /// Takes the next step of the calm stretch, if one is due.
     pub(super) fn advance_calm(&mut self, now: Time) {
-        let elapsed = now.since(self.calm.stage_began_at);
-        match self.calm.stage {
+        let elapsed = now.since(self.liveness.calm.stage_began_at);
+        match self.liveness.calm.stage {
             // Clients and links get one election timeout to settle.
             Stage::CatchUp { fault, index } if elapsed >= self.timeouts(1) => {
                 match self.caught_up_voters(index).and_then(|voters| self.expendable_leader(voters)) {
@@ -176,7 +178,7 @@ impl World {
             Stage::Quiet { operations_begun }
                 if elapsed.times(OPERATIONS_PER_TIMEOUT) >= self.timeouts(operations_begun) =>
             {
-                self.calm.stage = Stage::Quiet { operations_begun: operations_begun + 1 };
+                self.liveness.calm.stage = Stage::Quiet { operations_begun: operations_begun + 1 };
                 self.begin_quiet_operation(operations_begun);
             }
             Stage::NotBegun | Stage::CatchUp { .. } | Stage::Failover { .. } | Stage::Quiet { .. } | Stage::Over => {}
@@ -223,8 +225,8 @@ impl World {
     }
 
     fn reach_milestone(&mut self, milestone: Milestone, next: Option<Milestone>) {
-        let (elapsed, timeout) = (self.now().since(self.calm.stage_began_at), self.timeouts(1));
-        if let Stage::Failover { fault, awaited, .. } = &mut self.calm.stage
+        let (elapsed, timeout) = (self.now().since(self.liveness.calm.stage_began_at), self.timeouts(1));
+        if let Stage::Failover { fault, awaited, .. } = &mut self.liveness.calm.stage
             && *awaited == Some(milestone)
         {
             *awaited = next;

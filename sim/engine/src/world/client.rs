@@ -12,7 +12,7 @@ use iosdb_checker::history::{
 };
 use iosdb_core::{
     Caller, ConnectionId, NodeId, Time,
-    client::{Client, ClientInput, EndpointId, Outcome},
+    client::{Client, ClientInput, ClientOutput, EndpointId, Outcome},
 };
 use iosdb_store::{ExecutionError, WorkLimits};
 
@@ -46,6 +46,8 @@ pub struct SimClient {
     pub pending: Vec<usize>,
     /// The number of operations that the client must still complete in the liveness phase.
     pub final_operations_left: u8,
+    /// The buffer for the outputs of a step. It is empty between steps.
+    pub outputs: Vec<ClientOutput>,
     /// Set at the first random request to a service other than the store.
     pub(crate) actor: Option<Box<dyn crate::subject::Actor>>,
 }

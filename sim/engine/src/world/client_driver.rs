@@ -92,6 +92,7 @@ impl World {
                 operations_generated: 0,
                 pending: Vec::new(),
                 final_operations_left: 0,
+                outputs: Vec::new(),
                 actor: None,
             });
             self.notify(WorldEvent::ClientStarted(client_id));
@@ -184,7 +185,7 @@ impl World {
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && process.incarnation == incarnation {
             if self.connections[connection.0 as usize].is_closed {
-                if self.listener.is_some() {
+                if self.is_traced() {
                     self.trace_loss(&item, Loss::ConnectionClosed);
                 }
                 return;
@@ -203,7 +204,7 @@ impl World {
             let delay = self.network.notification_delay(node.0, client_end, connection.0);
             self.break_connection(connection, delay);
         }
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_loss(&item, why);
         }
     }
@@ -244,7 +245,7 @@ impl World {
     /// machine refuses the connection. There is no response if the machine has no power or the link is blocked.
     fn accept_connection(&mut self, client: (u8, IncarnationNumber), endpoint: usize, attempt: u32, node: NodeId) {
         let client_end = self.scenario.cluster.nodes + client.0;
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Connecting { client: client.0, node });
         }
         let node = self.machine_at(node);
@@ -310,7 +311,7 @@ impl World {
     }
 
     fn deliver_to_client(&mut self, client_id: u8, item: Scheduled) {
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_client_arrival(client_id, &item);
         }
         let client = &mut self.clients[usize::from(client_id)];
@@ -352,7 +353,7 @@ impl World {
                     .and_then(|endpoint_state| endpoint_state.on_connect_result(endpoint, attempt, connection))
                 {
                     Some(input) => {
-                        if self.listener.is_some() {
+                        if self.is_traced() {
                             self.trace_connection(connection);
                         }
                         input
@@ -378,11 +379,11 @@ impl World {
     /// Runs one step of a client and performs its outputs.
     pub fn step_client(&mut self, client_id: u8, input: ClientInput) {
         let now = self.now();
-        let mut outputs = mem::take(&mut self.client_outputs);
+        let mut outputs = mem::take(&mut self.clients[usize::from(client_id)].outputs);
         self.emit(Kind::ClientStepBegins { client: client_id, input: &input });
         self.outcome.marks.record_variant(&input);
         self.outcome.operations += u64::from(matches!(input, ClientInput::Submit { .. }));
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_side_request(client_id, &input);
         }
         self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
@@ -392,14 +393,14 @@ impl World {
         for output in outputs.drain(..) {
             self.perform_for_client(client_id, output);
         }
-        self.client_outputs = outputs;
+        self.clients[usize::from(client_id)].outputs = outputs;
         self.continue_close(client_id, is_closed);
         self.schedule_client_timer(client_id);
     }
 
     /// Counts the end of any operation of a native client.
     fn count_outcome(&mut self, client_id: u8, operation: OperationId, outcome: &Outcome) {
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_side_outcome(client_id, operation, outcome);
         }
         match outcome {
@@ -467,7 +468,7 @@ impl World {
                 );
             }
             ClientOutput::Note(note) => {
-                if self.listener.is_some() {
+                if self.is_traced() {
                     self.trace(TraceEvent::ClientNote { client: client_id, note });
                 }
                 self.count_client_note(&note);
@@ -493,7 +494,7 @@ impl World {
         self.mark_request_limits(&request);
         let Some(request) = self.round_trip(request) else { return };
         let key = request_key(&request);
-        let text = if self.listener.is_some() { request.to_string() } else { String::new() };
+        let text = if self.is_traced() { request.to_string() } else { String::new() };
         self.send_on(connection, key, text, |message_id| Scheduled::Request { connection, message_id, request });
     }
 
@@ -501,7 +502,7 @@ impl World {
     fn close_connection(&mut self, connection: ConnectionId) {
         let subject = Subject { kind: MessageKind::Request, view: None, index: None };
         let key = MessageKey { subject, number: u64::MAX - connection.0 };
-        let text = if self.listener.is_some() { "HungUp".to_string() } else { String::new() };
+        let text = if self.is_traced() { "HungUp".to_string() } else { String::new() };
         self.send_on(connection, key, text, |message_id| Scheduled::ClientClosed { connection, message_id });
     }
 
@@ -529,7 +530,7 @@ impl World {
             // Only a request can be damaged: a close notification has no bytes.
             _ => arrivals.damage = None,
         }
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_sent(message_id, link, subject, arrivals, text);
         }
         // A stream never duplicates messages, so there is at most one arrival.
@@ -591,7 +592,7 @@ impl World {
         if self.offer(|workload, world| workload.send_operation(world, position)) {
             return;
         }
-        if self.listener.is_some() {
+        if self.is_traced() {
             let (request, needs_quorum) = (text.to_string(), execution_mode != ExecutionMode::Read(ReadMode::Stale));
             self.trace(TraceEvent::OperationBegan { client: client_id, number, request, origin, needs_quorum });
         }
@@ -653,7 +654,7 @@ impl World {
             Some(subject) => Some(subject_history_outcome(subject, mode, &outcome)),
         };
         let recorded = recorded.map(|outcome| self.change_log.without_other_workloads(outcome));
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_outcome(client_id, number, &outcome, recorded.clone());
         }
         self.emit(Kind::OperationEnded { position, outcome: &outcome, is_readable: recorded.is_some() });
@@ -714,7 +715,7 @@ impl World {
         for position in pending {
             let OperationRecord { number, origin, .. } = self.records[position];
             self.outcome.counters.count(Counter::OutcomeUnknown);
-            if self.listener.is_some() {
+            if self.is_traced() {
                 let (outcome, why) = (history::Outcome::Unknown, Some("the client crashed".to_string()));
                 self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, why });
             }

@@ -32,10 +32,10 @@ impl World {
         let link = self.link_of(&item).expect("a stuck message belongs to a link");
         self.outcome.counters.count(Counter::MessagesStuck);
         self.disturb_receiver(&item);
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_wait(&item);
         }
-        self.clogged_items.push((link, item));
+        self.transit.clogged_items.push((link, item));
     }
 
     /// Marks the item's link as disturbed until now, so that the oracles do not blame the cluster for the delay.
@@ -51,9 +51,9 @@ impl World {
     /// and before newer messages.
     pub(super) fn release_unclogged(&mut self) {
         let now = self.now();
-        for (link, item) in std::mem::take(&mut self.clogged_items) {
+        for (link, item) in std::mem::take(&mut self.transit.clogged_items) {
             if self.network.is_clogged(link.0, link.1) {
-                self.clogged_items.push((link, item));
+                self.transit.clogged_items.push((link, item));
             } else {
                 self.disturb_receiver(&item);
                 self.queue.put(now, Class::Released, item);

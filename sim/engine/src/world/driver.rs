@@ -60,7 +60,7 @@ impl World {
             Scheduled::Processed { node } => self.finish_processing(node.0),
             Scheduled::Link { node, .. } => self.deliver_to_member(node.0, item),
             Scheduled::Turn { node } | Scheduled::Timer { node } => {
-                if self.listener.is_some() {
+                if self.is_traced() {
                     self.trace(TraceEvent::Woken { node, turn: matches!(item, Scheduled::Turn { .. }) });
                 }
                 self.deliver_to_member(node, item);
@@ -139,7 +139,7 @@ impl World {
         if self.is_hello_of_closed_connection(&item) {
             return;
         }
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_arrival(to, &item);
         }
         let process = &mut self.processes[usize::from(to.0)];
@@ -216,7 +216,7 @@ impl World {
         }
         *current = up.then_some(incarnation);
         self.reset_lane(node, peer);
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Link { node, peer, up });
         }
         if up && previous_incarnation.is_some() {
@@ -229,17 +229,17 @@ impl World {
     /// can trigger on it after the step.
     pub fn step_node(&mut self, id: NodeId, mut input: Input, input_event: Option<ProtocolEvent>) {
         self.set_caller(&mut input);
-        if !self.vote_requests.is_empty() && matches!(input, Input::Wake) {
+        if matches!(input, Input::Wake) {
             self.expect_replacements(id);
         }
         let now = self.now();
-        let mut outputs = mem::take(&mut self.outputs);
         let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
         let wall_clock = self.scenario.cluster.wall_clocks.then(|| self.wall_clock(id));
         let process = &mut self.processes[usize::from(id.0)];
         if !process.is_running() {
-            return self.outputs = outputs;
+            return;
         }
+        let mut outputs = mem::take(&mut process.outputs);
         let incarnation = process.incarnation;
         let local_time = process.clock.read(now);
         self.ghost().on_input(now, local_time, id, &input);
@@ -262,7 +262,7 @@ impl World {
         self.emit(Kind::Stepped { id, local_time, unix_ns, outputs: &outputs });
         self.ghost().on_outputs(now, id, &outputs);
         self.record_changes();
-        if self.recorder.is_some() {
+        if self.tracer.recorder.is_some() {
             self.add_step_to_timeline(id);
         }
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
@@ -276,12 +276,12 @@ impl World {
         }
         if outputs_left > 0 {
             self.outcome.counters.count(Counter::CrashesMidStep);
-            if self.listener.is_some() {
+            if self.is_traced() {
                 self.trace(TraceEvent::OutputsDropped { node: id, outputs: outputs_left });
             }
         }
         outputs.clear();
-        self.outputs = outputs;
+        self.processes[usize::from(id.0)].outputs = outputs;
         if self.is_alive(id, incarnation) {
             self.schedule(id);
         }
@@ -306,9 +306,9 @@ impl World {
     #[cold]
     fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
-        if before && self.is_recording {
-            let number = self.moments.len();
-            self.moments.push(Moment { time, number, event: *event });
+        if before && let Some(moments) = &mut self.moments {
+            let number = moments.len();
+            moments.push(Moment { time, number, event: *event });
         }
         let process = &self.processes[usize::from(event.node.0)];
         let incarnation = process.incarnation;
@@ -425,10 +425,10 @@ impl World {
         self.emit(Kind::Routed { from, to, message: &message, arrives_at, is_link_full });
         let subject = key.subject;
         let message_id = self.next_message_id();
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_sent(message_id, (from.0, to.0), subject, arrivals, message.to_string());
         }
-        if self.echoes.contains_key(&(subject.kind, to)) {
+        if self.transit.echoes.contains_key(&(subject.kind, to)) {
             self.echo((from, to), subject.kind, message_id, &message);
         }
         if let Some(bits) = arrivals.damage {
@@ -501,7 +501,7 @@ impl World {
             let leaves_at = self.departure_time((id.0, client), || response_bytes(&response));
             let arrivals = self.send_on_link(leaves_at, (id.0, client), key);
             let message_id = self.next_message_id();
-            if self.listener.is_some() {
+            if self.is_traced() {
                 self.trace_sent(message_id, (id.0, client), subject, arrivals, response.to_string());
             }
             // A stream never duplicates messages, so there is at most one arrival.
@@ -546,7 +546,7 @@ impl World {
             }
         }
         self.emit(Kind::DiskSubmitted { id, latency });
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_disk_submitted(id, incarnation, op, &action);
         }
         let starts_now = self.processes[usize::from(id.0)].disk.submit(op, incarnation, action, latency);
@@ -604,7 +604,7 @@ impl World {
         if let Some((op, latency)) = next {
             self.run_on_disk(id, op, latency);
         }
-        if self.listener.is_some() {
+        if self.is_traced() {
             let node = id;
             self.trace(match error {
                 Some(error) => TraceEvent::SyncFailed { node, incarnation, op, error },
@@ -639,7 +639,7 @@ impl World {
     /// Handles a node that has stopped itself because of a fault.
     fn fence(&mut self, id: NodeId, fault: &Fault) {
         self.outcome.marks.record_variant(fault);
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Fenced { node: id, fault: fault.clone() });
         }
         let restart_after_disk_error = self.processes[usize::from(id.0)].restart_after_disk_error.take();
@@ -703,7 +703,7 @@ impl World {
         if !event.is_none_or(|event| self.trigger(&event, true)) {
             return false;
         }
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::NodeNote { node: id, note: note.clone() });
         }
         self.count_note(note);
@@ -745,7 +745,7 @@ impl World {
 
     /// Whether this node is healed: the liveness phase has ended its faults, and no more are injected into it.
     pub(super) fn is_healed(&self, id: NodeId) -> bool {
-        self.healed_nodes.contains(id)
+        self.liveness.healed_nodes.contains(id)
     }
 }
 

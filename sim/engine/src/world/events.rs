@@ -73,9 +73,9 @@ impl World {
 
     fn report_rest_if_due(&mut self) {
         let workload = &self.scenario.workload;
-        let next_burst = Time((workload.burst + workload.quiet).0 * (self.quiet_periods + 1));
+        let next_burst = Time((workload.burst + workload.quiet).0 * (self.pending_checks.quiet_periods + 1));
         if workload.has_bursts() && self.now() + self.timeouts(1) >= next_burst {
-            self.quiet_periods += 1;
+            self.pending_checks.quiet_periods += 1;
             for id in self.scenario.cluster.members() {
                 self.emit(Kind::Rested { id, gateway: &self.gateway_sizes(id) });
             }

@@ -17,7 +17,7 @@ impl World {
     /// not encode messages, just returns the message.
     pub(super) fn round_trip<M: Framed + PartialEq + Debug>(&mut self, message: M) -> Option<M> {
         let bits = mix(self.outcome.events);
-        let Some(encoder) = &mut self.encoder else { return Some(message) };
+        let Some(encoder) = &mut self.transit.encoder else { return Some(message) };
         self.outcome.checks.count(Oracle::Encoding);
         let decoded = encoder.encode(&message).and_then(|chunks| read_in_pieces::<M>(&chunks.concat(), bits));
         match decoded {
@@ -43,7 +43,7 @@ impl World {
     /// damage.
     pub(super) fn check_damaged_frame<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
         self.outcome.counters.count(Counter::FramesDamaged);
-        let encoder = self.encoder.get_or_insert_default();
+        let encoder = self.transit.encoder.get_or_insert_default();
         let Ok(chunks) = encoder.encode(message) else { return };
         let mut frame = chunks.concat();
         damage(&mut frame, bits);

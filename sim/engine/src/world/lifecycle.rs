@@ -62,7 +62,7 @@ impl World {
             return false;
         }
         self.outcome.counters.count(if is_power_loss { Counter::CrashesPower } else { Counter::CrashesProcess });
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Crashed { node: id, lost_power: is_power_loss });
         }
         self.stop(id, is_power_loss, restart_after);
@@ -71,7 +71,7 @@ impl World {
 
     /// Handles a node's report that it has shut down.
     pub(super) fn on_shutdown(&mut self, id: NodeId) {
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Stopped { node: id });
         }
         self.notify(WorldEvent::MemberShutDown(id));
@@ -142,7 +142,7 @@ impl World {
             }
         });
         self.processes[usize::from(id.0)].disk = disk;
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::PowerLost { node: id, crash_damage });
         }
         if is_rolled_back {
@@ -178,7 +178,7 @@ impl World {
         }
         let process = &mut self.processes[position];
         process.incarnation += 1;
-        process.starts.push(self.last_message_id);
+        process.starts.push(self.transit.last_message_id);
         process.peer_incarnations.fill(Incarnation::default());
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         if mem::replace(&mut process.is_powered_off, false) {
@@ -205,7 +205,7 @@ impl World {
                     let node = (id, process.incarnation);
                     self.queue.put(now, Class::Ready, Scheduled::DiskBlocked { node, blocked: true });
                 }
-                if self.listener.is_some() {
+                if self.is_traced() {
                     self.trace(TraceEvent::Started { node: id, incarnation: previous.1 + 1 });
                 }
                 let is_expected =
@@ -221,7 +221,7 @@ impl World {
                     recovered.is_none() && (self.budget.may_refuse_to_start(id) || self.is_rolled_back(id));
                 self.emit(Kind::OpenFailed { id, error: &error, is_expected });
                 self.outcome.counters.count(Counter::OpensRefused);
-                if self.listener.is_some() {
+                if self.is_traced() {
                     self.trace(TraceEvent::StartRefused { node: id, why: error.to_string() });
                 }
             }
@@ -301,7 +301,7 @@ impl World {
         self.mark_resume(id);
         self.notify(WorldEvent::MemberResumed(id));
         self.emit(Kind::Slowed(id));
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Resumed { endpoint: Endpoint::Node(id) });
         }
         let process = &mut self.processes[usize::from(id.0)];
@@ -317,7 +317,7 @@ impl World {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
         let was_paused = mem::replace(&mut client.paused, false);
-        if was_paused && self.listener.is_some() {
+        if was_paused && self.is_traced() {
             self.trace(TraceEvent::Resumed { endpoint: Endpoint::Client(client_id) });
         }
         let client = &mut self.clients[usize::from(client_id)];

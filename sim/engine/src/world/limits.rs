@@ -35,7 +35,7 @@ impl World {
         let quarters = self.choose.between(0, 4, Stream::Capacity, &[id.0.into(), process.incarnation.into()]);
         let raise = |bytes: u64, quarters| bytes.saturating_add(bytes / 4 * quarters);
         let capacity = Capacity {
-            quota_bytes: raise(cluster.quota_bytes, if self.new_disks.contains(id) { 4 } else { quarters }),
+            quota_bytes: raise(cluster.quota_bytes, if process.has_joined { 4 } else { quarters }),
             service_bytes: raise(cluster.history_bytes, quarters),
             ..Capacity::UNLIMITED
         };
@@ -52,7 +52,7 @@ impl World {
         let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
         if is_lowered && LOWERED[lowered::position(limit.name())].cost != Cost::Nothing {
             (0..self.scenario.cluster.nodes).for_each(|id| self.emit(Kind::Disturbed(NodeId(id))));
-            self.calm.stop_measuring();
+            self.liveness.calm.stop_measuring();
         }
     }
 

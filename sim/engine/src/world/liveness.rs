@@ -28,7 +28,7 @@
 //! An optional last part of the run may follow, in which faults come one at a time (`calm.rs`).
 
 use super::{
-    Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
+    Phase, World, calm::Calm, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
     trace_event::TraceEvent, workload::WorldEvent,
 };
 use crate::{
@@ -48,6 +48,22 @@ const EVENTS_BASE: u64 = 2_000_000;
 const EVENTS_PER_SECOND: u64 = 1_000_000;
 /// The delay before a client retries a failed operation of this phase.
 const RETRY_DELAY: Span = Span::millis(20);
+
+/// How far the liveness phase has got.
+#[derive(Default)]
+pub struct LivenessState {
+    /// Healed nodes, into which no more faults are injected.
+    pub healed_nodes: NodeSet,
+    /// The highest index that a stable member had executed when the last client finished. All stable members must
+    /// execute up to it.
+    pub catch_up_index: Option<Index>,
+    /// Whether a member has begun a new snapshot in the liveness phase because its log was full. A transfer of the old
+    /// snapshot then has to start over, so lagging members are not required to catch up.
+    pub has_forced_snapshot: bool,
+    /// Set while clients are silent: the time by which everything still in flight must have finished.
+    pub settles_at: Option<Time>,
+    pub(crate) calm: Calm,
+}
 
 impl World {
     /// Handles the end of the time allowed for a phase. Returns false if the run has ended.
@@ -100,7 +116,8 @@ impl World {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
         let within = self.workloads.iter().fold(within, |sum, workload| sum + workload.recovery_time(self));
-        (self.phase, self.settles_at, self.catch_up_index) = (Phase::Liveness(self.now() + within), None, None);
+        (self.phase, self.liveness.settles_at, self.liveness.catch_up_index) =
+            (Phase::Liveness(self.now() + within), None, None);
         self.emit(Kind::WorkBegan(&self.progress()));
         self.notify(WorldEvent::WorkMustEnd);
         self.notify(WorldEvent::SilenceEnded);
@@ -142,10 +159,10 @@ impl World {
     }
 
     pub(super) fn heal_nodes(&mut self, nodes: NodeSet) {
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Healed { nodes });
         }
-        self.healed_nodes = nodes;
+        self.liveness.healed_nodes = nodes;
         self.network.heal_permanently(nodes);
         self.release_unclogged();
         for id in nodes.iter() {
@@ -174,7 +191,7 @@ impl World {
     fn restore_links(&mut self, id: NodeId) {
         let now = self.now();
         let incarnation = self.processes[usize::from(id.0)].incarnation;
-        for peer in self.healed_nodes.without(id).iter() {
+        for peer in self.liveness.healed_nodes.without(id).iter() {
             let peer_incarnation = self.processes[usize::from(peer.0)].incarnation;
             let at = now + self.network.notification_delay(peer.0, id.0, u64::from(incarnation) << 1);
             self.queue.put(
@@ -227,7 +244,7 @@ impl World {
     /// Whether all watches have received their events, and all claims have ended. Once clients have fallen silent, this
     /// is no longer checked: silent clients accept no events, and a late copy of a request may still change the store.
     fn are_workloads_done(&self) -> bool {
-        self.settles_at.is_some() || self.unfinished_work().next().is_none()
+        self.liveness.settles_at.is_some() || self.unfinished_work().next().is_none()
     }
 
     /// A description from each workload that has not finished.
@@ -239,7 +256,7 @@ impl World {
     /// clients' last message.
     fn has_converged(&mut self) -> bool {
         let now = self.now();
-        let settles_at = match self.settles_at {
+        let settles_at = match self.liveness.settles_at {
             Some(settles_at) => settles_at,
             None => self.silence_clients(),
         };
@@ -255,14 +272,14 @@ impl World {
     fn silence_clients(&mut self) -> Time {
         self.pause_all_clients();
         let settles_at = self.now() + self.scenario.cluster.options.election_timeout;
-        self.settles_at = Some(settles_at);
+        self.liveness.settles_at = Some(settles_at);
         settles_at
     }
 
     fn has_caught_up(&mut self) -> bool {
         let furthest = self.stable_applied_indexes().max().unwrap_or(Index::ZERO);
-        let catch_up_index = *self.catch_up_index.get_or_insert(furthest);
-        self.has_forced_snapshot
+        let catch_up_index = *self.liveness.catch_up_index.get_or_insert(furthest);
+        self.liveness.has_forced_snapshot
             || self.leader_may_be_cut_off()
             || self.stable_applied_indexes().all(|index| index >= catch_up_index)
     }
@@ -274,7 +291,7 @@ impl World {
         if let (Note::SnapshotBegun { .. }, Phase::Liveness(_)) = (note, self.phase)
             && let Some(node) = &self.processes[usize::from(id.0)].node
         {
-            self.has_forced_snapshot |= is_log_full(node);
+            self.liveness.has_forced_snapshot |= is_log_full(node);
         }
     }
 
@@ -307,7 +324,7 @@ impl World {
         Progress {
             at: self.now(),
             messages_sent: self.outcome.sent.total(),
-            clogged_messages: self.clogged_items.len() as u64,
+            clogged_messages: self.transit.clogged_items.len() as u64,
             operations_ended: (self.records.len() - pending) as u64
                 + self.workloads.iter().map(|workload| workload.extra_requests(self)).sum::<u64>(),
             indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),

@@ -26,6 +26,7 @@
 //! | `change_log` | the changes of the store, as the oracles and the history see them |
 //! | [`workload`] | the interface to the [store's workloads](crate::workloads), and to those of other crates |
 //! | `subject` | clients of a service other than the store |
+//! | `transit` | the ids of messages, and those that are held back or copied |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
 //! | [`trace_event`], `trace`, [`timeline`] | the trace of a run, and the states of its members |
@@ -85,6 +86,7 @@ mod subject;
 pub mod timeline;
 mod trace;
 pub mod trace_event;
+mod transit;
 mod wall_clocks;
 pub mod workload;
 
@@ -95,18 +97,16 @@ use crate::{
     oracles::{Kind, Oracles, Tally, ghost::Ghost},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Expect, Order, Refinement, Scenario},
-    subject::{AnyService, ServiceUnderTest},
+    subject::ServiceUnderTest,
 };
-use calm::Calm;
+use audit::PendingChecks;
 use change_log::ChangeLog;
 use client::{OperationRecord, SimClient, SimConnection};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
-use iosdb_core::{
-    Addresses, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput, recover::Recovery,
-    wire::Encoder,
-};
+use iosdb_core::{Addresses, NodeConfig, NodeId, Span, Time, wire::Encoder};
+use liveness::LivenessState;
 use network::Network;
 use plan::{Plan, ProtocolEvent};
 use process::Process;
@@ -118,7 +118,9 @@ use std::{
     rc::Rc,
     sync::Arc,
 };
-use trace_event::{Listener, MessageId, TraceEvent};
+use trace::Tracer;
+use trace_event::TraceEvent;
+use transit::Transit;
 use workload::{Registry, Workloads};
 
 #[cfg(test)]
@@ -137,21 +139,10 @@ pub struct World {
     pub scenario: Scenario,
     pub choose: Chooser,
     pub phase: Phase,
-    /// Healed nodes, into which no more faults are injected.
-    healed_nodes: NodeSet,
-    /// The highest index that a stable member had executed when the last client finished. All stable members must
-    /// execute up to it.
-    catch_up_index: Option<Index>,
-    /// Whether a member has begun a new snapshot in the liveness phase because its log was full. A transfer of the old
-    /// snapshot then has to start over, so lagging members are not required to catch up.
-    pub(crate) has_forced_snapshot: bool,
-    /// Set while clients are silent: the time by which everything still in flight must have finished.
-    pub settles_at: Option<Time>,
+    pub liveness: LivenessState,
     pub queue: EventQueue<Scheduled>,
     pub network: Network,
-    /// Items held on clogged links, in order of arrival.
-    clogged_items: Vec<((u8, u8), Scheduled)>,
-    echoes: faults::echoes::Echoes,
+    transit: Transit,
     plan: Plan,
     script: script::Script,
     /// The first violation of an unsafe run that no client has seen. The run goes on, to show the harm.
@@ -160,46 +151,22 @@ pub struct World {
     pub clients: Vec<SimClient>,
     pub connections: Vec<SimConnection>,
     pub budget: FaultBudget,
-    pub(crate) calm: Calm,
     resources: Resources,
     pub oracles: Oracles,
+    pending_checks: PendingChecks,
     tally: RefCell<Tally>,
     ghost: Option<Ghost>,
     pub history: History,
     pub records: Vec<OperationRecord>,
     pub change_log: ChangeLog,
-    /// The members that have joined with a new disk.
-    new_disks: NodeSet,
-    /// Those of them that have asked for a vote.
-    vote_requests: NodeSet,
     workloads: Workloads,
     fleet: fleet::Fleet,
-    /// The next audit of a member is due when the run's event count reaches this number.
-    next_audit_event: u64,
-    /// The number of quiet periods of the workload that are over.
-    quiet_periods: u64,
-    /// For `rebuilding.rs`: a recovery from the disks as they were at the end of the safety phase, without sealing
-    /// them first. (No member can start from a sealed disk.)
-    unsealed_recovery: Option<Recovery<AnyService>>,
     pub outcome: Outcome,
     /// The configuration that every node opens with. Only the node id differs.
     pub config: Option<NodeConfig>,
-    outputs: Vec<Output>,
-    client_outputs: Vec<ClientOutput>,
-    /// Present in runs that encode messages.
-    encoder: Option<Encoder>,
-    /// The id given to the latest message.
-    last_message_id: MessageId,
-    /// Present in runs that are traced.
-    pub listener: Option<Listener>,
-    side_operations: trace::SideOperations,
-    /// In runs that are traced: the members whose time of day is far off without a line of the plan.
-    stray_clocks: NodeSet,
-    /// Present in runs that are drawn.
-    recorder: Option<Box<timeline::Recorder>>,
-    /// Whether protocol events are recorded in `moments`.
-    is_recording: bool,
-    moments: Vec<Moment>,
+    /// Present in runs that record their protocol events.
+    moments: Option<Vec<Moment>>,
+    tracer: Tracer,
 }
 
 /// A protocol event that occurred in a run and could serve as the trigger of a plan line.
@@ -242,10 +209,11 @@ impl World {
     ) -> (L, Outcome) {
         let shared = Rc::new(RefCell::new(listener));
         let shared_with_callback = Rc::clone(&shared);
-        self.listener =
+        self.tracer.listener =
             Some(Box::new(move |time, event| on_event(&mut shared_with_callback.borrow_mut(), time, event)));
         let outcome = run_catching_panics(&mut |scenario| self.run(scenario), scenario);
-        (self.listener, self.side_operations, self.stray_clocks) = Default::default();
+        // The caller takes the recorder, if there is one.
+        self.tracer = Tracer::with_recorder(self.tracer.recorder.take());
         (Rc::into_inner(shared).expect("the listener has no other owner").into_inner(), outcome)
     }
 
@@ -274,7 +242,7 @@ impl World {
         let mut outcome = self.finish();
         if scenario.expect == Expect::Violation(Oracle::Determinism)
             && outcome.violation.is_none()
-            && !self.is_recording
+            && !self.is_recording_only()
         {
             outcome.violation = self.check_determinism(scenario);
         }
@@ -283,10 +251,9 @@ impl World {
 
     /// The protocol events of the safety phase of a run, up to its violation if there is one.
     pub fn moments(&mut self, scenario: &Scenario) -> Vec<Moment> {
-        self.is_recording = true;
+        self.moments = Some(Vec::new());
         run_catching_panics(&mut |scenario| self.run(scenario), scenario);
-        self.is_recording = false;
-        std::mem::take(&mut self.moments)
+        self.moments.take().unwrap_or_default()
     }
 
     /// The client history of the last run.
@@ -304,28 +271,21 @@ impl World {
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
-        self.healed_nodes = NodeSet::EMPTY;
-        (self.catch_up_index, self.has_forced_snapshot) = (None, false);
-        (self.settles_at, self.unseen_violation) = (None, None);
+        self.liveness = LivenessState::default();
+        self.unseen_violation = None;
         self.queue.clear();
         self.network.reset(scenario);
-        self.clogged_items.clear();
-        self.echoes.clear();
-        self.plan.reset(&scenario.plan, self.is_recording);
+        self.transit = Transit::default();
+        self.plan.reset(&scenario.plan, self.is_recording_only());
         self.clients.clear();
         self.connections.clear();
         self.history = History::new();
         (self.oracles, self.tally) = (Oracles::new(&self.scenario, self.subject.clone()), RefCell::default());
-        (self.resources, self.calm) = (Resources::new(scenario), Calm::default());
+        self.resources = Resources::new(scenario);
         self.records.clear();
         self.change_log = ChangeLog::new(&self.scenario);
-        (self.new_disks, self.vote_requests) = Default::default();
         self.workloads.reset(&self.scenario);
-        (self.next_audit_event, self.quiet_periods) = Default::default();
-        self.unsealed_recovery = None;
-        self.last_message_id = MessageId::default();
-        self.outputs.clear();
-        self.client_outputs.clear();
+        self.pending_checks = PendingChecks::default();
         let nodes = usize::from(scenario.cluster.nodes);
         self.processes.truncate(nodes);
         self.processes.iter_mut().for_each(|process| process.reset(nodes));
@@ -341,7 +301,7 @@ impl World {
         self.outcome.marks.record_settings(scenario);
         let damages_frames = scenario.network.damage > 0 || scenario.client_network.damage > 0;
         let encodes = damages_frames || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
-        self.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
+        self.transit.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
     }
 
     /// Formats the disks and schedules everything that is known beforehand.
@@ -382,7 +342,7 @@ impl World {
         self.create_clients();
         self.for_each_workload(|workload, world| workload.start(world));
         self.begin_script();
-        if self.listener.is_some() && self.scenario.order != Order::Independent {
+        if self.is_traced() && self.scenario.order != Order::Independent {
             self.trace_priorities();
         }
     }
@@ -425,7 +385,7 @@ impl World {
             let phase = self.phase;
             match phase {
                 Phase::Silence(_) if self.is_repaired() => self.end_silence(),
-                Phase::Liveness(_) if !self.calm.is_running() && self.is_liveness_phase_done() => {
+                Phase::Liveness(_) if !self.liveness.calm.is_running() && self.is_liveness_phase_done() => {
                     self.emit(Kind::WorkDone(&self.progress()));
                     if !self.begin_calm() {
                         break;
@@ -438,7 +398,7 @@ impl World {
 
     /// Whether the run serves only to record the events of its safety phase. If so, its outcome does not matter.
     fn is_recording_only(&self) -> bool {
-        self.is_recording
+        self.moments.is_some()
     }
 
     pub fn now(&self) -> Time {
@@ -477,7 +437,7 @@ impl World {
     fn finish(&mut self) -> Outcome {
         let mut outcome = std::mem::take(&mut self.outcome);
         outcome.violation = outcome.violation.or(self.unseen_violation.take());
-        if let Some(violation) = outcome.violation.as_ref().filter(|_| self.listener.is_some()) {
+        if let Some(violation) = outcome.violation.as_ref().filter(|_| self.is_traced()) {
             self.trace(TraceEvent::Violated(violation.clone()));
         }
         outcome.end_time = self.now();

@@ -10,7 +10,7 @@ use super::{
     trace_event::MessageId,
 };
 use crate::subject::AnyService;
-use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, ReadDisk, Span, Time, Timer, View};
+use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, Output, ReadDisk, Span, Time, Timer, View};
 
 /// At most this many scheduled events are held back for a paused node; further events are lost. The limit models the
 /// finite buffers of the node's peers and clients.
@@ -74,8 +74,14 @@ pub struct Process {
     pub disk_version: DiskVersion,
     /// Whether the machine is a spare: its disk is not formatted yet, or its member was removed and has stopped.
     pub is_spare: bool,
+    /// Whether the member has ever joined with a new disk.
+    pub has_joined: bool,
+    /// Whether the member has ever asked for the vote of its old disk.
+    pub has_requested_vote: bool,
     pub new_disk: Option<NewDisk>,
     pub live_clone: Option<Box<LiveClone>>,
+    /// The buffer for the outputs of a step. It is empty between steps.
+    pub outputs: Vec<Output>,
 }
 
 /// The effects of faults on a member's machine. Crashes and pauses of the node are not included.
@@ -131,8 +137,11 @@ impl Process {
             copied_in: None,
             disk_version: DiskVersion::Current,
             is_spare: false,
+            has_joined: false,
+            has_requested_vote: false,
             new_disk: None,
             live_clone: None,
+            outputs: Vec::new(),
         }
     }
 

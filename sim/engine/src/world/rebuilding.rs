@@ -55,7 +55,7 @@ impl World {
         if self.checks_rebuild() {
             let disks = self.processes.iter().map(|process| (process.id, process.disk.clone())).collect();
             match self.read_disks(disks) {
-                Ok((recovery, _)) => self.unsealed_recovery = Some(recovery),
+                Ok((recovery, _)) => self.pending_checks.unsealed_recovery = Some(recovery),
                 Err(problem) => self.report_violation(Oracle::Recovery, problem.0),
             }
         }
@@ -80,7 +80,7 @@ impl World {
     }
 
     fn check_unsealed_recovery(&mut self) -> AuditResult {
-        let Some(mut recovery) = self.unsealed_recovery.take() else { return Ok(()) };
+        let Some(mut recovery) = self.pending_checks.unsealed_recovery.take() else { return Ok(()) };
         while recovery.execute_next().is_some() {}
         audit::require(recovery.finish().is_err(), "a state is rebuilt from disks that are not sealed")
     }

@@ -23,17 +23,17 @@ impl World {
     /// Pauses all clients. Requests and answers that are in flight still arrive.
     pub(super) fn begin_silence(&mut self) {
         self.pause_all_clients();
-        self.settles_at = Some(self.now() + self.scenario.cluster.options.election_timeout);
+        self.liveness.settles_at = Some(self.now() + self.scenario.cluster.options.election_timeout);
     }
 
     /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because noticing the
     /// repair late does no harm.
     pub(super) fn is_repaired(&mut self) -> bool {
         let now = self.now();
-        if self.settles_at.is_some_and(|settles_at| now < settles_at) {
+        if self.liveness.settles_at.is_some_and(|settles_at| now < settles_at) {
             return false;
         }
-        self.settles_at = Some(now + self.scenario.cluster.options.heartbeat);
+        self.liveness.settles_at = Some(now + self.scenario.cluster.options.heartbeat);
         self.emit(Kind::RepairPolled { stable: self.budget.stable_members(), is_overdue: false });
         self.oracles.repairs.are_done()
     }
@@ -54,7 +54,7 @@ impl World {
         let knows_another =
             |client: &SimClient| client.members.iter().any(|other| *other != node && stable.contains(*other));
         let stays_down = self.clients.iter().all(knows_another) && self.budget.remove_stable_member(node);
-        self.calm.down_member = stays_down.then_some(node);
+        self.liveness.calm.down_member = stays_down.then_some(node);
         self.crash_stable_member(node, is_power_loss, restart_after.filter(|_| !stays_down));
     }
 
@@ -66,7 +66,7 @@ impl World {
 
     pub(super) fn crash_stable_member(&mut self, node: NodeId, power: bool, restart_after: Option<Span>) {
         self.outcome.counters.count(Counter::CrashesAfterRepair);
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Crashed { node, lost_power: power });
         }
         self.stop(node, power, restart_after);

@@ -3,14 +3,15 @@
 //! Faults happen in the *safety phase* of a run. Then the faults of the *stable* members end. These members must repair
 //! themselves in the *silent phase*, which has no client traffic, and must serve clients in the *liveness phase*.
 
-use super::{workload::WorldEvent, *};
+use super::{trace_event::MessageId, workload::WorldEvent, *};
 use crate::{
     choice::mix,
     generator::{Profile, tests::runnable},
     scenario::{Cluster, Liveness, Workload, fields::Record},
 };
 use iosdb_core::{
-    ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, QuorumSpec, Revision, Span,
+    ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, NodeSet, Output, QuorumSpec,
+    Revision, Span,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
 };
@@ -369,7 +370,7 @@ fn detects_stable_members_that_do_not_converge() {
     // All client operations are done, but one stable member has lost its state.
     let mut world = World::default();
     assert_eq!(world.run(&calm()).violation, None);
-    world.settles_at = Some(world.now());
+    world.liveness.settles_at = Some(world.now());
     assert!(world.is_liveness_phase_done());
     lose_member_state(&mut world);
     assert!(!world.is_liveness_phase_done());
@@ -466,7 +467,7 @@ fn detects_failed_encoding_round_trip() {
     // A message that lists 2^20 disks is too large for a frame.
     for (disks, expected) in [(3, None), (1 << 20, Some(Oracle::Encoding))] {
         let (mut world, n0) = started_world();
-        world.encoder = Some(Encoder::default());
+        world.transit.encoder = Some(Encoder::default());
         let (nonce, incarnation) = (DiskNonce(u128::MAX), Incarnation(1));
         let bootstrapped = Some((ClusterId(1), vec![nonce; disks]));
         let hello = Hello {
@@ -500,7 +501,7 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
         let payload = bytes::Bytes::from(vec![7; bytes]);
         let connected = || {
             let (mut world, n0) = started_world();
-            world.encoder = Some(Encoder::default());
+            world.transit.encoder = Some(Encoder::default());
             let node = (n0, world.processes[0].incarnation);
             world.connections.push(SimConnection {
                 client: (0, 1),

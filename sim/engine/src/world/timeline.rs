@@ -91,13 +91,13 @@ struct Member {
 impl World {
     /// Calls `listen`, which must trace one run, and returns the timeline of that run too.
     pub fn with_timeline<R>(&mut self, listen: impl FnOnce(&mut World) -> R) -> (R, Timeline) {
-        self.recorder = Some(Box::default());
+        self.tracer.recorder = Some(Box::default());
         let result = listen(self);
-        (result, self.recorder.take().expect("a run keeps its recorder").timeline)
+        (result, self.tracer.recorder.take().expect("a run keeps its recorder").timeline)
     }
 
     pub(super) fn add_event_to_timeline(&mut self, event: &TraceEvent) {
-        let (Some(recorder), Some(config)) = (&mut self.recorder, &self.config) else { return };
+        let (Some(recorder), Some(config)) = (&mut self.tracer.recorder, &self.config) else { return };
         recorder.now = self.queue.now();
         let process = |id: &NodeId| &self.processes[usize::from(id.0)];
         match event {
@@ -124,7 +124,7 @@ impl World {
 
     pub(super) fn add_write_to_timeline(&mut self, id: NodeId, action: &DiskAction) {
         let (Some(recorder), DiskAction::Write { file: file @ FileId::Segment(_), writes }) =
-            (&mut self.recorder, action)
+            (&mut self.tracer.recorder, action)
         else {
             return;
         };
@@ -144,7 +144,7 @@ impl World {
 
     #[cold]
     pub(super) fn add_step_to_timeline(&mut self, id: NodeId) {
-        let (Some(recorder), Some(node)) = (&mut self.recorder, &self.processes[usize::from(id.0)].node) else {
+        let (Some(recorder), Some(node)) = (&mut self.tracer.recorder, &self.processes[usize::from(id.0)].node) else {
             return;
         };
         recorder.now = self.queue.now();

@@ -5,7 +5,8 @@ use super::{
     network::{Arrivals, BlockId},
     process::DEFERRED_MAX,
     scheduled::{IncarnationNumber, Scheduled},
-    trace_event::{DiskWork, Loss, MessageId, Origin, TraceEvent},
+    timeline::Recorder,
+    trace_event::{DiskWork, Listener, Loss, MessageId, Origin, TraceEvent},
 };
 use crate::{
     scenario::{CommandKind, Endpoint, check::OPERATIONS_MAX, event::Subject},
@@ -14,7 +15,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_checker::history;
 use iosdb_core::{
-    ConnectionId, DiskAction, NodeId, OpId,
+    ConnectionId, DiskAction, NodeId, NodeSet, OpId,
     client::{ClientInput, ExecutionMode, OperationId, Outcome},
     journal::{Fact, facts},
     message::ReadMode,
@@ -23,23 +24,46 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The number in the trace and the request of each pending native operation that is not in the history, oldest
 /// first. The writes of a claim share one id.
-pub(super) type SideOperations = BTreeMap<(u8, IncarnationNumber, OperationId), VecDeque<(u32, Bytes)>>;
+type SideOperations = BTreeMap<(u8, IncarnationNumber, OperationId), VecDeque<(u32, Bytes)>>;
+
+/// Those who observe a run, and what the trace must remember for them. It has no effect on the run.
+#[derive(Default)]
+pub(super) struct Tracer {
+    /// Present in runs that are traced.
+    pub listener: Option<Listener>,
+    side_operations: SideOperations,
+    /// In runs that are traced: the members whose time of day is far off without a line of the plan.
+    pub stray_clocks: NodeSet,
+    /// Present in runs that are drawn.
+    pub recorder: Option<Box<Recorder>>,
+}
+
+impl Tracer {
+    pub fn with_recorder(recorder: Option<Box<Recorder>>) -> Self {
+        Self { recorder, ..Self::default() }
+    }
+}
 
 impl World {
+    /// Whether the run has a listener. Callers check this before they format the text of a trace event.
+    pub fn is_traced(&self) -> bool {
+        self.tracer.listener.is_some()
+    }
+
     /// Passes an event to the listener, if there is one.
     #[cold]
     pub fn trace(&mut self, event: TraceEvent) {
         let now = self.queue.now();
         self.add_event_to_timeline(&event);
-        if let Some(listener) = &mut self.listener {
+        if let Some(listener) = &mut self.tracer.listener {
             listener(now, &event);
         }
     }
 
     /// An id for the next message. Ids are assigned even in runs without a trace, so that tracing changes nothing.
     pub fn next_message_id(&mut self) -> MessageId {
-        self.last_message_id.0 = self.last_message_id.0.wrapping_add(1);
-        self.last_message_id
+        self.transit.last_message_id.0 = self.transit.last_message_id.0.wrapping_add(1);
+        self.transit.last_message_id
     }
 
     /// Converts an endpoint number of the network to an [`Endpoint`].
@@ -155,7 +179,7 @@ impl World {
     }
 
     fn side_operations(&mut self, client: u8, id: OperationId) -> &mut VecDeque<(u32, Bytes)> {
-        self.side_operations.entry((client, self.clients[usize::from(client)].incarnation, id)).or_default()
+        self.tracer.side_operations.entry((client, self.clients[usize::from(client)].incarnation, id)).or_default()
     }
 
     /// Traces the request of a recipe, a store client or the archiver. Their ids are above all numbers of operations.
@@ -265,7 +289,7 @@ impl World {
     }
 
     pub fn trace_claim(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Claim { client, label, text: text() });
         }
     }

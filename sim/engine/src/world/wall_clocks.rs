@@ -26,7 +26,7 @@ impl World {
         };
         let start = START.0.saturating_add_signed(self.processes[usize::from(id.0)].impairment.date_error_ns);
         let unix_ns = start + self.now().0 + draw(2 * error_max.0, 1) - error_max.0;
-        if self.listener.is_some() && self.scenario.workload.ops > 0 && self.scenario.expect != Expect::Ok {
+        if self.is_traced() && self.scenario.workload.ops > 0 && self.scenario.expect != Expect::Ok {
             self.trace_stray_clock(id, error_max > JITTER);
         }
         unix_ns
@@ -34,8 +34,9 @@ impl World {
 
     /// No line of the scenario shows this fault, so the story of a failure does.
     fn trace_stray_clock(&mut self, id: NodeId, is_off: bool) {
-        if is_off != self.stray_clocks.contains(id) {
-            self.stray_clocks = if is_off { self.stray_clocks.with(id) } else { self.stray_clocks.without(id) };
+        if is_off != self.tracer.stray_clocks.contains(id) {
+            self.tracer.stray_clocks =
+                if is_off { self.tracer.stray_clocks.with(id) } else { self.tracer.stray_clocks.without(id) };
             let change = if is_off { "jumps far off" } else { "jumps back" };
             self.trace(TraceEvent::Remark(format!("+ The time of day on {id}'s machine {change}.")));
         }

@@ -161,8 +161,7 @@ impl Driver<'_> {
         question: Question,
         then: impl Fn(&mut Driver<'_>, Reply<R>) + 'static,
     ) {
-        let text =
-            self.world.listener.is_some().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join("; "));
+        let text = self.world.is_traced().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join("; "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let has_reply = Cell::new(false);
         let on_reply = move |driver: &mut Driver<'_>, context: &Context, reply: Reply<Bytes>, is_valid| {
@@ -176,7 +175,7 @@ impl Driver<'_> {
                 }
                 Err(Failure::Unknown(..)) => {}
             }
-            if driver.world.listener.is_some() {
+            if driver.world.is_traced() {
                 driver.trace_reply(context, is_first, reply.as_ref().map(|reply| brief(reply)));
             }
             if is_valid {
@@ -437,7 +436,7 @@ impl Driver<'_> {
     pub(super) fn report_awaited_calls(&mut self) {
         let (now, mut awaited) = (self.world.now(), Vec::new());
         for (state, client) in
-            self.state().clients.iter().zip(&self.world.clients).filter(|_| self.world.settles_at.is_none())
+            self.state().clients.iter().zip(&self.world.clients).filter(|_| self.world.liveness.settles_at.is_none())
         {
             for call in state.calls.iter().filter(|_| !client.paused && !state.timer.is_due(now)) {
                 let connection = match call.transport {

@@ -126,7 +126,7 @@ impl Driver<'_> {
         let arrivals =
             self.world.send_on_link(leaves_at, link, MessageKey { subject, number: 1 << 62 | connection as u64 });
         let message_id = self.world.next_message_id();
-        if self.world.listener.is_some() {
+        if self.world.is_traced() {
             let text = if bytes.is_empty() { "HungUp".into() } else { format!("Http {} bytes", bytes.len()) };
             self.world.trace_sent(message_id, link, subject, arrivals, text);
         }
@@ -167,7 +167,7 @@ impl Driver<'_> {
             self.wake_etcd_client(client);
             true
         };
-        if self.world.listener.is_some() {
+        if self.world.is_traced() {
             let lost = TraceEvent::Lost { message_id, why: Loss::ConnectionClosed };
             self.world.trace(if is_received { TraceEvent::Delivered { message_id } } else { lost });
         }

@@ -125,7 +125,7 @@ impl Driver<'_> {
             .expect("a gateway's timer is cancelled when the gateway is dropped")
             .timer = Timer::default();
         let process = &self.world.processes[usize::from(id.0)];
-        if process.paused || self.world.settles_at.is_some() || self.state().clients.is_empty() {
+        if process.paused || self.world.liveness.settles_at.is_some() || self.state().clients.is_empty() {
             return;
         }
         let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));

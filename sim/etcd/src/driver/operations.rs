@@ -166,7 +166,7 @@ impl Driver<'_> {
         self.world.outcome.counters.count(counter);
         self.world.emit(Kind::WaitEnded { position, is_done: counter == Counter::Answered });
         let needs_no_retry = counter == Counter::Answered || is_denied;
-        if self.world.listener.is_some() {
+        if self.world.is_traced() {
             self.world.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
         }
         self.world.history.end(self.world.now().0, position, outcome);

@@ -146,7 +146,7 @@ impl Driver<'_> {
     }
 
     fn trace_archiver(&mut self, text: impl FnOnce() -> String) {
-        if self.world.listener.is_some() {
+        if self.world.is_traced() {
             self.world.trace(TraceEvent::Claim { client: CLIENT, label: "archive", text: text() });
         }
     }

@@ -215,8 +215,9 @@ fn unfinished_claims(world: &World) -> Option<&'static str> {
         let store = node.and_then(|node| node.service().store());
         // Exempt a member whose snapshot transfers cannot keep up with the writes. That member has to catch up only
         // after the clients stop.
-        let is_outrun =
-            || world.has_forced_snapshot && world.stable_applied_indexes().max() > node.map(|node| node.applied());
+        let is_outrun = || {
+            world.liveness.has_forced_snapshot && world.stable_applied_indexes().max() > node.map(|node| node.applied())
+        };
         store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()
     };
     if world.scenario.workload.lockers == 0 {
@@ -306,12 +307,12 @@ impl Driver<'_> {
 
     /// Whether lockers begin new claims and hold them for a while.
     fn are_claims_contested(&self) -> bool {
-        self.world.phase == Phase::Safety || self.world.calm.is_running()
+        self.world.phase == Phase::Safety || self.world.liveness.calm.is_running()
     }
 
     /// Whether all claims must now end: the cluster has healed, and no calm stretch is running.
     fn are_claims_ending(&self) -> bool {
-        matches!(self.world.phase, Phase::Liveness(_)) && !self.world.calm.is_running()
+        matches!(self.world.phase, Phase::Liveness(_)) && !self.world.liveness.calm.is_running()
     }
 
     /// Drops the recipes of a client whose process ends.

@@ -19,7 +19,7 @@ impl Fault for PauseClient {
         world.outcome.counters.count(Counter::ClientPauses);
         world.clients[usize::from(client)].paused = true;
         world.on_backpressure_change(client);
-        if world.listener.is_some() {
+        if world.is_traced() {
             world.trace(TraceEvent::Paused { endpoint: Endpoint::Client(client) });
         }
         true
@@ -35,7 +35,7 @@ impl Fault for Disconnect {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let ClientId(client) = self.client;
         world.outcome.counters.count(Counter::ClientDisconnects);
-        if world.listener.is_some() {
+        if world.is_traced() {
             world.trace(TraceEvent::Disconnected { client });
         }
         world.disconnect_client(client, true);
@@ -47,7 +47,7 @@ impl Fault for CrashClient {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let ClientId(client) = self.client;
         world.outcome.counters.count(Counter::ClientCrashes);
-        if world.listener.is_some() {
+        if world.is_traced() {
             world.trace(TraceEvent::ClientCrashed { client });
         }
         world.crash_client(client);

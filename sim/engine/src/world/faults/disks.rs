@@ -33,7 +33,7 @@ impl Fault for SlowDown {
 
 impl World {
     fn set_slowness(&mut self, node: NodeId, what: Component, by: Span) {
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Slowed { node, what, by });
         }
         match what {

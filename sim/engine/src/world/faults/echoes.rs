@@ -46,7 +46,7 @@ const COPIES_MAX: usize = 4;
 
 impl Fault for Echo {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
-        world.processes.iter().for_each(|process| _ = world.echoes.entry((self.kind, process.id)).or_default());
+        world.processes.iter().for_each(|process| _ = world.transit.echoes.entry((self.kind, process.id)).or_default());
         true
     }
 }
@@ -62,7 +62,7 @@ impl World {
         message: &PeerMessage,
     ) {
         let (now, period) = (self.now(), (self.processes[usize::from(to.0)].incarnation, self.ghost().promised(to)));
-        let kept = self.echoes.entry((kind, to)).or_default();
+        let kept = self.transit.echoes.entry((kind, to)).or_default();
         let nth = if kept.period == period { kept.count + 1 } else { 1 };
         (kept.period, kept.count) = (period, nth);
         if !nth.is_power_of_two() || self.phase != Phase::Safety {

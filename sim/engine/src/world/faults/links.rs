@@ -25,7 +25,7 @@ impl World {
         } else {
             return false;
         }
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace_block(block);
         }
         true
@@ -37,7 +37,7 @@ impl World {
         let block = BlockId(occurrence.line);
         let existed = self.network.set_active(block, false);
         if existed || is_last {
-            if self.listener.is_some() {
+            if self.is_traced() {
                 let clogs = self.network.clogs(block);
                 self.trace(if clogs {
                     TraceEvent::ClogEnded { block }
@@ -145,7 +145,7 @@ impl Fault for Clog {
 impl Fault for Heal {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         world.network.heal();
-        if world.listener.is_some() {
+        if world.is_traced() {
             world.trace(TraceEvent::CutEnded { block: None });
         }
         world.release_unclogged();
@@ -157,7 +157,7 @@ impl Fault for Rerank {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         world.network.assign_priorities();
         world.outcome.counters.count(Counter::PrioritiesChanged);
-        if world.listener.is_some() {
+        if world.is_traced() {
             world.trace_priorities();
         }
         true

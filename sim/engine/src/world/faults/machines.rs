@@ -87,7 +87,7 @@ impl Fault for Pause {
         process.paused = true;
         world.emit(Kind::Pauses(occurrence.node()));
         world.outcome.counters.count(Counter::Pauses);
-        if world.listener.is_some() {
+        if world.is_traced() {
             world.trace(TraceEvent::Paused { endpoint: Endpoint::Node(occurrence.node()) });
         }
         true

@@ -91,7 +91,7 @@ impl World {
         let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.incarnation)]);
         let nonce_bits = u128::from(word(0)) << 64 | u128::from(word(1));
         self.budget.record_join(id);
-        self.new_disks.insert(id);
+        self.processes[usize::from(id.0)].has_joined = true;
         let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
         let actions = journal::format_to_join(id, nonce_bits, configuration, bootstrapped)
             .expect("the bootstrap record matches the run's first configuration");

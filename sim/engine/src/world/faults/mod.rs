@@ -141,7 +141,7 @@ impl World {
             return;
         }
         let action = self.scenario.plan[line].action.clone();
-        if self.listener.is_some() {
+        if self.is_traced() {
             let target = action.target().and_then(|target| self.member_meant(&action, target, it));
             self.trace(TraceEvent::PlanAction { line, action: action.clone(), target });
         }
@@ -276,7 +276,7 @@ impl World {
 
     /// If the run is traced, describes the beginning or the end of a member's fault.
     pub(super) fn describe(&mut self, node: NodeId, text: impl FnOnce() -> FaultText) {
-        if self.listener.is_some() {
+        if self.is_traced() {
             self.trace(TraceEvent::Fault { node, text: text() });
         }
     }

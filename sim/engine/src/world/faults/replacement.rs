@@ -67,7 +67,7 @@ impl World {
             Some(NewDisk { has_asked: true, .. }) => {}
             Some(NewDisk { has_asked, .. }) => {
                 *has_asked = true;
-                self.vote_requests.insert(id);
+                process.has_requested_vote = true;
                 self.describe(id, || FaultText {
                     label: "asks for the vote",
                     trace: "asks for the vote of its old disk".into(),
@@ -79,9 +79,14 @@ impl World {
 
     /// Tells the oracles which changes a leader may make by itself when it wakes.
     pub(in crate::world) fn expect_replacements(&mut self, leader: NodeId) {
+        let requesters = self.processes.iter().filter(|process| process.has_requested_vote);
+        let requesters: NodeSet = requesters.map(|process| process.id).collect();
+        if requesters.is_empty() {
+            return;
+        }
         let process = &self.processes[usize::from(leader.0)];
         let Some(roster) = process.leading.and(process.node.as_ref()).map(|node| node.roster()) else { return };
-        for id in self.vote_requests.iter().filter(|id| roster.learners.contains_key(id)) {
+        for id in requesters.iter().filter(|id| roster.learners.contains_key(id)) {
             if let Ok(Some(change)) = roster.edited(&Edit { replace: NodeSet::only(id), ..Edit::default() }) {
                 self.emit(Kind::ChangeRequested(&change));
                 self.ghost().on_change_requested(&change);

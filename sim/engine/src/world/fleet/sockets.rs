@@ -160,7 +160,7 @@ impl World {
         }
         socket.last_arrival = socket.last_arrival.max(now + self.network.notification_delay(from.0, to.0, now.0));
         let (delay, message_id) = (socket.last_arrival.since(now), self.next_message_id());
-        if self.listener.is_some() {
+        if self.is_traced() {
             let handshake = Subject { kind: MessageKind::Hello, view: None, index: None };
             let (subject, text) = match &frame {
                 Frame::Message(message) => (Subject::of(message), message.to_string()),
