@@ -32,8 +32,18 @@ fn diagram_of(text: &str, window: Window) -> Diagram {
 
 #[test]
 fn every_message_is_delivered_lost_or_in_flight() {
-    for seed in 0..8 {
-        let scenario = runnable(Profile::Service, seed);
+    check_messages(Profile::Protocol, 1);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn every_message_is_delivered_lost_or_in_flight_in_many_seeds() {
+    check_messages(Profile::Service, 8);
+}
+
+fn check_messages(profile: Profile, seeds: u64) {
+    for seed in 0..seeds {
+        let scenario = runnable(profile, seed);
         let (counts, outcome) = World::default().listen(&scenario, [0; 3], |counts, _, event| match event {
             TraceEvent::Sent { .. } => counts[0] += 1,
             TraceEvent::Delivered { .. } => counts[1] += 1,

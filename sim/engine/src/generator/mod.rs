@@ -544,10 +544,20 @@ pub(super) mod tests {
 
     #[test]
     fn most_seeds_have_the_shipped_modes() {
-        let shipped = (0..200)
+        check_default_modes(20);
+    }
+
+    #[test]
+    #[ignore = "nightly"]
+    fn most_seeds_have_the_shipped_modes_in_many_seeds() {
+        check_default_modes(200);
+    }
+
+    fn check_default_modes(seeds: u64) {
+        let shipped = (0..seeds)
             .filter(|seed| generate(&Registry::default(), Profile::Mixed, *seed).cluster.has_shipped_modes())
             .count();
-        assert!(shipped > 100, "{shipped} of 200");
+        assert!(2 * shipped as u64 > seeds, "{shipped} of {seeds}");
     }
 
     fn check_generated(seeds: u64) {

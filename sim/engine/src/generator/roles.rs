@@ -124,6 +124,16 @@ mod tests {
 
     #[test]
     fn every_seed_of_sites_has_roles() {
-        assert!((0..300).all(|seed| !generate(&Default::default(), Profile::Sites, seed).cluster.roles.is_empty()));
+        check_sites_have_roles(20);
+    }
+
+    #[test]
+    #[ignore = "nightly"]
+    fn every_seed_of_sites_has_roles_in_many_seeds() {
+        check_sites_have_roles(300);
+    }
+
+    fn check_sites_have_roles(seeds: u64) {
+        assert!((0..seeds).all(|seed| !generate(&Default::default(), Profile::Sites, seed).cluster.roles.is_empty()));
     }
 }

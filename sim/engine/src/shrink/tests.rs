@@ -121,18 +121,29 @@ fn liveness_time_limit_is_not_shrunk() {
 
 #[test]
 fn a_real_run_shrinks_to_a_file_that_fails_in_the_same_way() {
-    // No member can answer within a microsecond.
+    // No member can answer within a microsecond. The shrinker searches no other seeds for a handwritten script.
+    let lines = "expect violation liveness\nworkload ops=4\ncrash n1 for=8ms\nwait 20ms\nliveness within=1us";
+    check_real_run_shrinks(&read(lines), 20_000);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_larger_real_run_shrinks_to_a_file_that_fails_in_the_same_way() {
     let before = read(
         "expect violation liveness\ncluster nodes=5 clients=3\nworkload ops=60\nat 100ms crash n1 process for=80ms\n\
          at 200ms pause leader for=50ms\nat 900ms c0 put a b\nrun 905ms\nliveness within=1us",
     );
+    check_real_run_shrinks(&before, 1_000_000);
+}
+
+fn check_real_run_shrinks(before: &Scenario, budget_events: u64) {
     let mut world = World::default();
-    let shrunk = shrink(&before, 1_000_000, &mut world).unwrap();
+    let shrunk = shrink(before, budget_events, &mut world).unwrap();
     assert!(shrunk.sizes.1.lines <= 7, "{}", shrunk.scenario);
     let reparsed: Scenario = shrunk.scenario.with_story(&shrunk.story("a test")).parse().unwrap();
     assert_eq!(reparsed, shrunk.scenario);
     assert_eq!(world.run(&reparsed).violation, Some(shrunk.violation));
-    let repeated = shrink(&before, 1_000_000, &mut World::default()).unwrap();
+    let repeated = shrink(before, budget_events, &mut World::default()).unwrap();
     assert_eq!(repeated.scenario, reparsed, "shrinking is deterministic");
 }
 

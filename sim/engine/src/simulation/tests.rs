@@ -133,8 +133,8 @@ fn each_bug_is_found_and_shrunk() {
 }
 
 /// Only a sample of the seeds runs twice, so the file itself must ask for the second run.
-#[test]
-fn nondeterminism_is_replayed_explained_and_shrunk_from_its_file_alone() {
+/// A simulation whose client is not deterministic, and the file of a run in which a sweep has noticed that.
+fn nondeterministic_run() -> (Simulation, Scenario) {
     let drawn = std::sync::atomic::AtomicU8::new(0);
     let request = move |_: &mut Random| Request::Write(vec![drawn.fetch_add(1, Ordering::Relaxed)]);
     let simulation = Simulation::new(Adder::default(), request);
@@ -145,9 +145,21 @@ fn nondeterminism_is_replayed_explained_and_shrunk_from_its_file_alone() {
     let campaign = sweep
         .run(&|| simulation.world(), &|| failed.load(Ordering::Relaxed), &|it| failed.store(it, Ordering::Relaxed));
     let file: Scenario = campaign.failures[0].scenario.to_string().parse().unwrap();
+    (simulation, file)
+}
+
+#[test]
+fn nondeterminism_is_replayed_and_explained_from_its_file_alone() {
+    let (simulation, file) = nondeterministic_run();
     assert_eq!(simulation.run(&file).violation.map(|it| it.oracle), Some(Oracle::Determinism));
     let story = simulation.explain(&file);
     assert!(story.contains("VIOLATION of determinism") && story.contains("in one trace"), "{story}");
+}
+
+#[test]
+#[ignore = "nightly"]
+fn nondeterminism_is_shrunk_from_its_file_alone() {
+    let (simulation, file) = nondeterministic_run();
     let shrunk = shrink::shrink(&file, 5000, &mut simulation.world()).unwrap();
     assert!(shrunk.violation.oracle == Oracle::Determinism && shrunk.sizes.1 < shrunk.sizes.0);
 }

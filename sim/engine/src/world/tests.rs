@@ -49,6 +49,16 @@ fn a_scenario_fails_if_its_workload_is_not_registered() {
 
 #[test]
 fn reused_world_is_deterministic() {
+    let text = "workload ops=10 watches=1 lockers=1 random_clients=1 archive=100ms\n\
+                at 200ms crash leader power for=50ms\nrun 400ms";
+    let scenario = text.parse().unwrap();
+    let mut world = World::default();
+    assert_eq!(world.run(&scenario), world.run(&scenario));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn reused_world_is_deterministic_in_many_seeds() {
     let mut world = World::default();
     for seed in 0..6 {
         let scenario = runnable(Profile::Service, seed);
@@ -649,8 +659,18 @@ fn lease_of_paused_leader_expires() {
 
 #[test]
 fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them() {
-    for seed in 0..10 {
-        let scenario = runnable(Profile::Service, seed);
+    check_refinement(Profile::Protocol, 2);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them_in_many_seeds() {
+    check_refinement(Profile::Service, 10);
+}
+
+fn check_refinement(profile: Profile, seeds: u64) {
+    for seed in 0..seeds {
+        let scenario = runnable(profile, seed);
         let checked = run(&format!("{scenario}refinement on\n").parse().unwrap());
         assert_eq!((checked.violation, checked.digest), (None, run(&scenario).digest), "seed {seed}");
         // A disk that is rolled back ends the check early.

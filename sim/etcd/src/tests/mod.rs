@@ -91,6 +91,15 @@ fn the_trace_counts_calls_as_the_summary_does() {
 }
 
 #[test]
+#[ignore = "nightly"]
+fn the_overview_of_a_run_with_etcd_calls_stays_short() {
+    let faults: String = (1..20).map(|second| format!("at {second}s crash all power for=10ms\n")).collect();
+    let workload = "workload ops=60 think=0s..1s lockers=1 etcd_clients=1 etcd_calls=20";
+    let story = narrate(&mut world(), "a test", &parse(&format!("{workload}\n{faults}at 3s crash c0\nrun 20s")), None);
+    assert!(story.text.lines().count() <= 33 && story.untold.is_some(), "{}", story.text);
+}
+
+#[test]
 fn an_assertion_of_the_plan_sees_the_outcome_of_an_etcd_call() {
     let lines = "workload ops=30 watches=1 etcd_clients=1\nc0 delete --prefix k\nc0 put z 1; get z expect \"OK; 1\"";
     let outcome = world().run(&lines.parse().unwrap());

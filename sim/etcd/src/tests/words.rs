@@ -45,7 +45,17 @@ fn a_violation_stays_the_same_while_its_request_shrinks() {
 
 #[test]
 fn a_trace_has_every_operation_and_none_in_the_notation_of_rust() {
-    for seed in 0..4 {
+    check_traces(1);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_trace_has_every_operation_and_none_in_the_notation_of_rust_in_many_seeds() {
+    check_traces(4);
+}
+
+fn check_traces(seeds: u64) {
+    for seed in 0..seeds {
         let text = format!(
             "seed {seed}\ncluster clients=4 restored=on\nrun 2s\nworkload ops=20 lockers=1 random_clients=2 undo=on \
              users=on etcd_clients=2 etcd_calls=30 etcd_watch_requests=10 etcd_lease_calls=20 etcd_rare_calls=30"
