@@ -132,7 +132,9 @@ impl Oracles {
         macro_rules! by_kind {
             ($($kind:ident { $($field:ident),* })*) => {
                 match event.kind {
-                    $(Kind::$kind { $($field),* } => outlined(|| self.pass_on(Kind::$kind { $($field),* }, event, workloads)),)*
+                    $(Kind::$kind { $($field),* } => {
+                        outlined(|| self.pass_on(Kind::$kind { $($field),* }, event, workloads))
+                    })*
                     kind => outlined(|| self.pass_on(kind, event, workloads)),
                 }
             };

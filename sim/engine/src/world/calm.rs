@@ -225,7 +225,8 @@ impl World {
     }
 
     fn reach_milestone(&mut self, milestone: Milestone, next: Option<Milestone>) {
-        let (elapsed, timeout) = (self.now().since(self.liveness.calm.stage_began_at), self.timeouts(1));
+        let elapsed = self.now().since(self.liveness.calm.stage_began_at);
+        let timeout = self.timeouts(1);
         if let Stage::Failover { fault, awaited, .. } = &mut self.liveness.calm.stage
             && *awaited == Some(milestone)
         {

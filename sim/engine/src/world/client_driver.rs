@@ -785,7 +785,8 @@ impl World {
     pub fn begin_unrecorded(&mut self, line: usize, client: u8, text: &dyn ToString, needs_quorum: bool) -> u32 {
         self.await_operation(Some(line), client);
         self.clients[usize::from(client)].operations_begun += 1;
-        let (number, request) = (self.clients[usize::from(client)].operations_begun, text.to_string());
+        let number = self.clients[usize::from(client)].operations_begun;
+        let request = text.to_string();
         self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Plan, needs_quorum });
         number
     }

@@ -42,7 +42,8 @@ impl World {
 
     /// The same for the member's gateway.
     pub fn gateway_limits_of(&self, id: NodeId) -> GatewayLimits {
-        let (mut limits, shipped) = (self.scenario.cluster.gateway_limits, GatewayLimits::default());
+        let mut limits = self.scenario.cluster.gateway_limits;
+        let shipped = GatewayLimits::default();
         let mut coins = self.coins(id, 1);
         mix!(coins, limits, shipped: unread_bytes_max, watch_credit_bytes, fragment_bytes, refresh_batch_max,
             ended_watches_max, work_per_turn, output_bytes_max, calls_max, inbox_bytes_max, reply_bytes_max);

@@ -51,7 +51,8 @@ impl World {
     /// knows its current password.
     fn log_in(&mut self, connection: ConnectionId) -> Caller {
         let client_id = self.connections[connection.0 as usize].client.0;
-        let (name, stranger) = (user_of(client_id), stranger(client_id));
+        let name = user_of(client_id);
+        let stranger = stranger(client_id);
         let user = self.oracles.model.model.state().users.users.get(name);
         let log_in = || match (self.choose.between(0, 15, Stream::Request, &[connection.0]), user) {
             _ if client_id == 0 => certified(client_id),

@@ -197,7 +197,8 @@ impl Driver<'_> {
         self.world.outcome.counters.count(Counter::EtcdCalls);
         self.world.outcome.operations += 1;
         self.etcd_client(client).call_count += 1;
-        let (now, number) = (self.world.now(), self.etcd_client(client).call_count);
+        let now = self.world.now();
+        let number = self.etcd_client(client).call_count;
         let agent = method.position.map(super::operations::agent_of_position);
         let mut headers = Vec::from_iter(agent.as_deref().map(|agent| ("user-agent", agent)));
         let token = self.etcd_client(client).token.clone().filter(|_| method.headers.is_empty());
@@ -247,7 +248,8 @@ impl Driver<'_> {
         mut headers: Vec<(&'static str, &str)>,
         requests: &[Vec<u8>],
     ) -> (usize, Transport) {
-        let (workload, number) = (self.world.scenario.workload.etcd, self.etcd_client(client).call_count);
+        let workload = self.world.scenario.workload.etcd;
+        let number = self.etcd_client(client).call_count;
         let random_bits = self.world.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
         let variant = if workload.varies_encodings { (random_bits >> 32) as usize % 8 } else { 0 };
         if method.is_json || workload.uses_json && random_bits.is_multiple_of(3) && json::serves(method.path) {
@@ -434,7 +436,8 @@ impl Driver<'_> {
 
     /// Tells the oracles of each call that depends on nothing but its gateway.
     pub(super) fn report_awaited_calls(&mut self) {
-        let (now, mut awaited) = (self.world.now(), Vec::new());
+        let now = self.world.now();
+        let mut awaited = Vec::new();
         for (state, client) in
             self.state().clients.iter().zip(&self.world.clients).filter(|_| self.world.liveness.settles_at.is_none())
         {

@@ -176,7 +176,8 @@ impl Driver<'_> {
     /// Returns false if the member's end of the connection is closed.
     fn receive_at_gateway(&mut self, connection: usize, bytes: &[u8]) -> bool {
         let Connection { client, node, member_end, .. } = self.state().connections[connection];
-        let (id, process) = (ConnectionId(connection as u64), &self.world.processes[usize::from(node.0)]);
+        let id = ConnectionId(connection as u64);
+        let process = &self.world.processes[usize::from(node.0)];
         match member_end {
             MemberEnd::Closed => return false,
             MemberEnd::Open => {}

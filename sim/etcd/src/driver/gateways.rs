@@ -78,7 +78,9 @@ impl Driver<'_> {
     pub(super) fn abandon_gateway(&mut self, id: NodeId) -> Vec<Input> {
         let mut inputs = Vec::new();
         if self.state().gateways.contains_key(&id) {
-            let (now, member, count) = (self.local_time(id), self.member_status(id), self.state().connections.len());
+            let now = self.local_time(id);
+            let member = self.member_status(id);
+            let count = self.state().connections.len();
             let gateway = self.gateway(id);
             (0..count as u64).for_each(|connection| gateway.disconnect(ConnectionId(connection)));
             gateway.turn(now, member);

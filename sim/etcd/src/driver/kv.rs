@@ -149,8 +149,9 @@ pub(super) fn equals(key: Bytes, operand: TargetUnion) -> Compare {
 
 impl Driver<'_> {
     pub(super) fn request_generator<'a>(&mut self, client: u8, random: &'a mut Random) -> RequestGenerator<'a> {
-        let (executed, compacted, state) =
-            (executed_revision(self.world), self.state().check.compacted, self.etcd_client(client));
+        let executed = executed_revision(self.world);
+        let compacted = self.state().check.compacted;
+        let state = self.etcd_client(client);
         let (value, lease, unwritten_keys) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
         let group = draw_key_group(&self.world.scenario, KeyGroup::ETCD, random);
         let around_queue = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });

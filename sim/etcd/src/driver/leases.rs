@@ -137,10 +137,8 @@ impl Driver<'_> {
         let has_timeout = random.one_in(if retries { 2 } else { 4 });
         let timeout = if has_timeout { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
         if random.one_in(2) {
-            let (method, request) = (
-                Method { timeout, ..method("/v3lockpb.Lock/Lock") },
-                LockRequest { name: queue_name(&self.world.scenario).into(), lease },
-            );
+            let method = Method { timeout, ..method("/v3lockpb.Lock/Lock") };
+            let request = LockRequest { name: queue_name(&self.world.scenario).into(), lease };
             let then = move |driver: &mut Driver<'_>, reply: Reply<LockResponse>| end(driver, reply.err());
             return self.call_then(client, method, &[request], Question::Lock(lease), then);
         }
@@ -198,8 +196,8 @@ impl Driver<'_> {
         let (question, lease) = (Question::Release(leader.clone()), leader.lease);
         self.etcd_client(client).holder.open_releases += 1;
         let end = move |driver: &mut Driver<'_>, failure: Option<Failure>| {
-            let (retries, holder) =
-                (driver.world.scenario.workload.etcd.retries_leases, &mut driver.etcd_client(client).holder);
+            let retries = driver.world.scenario.workload.etcd.retries_leases;
+            let holder = &mut driver.etcd_client(client).holder;
             holder.open_releases -= u32::from(failure.is_none());
             if retries && holder.open_releases == 0 && holder.lease == lease {
                 (holder.won_key, holder.lock_calls) = (None, 0);

@@ -1,9 +1,8 @@
 //! Performs the logins of etcd clients, if the simulated run has user accounts.
 //!
 //! The first client has the certificate of `root`. Every other client is a *tenant*: a client with restricted rights.
-//! A tenant logs in whenever a call is denied for lack of a valid token, as etcd's Go client does. The
-//! tenant then uses the new token at every member. The requests that a gateway passes to its node are checked like
-//! native requests.
+//! A tenant logs in whenever a call is denied for lack of a valid token, as etcd's Go client does. The tenant then uses
+//! the new token at every member. The requests that a gateway passes to its node are checked like native requests.
 
 use super::{Driver, calls::Method};
 use crate::oracles::{Question, tokens::index_of_token};
@@ -54,7 +53,8 @@ impl Driver<'_> {
 
     /// Logs in with the newest password, or sometimes with a wrong one.
     fn authenticate(&mut self, client: u8) {
-        let (name, is_wrong) = (callers::user_of(client), self.etcd_client(client).unique_number(0).is_multiple_of(7));
+        let name = callers::user_of(client);
+        let is_wrong = self.etcd_client(client).unique_number(0).is_multiple_of(7);
         let user = self.world.oracles.model.model.state().users.users.get(name).filter(|_| !is_wrong);
         let password = user.and_then(|user| user.password.clone());
         let (is_wrong, password) = (password.is_none(), password.unwrap_or_else(|| "wrong".into()));

@@ -63,7 +63,8 @@ impl Driver<'_> {
 
     fn create_watch(&mut self, client: u8, request: WatchCreateRequest) {
         self.report(EtcdEvent::WatchRequested { client, request: request.clone() });
-        let (now, state) = (self.world.now(), self.etcd_client(client));
+        let now = self.world.now();
+        let state = self.etcd_client(client);
         if state.stream(WATCH).is_some() {
             self.send_watch_request(client, RequestUnion::CreateRequest(request));
         } else {

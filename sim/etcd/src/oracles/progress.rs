@@ -134,7 +134,8 @@ impl EtcdCheck {
     /// Whether a failure that any call may have is justified.
     pub(super) fn has_cause(&self, event: &Event<'_>, context: &Context, call: &Call, failure: &Failure) -> bool {
         let (setbacks, began_at) = (self.setbacks.get(&context.node), Some(context.began_at));
-        let (limits, shipped) = (event.scenario.cluster.gateway_limits, GatewayLimits::default());
+        let limits = event.scenario.cluster.gateway_limits;
+        let shipped = GatewayLimits::default();
         let capacity = |it: GatewayLimits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
         let (Failure::Refused(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
         match (reason, &call.question) {

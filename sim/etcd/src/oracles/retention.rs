@@ -32,7 +32,8 @@ impl RetentionCheck {
     }
 
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        let (retention, default) = (event.scenario.cluster.retention, Retention::default());
+        let retention = event.scenario.cluster.retention;
+        let default = Retention::default();
         match event.kind {
             _ if retention.small_bytes == default.small_bytes && retention.time == default.time
                 || retention.store_bytes != default.store_bytes => {}
@@ -65,7 +66,8 @@ mod tests {
 
     #[test]
     fn a_gateway_must_not_compact_a_young_revision() {
-        let (mut fixture, mut oracle) = (Fixture::new("cluster retention_time=1s"), RetentionCheck::default());
+        let mut fixture = Fixture::new("cluster retention_time=1s");
+        let mut oracle = RetentionCheck::default();
         let (revision, pair) = (Revision(2), Pair { key: b"k", value: b"", metadata: Default::default() });
         let change = iosdb_store::Event { revision, pair, deleted: false, previous: None };
         oracle.observe(&fixture.event(Kind::Changed(&change))).unwrap();

@@ -1,8 +1,8 @@
 //! The driver of the real [`Follower`], which keeps an archive of the run's cluster, as `ios backup --follow` does.
 //!
 //! The follower lives in the process of the first client, and sends its requests through that client. The operator of
-//! the parent module copies its bases. With `archive_faults`, the follower also crashes alone, objects get lost, and tasks
-//! of the storage are slow, fail before or after their effect, or take effect after a crash.
+//! the parent module copies its bases. With `archive_faults`, the follower also crashes alone, objects get lost, and
+//! tasks of the storage are slow, fail before or after their effect, or take effect after a crash.
 //!
 //! In the liveness phase the archive must catch up, and the follower must report that. It is then stopped.
 
@@ -107,7 +107,8 @@ impl Step for Poll {
 
 impl Driver<'_> {
     pub(super) fn create_archiver(&mut self) {
-        let (step, mut random) = (self.world.scenario.workload.archive, Random::new(self.world.choose, u8::MAX - 1, 0));
+        let step = self.world.scenario.workload.archive;
+        let mut random = Random::new(self.world.choose, u8::MAX - 1, 0);
         if step == Span::ZERO || self.world.subject.is_some() {
             return;
         }
@@ -165,7 +166,8 @@ impl Driver<'_> {
         if is_tick {
             self.world.schedule_step(self.world.now() + self.world.scenario.workload.archive, Poll { is_tick });
         }
-        let (now, client) = (self.world.now(), &self.world.clients[usize::from(CLIENT)]);
+        let now = self.world.now();
+        let client = &self.world.clients[usize::from(CLIENT)];
         if client.paused || client.close_deadline.is_some() {
             return;
         }
@@ -237,7 +239,8 @@ impl Driver<'_> {
         if client_id != CLIENT || !self.state().is_archiving() {
             return;
         }
-        let (now, archiver) = (self.world.now(), self.archiver());
+        let now = self.world.now();
+        let archiver = self.archiver();
         archiver.follower = new_follower(archiver.options, &archiver.archive, now);
         archiver.orphaned_tasks.append(&mut archiver.storage_tasks);
         archiver.requests.clear();
@@ -250,8 +253,8 @@ impl Driver<'_> {
             Task::Read(request) => self.submit_for_archive(task, request, ExecutionMode::Read(ReadMode::Leader)),
             Task::Write(request) => self.submit_for_archive(task, request, ExecutionMode::Write),
             Task::TakeBase => {
-                let (members, leader) =
-                    (self.world.scenario.cluster.members(), self.world.resolve(Target::Leader, None));
+                let members = self.world.scenario.cluster.members();
+                let leader = self.world.resolve(Target::Leader, None);
                 let any_member = *self.archiver().random.pick(&members);
                 let source = leader.filter(|_| !self.draws_archive_fault(2)).unwrap_or(any_member);
                 self.archiver().awaits_base = true;
@@ -267,7 +270,8 @@ impl Driver<'_> {
     }
 
     fn finish_task(&mut self, task: &Task, done: Option<Done>) {
-        let (now, done) = (self.world.now(), done.filter(|_| !self.draws_archive_fault(20)));
+        let now = self.world.now();
+        let done = done.filter(|_| !self.draws_archive_fault(20));
         if let Err(error) = self.archiver().follower.finish(now, task, done) {
             self.trace_archiver(|| format!("warns: {error}"));
             self.emit_archive(ArchiveEvent::Warns(&error));
@@ -318,7 +322,8 @@ impl Driver<'_> {
         if let BackupRequest::Report { time, .. } = request {
             self.emit_archive(ArchiveEvent::Reports(time));
         }
-        let (deadline, archiver) = (self.world.now() + self.world.scenario.cluster.client_deadline, self.archiver());
+        let deadline = self.world.now() + self.world.scenario.cluster.client_deadline;
+        let archiver = self.archiver();
         let operation = OperationId(FIRST_ID + archiver.requests_begun);
         archiver.requests_begun += 1;
         archiver.requests.insert(operation, task);

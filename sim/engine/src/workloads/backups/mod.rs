@@ -146,7 +146,8 @@ impl Driver<'_> {
 
     /// Starts a backup of everything that is chosen. A backup in progress is aborted.
     fn begin_backup(&mut self, node: NodeId) {
-        let (number, required_index) = (self.state().copy.number + 1, self.world.ghost().chosen_prefix());
+        let number = self.state().copy.number + 1;
+        let required_index = self.world.ghost().chosen_prefix();
         self.state_mut().copy =
             BackupCopy { number, required_index, active_at: self.world.now(), ..BackupCopy::default() };
         self.send_backup_request(node, self.state().copy.snapshot_request());
@@ -170,7 +171,8 @@ impl Driver<'_> {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                 // A later offer means that the first snapshot is gone, and the copy starts again.
                 if self.state().copy.source.is_none() {
-                    let (index, required) = (snapshot.meta.index, self.state().copy.required_index);
+                    let index = snapshot.meta.index;
+                    let required = self.state().copy.required_index;
                     self.world.check(|_: &mut State, event| CopyCheck.check_offer(event, node, index, required));
                 }
                 self.state_mut().copy.source = Some((node, **snapshot));

@@ -416,7 +416,8 @@ impl Driver<'_> {
 
     /// Creates the client's next claim and returns its id.
     fn new_claim(&mut self, client_id: u8) -> u64 {
-        let (claims_begun, choose) = (self.recipes(client_id).claims_begun, self.world.choose);
+        let claims_begun = self.recipes(client_id).claims_begun;
+        let choose = self.world.choose;
         let workload = &self.world.scenario.workload;
         let rng_key = [u64::from(client_id), claims_begun, 1];
         let draw = |low: u64, high: u64, salt| {
@@ -502,7 +503,8 @@ impl Driver<'_> {
     }
 
     fn handle_report(&mut self, client_id: u8, id: u64, clock: Clock, report: Report) {
-        let (now, is_ending) = (self.world.now(), self.are_claims_ending());
+        let now = self.world.now();
+        let is_ending = self.are_claims_ending();
         self.world.outcome.marks.record_variant(&report);
         sometimes!(self.world.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {

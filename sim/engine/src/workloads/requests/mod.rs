@@ -199,7 +199,8 @@ impl Driver<'_> {
             // A read without a read mode goes through the log.
             let mode =
                 *random.pick(&[Some(ReadMode::Leader), Some(ReadMode::Participant), Some(ReadMode::Stale), None]);
-            let (state, granted_lease) = (self.world.oracles.model.model.state(), lease.unwrap_or(LeaseId::NONE));
+            let state = self.world.oracles.model.model.state();
+            let granted_lease = lease.unwrap_or(LeaseId::NONE);
             let raises_alarms = self.world.scenario.workload.alarms;
             // A run reaches a lowered `expired_keys` limit only if several leases expire together.
             let aligns_leases =
@@ -229,7 +230,8 @@ impl Driver<'_> {
     }
 
     fn bank_request(&mut self, client_id: u8) -> Vec<u8> {
-        let (latest, choose) = (self.world.change_log.latest(), self.world.choose);
+        let latest = self.world.change_log.latest();
+        let choose = self.world.choose;
         let StoreClient { requests_begun: number, pair_lease: lease, .. } = self.client(client_id);
         let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
         let [from, to] =
