@@ -10,10 +10,11 @@ use iosdb_core::{NodeId, Span};
 use rustix::process::Signal;
 use std::{
     fs::{self, File},
-    io::{PipeReader, Read, Write, pipe},
+    io::{BufRead, BufReader, PipeReader, Write, pipe},
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::PathBuf,
     process::{Command, Stdio},
+    sync::mpsc,
 };
 
 /// A full pipe: the next write blocks until somebody reads from the pipe.
@@ -57,7 +58,7 @@ fn unread_log_output_blocks_neither_a_member_nor_its_shutdown() {
 #[test]
 fn log_counts_the_lines_dropped_during_backpressure() {
     let cluster = Cluster::prepare(1, "");
-    let (mut reader, stderr) = full_pipe();
+    let (reader, stderr) = full_pipe();
     let mut serve = cluster.command(&["serve", "--log", "trace"]);
     let mut member = Process::start(serve.arg("--data").arg(cluster.data(0)).stderr(stderr));
     let endpoint = cluster.client_address(0).to_string();
@@ -69,19 +70,19 @@ fn log_counts_the_lines_dropped_during_backpressure() {
     while cluster.status(0).is_none_or(|status| status.applied.0 < 1500) {
         assert!(load.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
     }
-    let log_reader = std::thread::spawn(move || {
-        let mut log = String::new();
-        reader.read_to_string(&mut log).map(|_| log)
-    });
+    let (line_sender, lines) = mpsc::channel();
+    std::thread::spawn(move || BufReader::new(reader).lines().try_for_each(|line| line_sender.send(line.unwrap())));
+    // The notice shows that the buffer has been drained. Until then, the member could drop its last line too.
+    let drop_notice = std::iter::from_fn(|| lines.recv_timeout(TIMEOUT).ok())
+        .find(|line| line.contains("lines of this log are missing here"))
+        .expect("the log reports the gap");
+    assert!(drop_notice.contains("\"dropped\":") && !drop_notice.contains("\"dropped\":0"), "{drop_notice}");
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
     assert_eq!(member.stop(Signal::TERM).0, Some(0));
     // Closes the last write end of the pipe.
     drop(serve);
-    let log = log_reader.join().unwrap().unwrap();
-    let drop_notice =
-        log.lines().find(|line| line.contains("lines of this log are missing here")).expect("the log reports the gap");
-    assert!(drop_notice.contains("\"dropped\":") && !drop_notice.contains("\"dropped\":0"), "{drop_notice}");
-    assert!(log.lines().next_back().unwrap().contains("\"message\":\"stopped\""), "{:?}", log.lines().next_back());
+    let last_line = lines.iter().last().unwrap();
+    assert!(last_line.contains("\"message\":\"stopped\""), "{last_line}");
 }
 
 #[test]
