@@ -1,5 +1,8 @@
-//! Replays every scenario in `scenarios/`. A comment in each scenario must describe what happens, the run must match
+//! Checks the scenarios in `scenarios/`. A comment in each scenario must describe what happens, the run must match
 //! the scenario's `expect` line, and every line of the scenario's plan must have an effect.
+//!
+//! These tests run only the gallery, because all scenarios take a minute in an unoptimized build. CI runs all of them
+//! with `cargo run --release -p sim -- replay scenarios/*/*.ios`, which makes the same checks of each run.
 //!
 //! Plan lines are triggered by protocol events, so most code changes do not affect them. But the seed decides which
 //! node leads first. If a line has lost its effect because a different node now leads, look for a seed with which the
@@ -38,8 +41,12 @@ fn committed() -> Vec<PathBuf> {
     files
 }
 
+fn is_in_gallery(file: &Path) -> bool {
+    file.parent().is_some_and(|directory| directory.ends_with("gallery"))
+}
+
 fn is_failure(file: &Path) -> bool {
-    file.parent().is_some_and(|folder| folder.ends_with("gallery")) && !file.to_string_lossy().ends_with(".fixed.ios")
+    is_in_gallery(file) && !file.to_string_lossy().ends_with(".fixed.ios")
 }
 
 #[test]
@@ -80,7 +87,7 @@ fn the_short_scenarios_of_the_reference_fail_when_their_claim_is_reversed() {
 }
 
 #[test]
-fn every_committed_scenario_passes_and_every_line_has_an_effect() {
+fn every_committed_scenario_is_valid_and_those_of_the_gallery_pass() {
     let files = committed();
     assert!(files.len() >= 12, "there are {} scenarios", files.len());
 
@@ -96,6 +103,9 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
             is_twin || text.lines().filter(|line| line.starts_with('#')).count() >= 3,
             "{name} lacks a description"
         );
+        if !is_in_gallery(&file) {
+            continue;
+        }
         let outcome = new_world().run(&scenario);
         let mismatch = expectation_mismatch(&scenario, &outcome);
         mismatches.extend(
