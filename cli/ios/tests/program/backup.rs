@@ -76,7 +76,7 @@ fn restore_advises_starting_the_member_only_if_it_is_not_running() {
 
 #[test]
 fn restored_cluster_continues_above_old_revisions_and_tokens() {
-    let old = Cluster::start(3, "");
+    let old = Cluster::start_with_default_segments(3, "");
     old.leader();
     old.ios(&["put", "a", "1"]);
     old.ios(&["put", "a", "2"]);
@@ -290,7 +290,7 @@ fn members_with_different_initial_states_do_not_bootstrap() {
 
 #[test]
 fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
-    let mut cluster = Cluster::start(3, "");
+    let mut cluster = Cluster::start_with_default_segments(3, "");
     let leader = cluster.leader();
     let value = "x".repeat(100_000);
     for key in 0..100 {

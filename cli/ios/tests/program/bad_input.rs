@@ -141,7 +141,7 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
     };
     assert_command_refused(&mut serve(&cluster.config(), "0", 1), 10, &["n1"]);
     let other = cluster.root.path().join("other.toml");
-    fs::write(&other, format!("[cluster]\nwindow = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
+    fs::write(&other, format!("cluster.window = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
     assert_command_refused(&mut serve(&other, "0", 0), 10, &["configuration"]);
     assert_refused(
         &[

@@ -65,7 +65,7 @@ fn refusal(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
 
 #[test]
 fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
-    let mut cluster = Cluster::start(3, "");
+    let mut cluster = Cluster::start_with_default_segments(3, "");
     let load = Load::start(&cluster);
     assert_eq!([join(&mut cluster), join(&mut cluster)], [3, 4]);
     eventually("doctor advises adding n3", || doctor(&cluster).contains("ios member add 3 --endpoints"));

@@ -56,7 +56,7 @@ fn basic_calls_return_plain_values() {
 
 #[test]
 fn changes_arrive_in_order_without_a_gap_though_the_leader_dies() {
-    let mut cluster = Cluster::start(3, "");
+    let mut cluster = Cluster::start_with_default_segments(3, "");
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     store.put("conf/a", "before").unwrap();
     let changes = store.watch("conf/").unwrap();

@@ -49,7 +49,7 @@ pub fn peak_memory(cluster: &Cluster, id: u8) -> usize {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_member_stays_within_its_memory_budget_also_after_a_restart() {
-    let mut cluster = Cluster::start(1, "[node]\nmemory = \"192MiB\"\nsnapshot_growth = 0\n");
+    let mut cluster = Cluster::start_with_default_segments(1, "[node]\nmemory = \"192MiB\"\nsnapshot_growth = 0\n");
     cluster.leader();
     let value = "v".repeat(100_000);
     let client = iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap();
@@ -66,7 +66,7 @@ fn a_member_stays_within_its_memory_budget_also_after_a_restart() {
 
 #[test]
 fn a_growing_state_gets_its_next_snapshot_only_after_overwrites() {
-    let cluster = Cluster::start(1, "[node]\nmemory = \"1GiB\"\nsnapshot_growth = \"20MiB\"\n");
+    let cluster = Cluster::start_with_default_segments(1, "[node]\nmemory = \"1GiB\"\nsnapshot_growth = \"20MiB\"\n");
     cluster.leader();
     let client = iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap();
     let write_keys = |count| (0..count).for_each(|key| _ = client.put(format!("{key}"), vec![0; MIB]).unwrap());
@@ -80,7 +80,7 @@ fn a_growing_state_gets_its_next_snapshot_only_after_overwrites() {
 
 #[test]
 fn revisions_are_compacted_after_history_time() {
-    let cluster = Cluster::start(1, "[node]\nmemory = \"160MiB\"\nhistory_time = \"1s\"\n");
+    let cluster = Cluster::start_with_default_segments(1, "[node]\nmemory = \"160MiB\"\nhistory_time = \"1s\"\n");
     cluster.leader();
     (0..12).for_each(|_| put(&cluster, 0, 0, MIB));
     let is_compacted = || call(&cluster, 0, "kv/range", &json!({"key": "0000", "revision": 2}))["code"] == 11;
@@ -90,7 +90,7 @@ fn revisions_are_compacted_after_history_time() {
 
 #[test]
 fn rejoining_member_fetches_evicted_batches_and_serves_a_long_range_as_json() {
-    let mut cluster = Cluster::start(3, "[node]\nmemory = \"256MiB\"\n");
+    let mut cluster = Cluster::start_with_default_segments(3, "[node]\nmemory = \"256MiB\"\n");
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.signal(follower, Signal::TERM);

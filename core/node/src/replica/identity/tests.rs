@@ -5,7 +5,7 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft, program::Program, role::Role, roster::Edit},
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Input, Output},
-    journal::SnapshotMeta,
+    journal::{JournalOptions, SnapshotMeta},
     message::{
         Admin, ClientRequest, Hello, LinkRefusal, PeerMessage, PeerStatus, Prefix, Quarantine, VoteRequest,
         lineage::{Sighting, Start},
@@ -46,7 +46,10 @@ fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
         roles: [(READER, Role::Reader)].into(),
         ..Default::default()
     };
-    let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), Options::default(), Tape::default(), ());
+    // Each accusation gets a new cluster, and five segments of the default size would take most of the test's time.
+    let journal = JournalOptions { segment_bytes: 256 << 10, segment_records: 256, ..JournalOptions::default() };
+    let options = Options { journal, ..Options::default() };
+    let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Tape::default(), ());
     cluster.start_all();
     assert!(cluster.elect(VICTIM));
     cluster.run_for(Span::secs(1));
