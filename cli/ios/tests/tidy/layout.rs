@@ -60,9 +60,6 @@ pub fn dependencies_of_core(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The directories whose module files do not follow the convention yet.
-const MODULE_FILE_EXCEPTIONS: [&str; 1] = ["sim/engine/"];
-
 /// A module with submodules is `foo/mod.rs`, never `foo.rs` beside `foo/`.
 pub fn module_files(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
@@ -70,7 +67,7 @@ pub fn module_files(tree: &Tree) -> Vec<String> {
         let directory = format!("{}/", path.trim_end_matches(".rs"));
         let next_path = tree.files.range(directory.clone()..).next();
         let has_directory = next_path.is_some_and(|(next_path, _)| next_path.starts_with(&directory));
-        if has_directory && !MODULE_FILE_EXCEPTIONS.iter().any(|exception| path.starts_with(exception)) {
+        if has_directory {
             problems.push(format!("{path}: move it to {directory}mod.rs"));
         }
     }
