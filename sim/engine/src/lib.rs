@@ -64,7 +64,7 @@ pub mod internals {
     pub mod diagram {
         pub use crate::diagram::{
             SHOWN_EVENTS_MAX, Window, diagram, html,
-            model::{Counts, Diagram},
+            model::{CopyOutcome, Counts, Diagram},
         };
     }
     pub mod oracles {

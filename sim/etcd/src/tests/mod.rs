@@ -3,12 +3,11 @@
 mod words;
 
 use crate::Etcd;
-use iosdb_checker::history::Outcome;
 use iosdb_sim::{
     Counter, Oracle, Scenario,
     internals::{
         Profile,
-        diagram::{Window, diagram},
+        diagram::{CopyOutcome, Window, diagram},
         generate, narrate,
         world::{World, trace_event::TraceEvent, workload::Registry},
     },
@@ -30,10 +29,16 @@ fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
     let (trace, traced) = reused.listen(scenario, Vec::new(), |trace, _, event| trace.push(event.clone()));
     assert_eq!(traced, outcome, "{scenario}");
     let mut sent = BTreeSet::new();
+    let mut delivered_count = 0;
+    let mut lost_count = 0;
     for event in &trace {
+        delivered_count += usize::from(matches!(event, TraceEvent::Delivered { .. }));
+        lost_count += usize::from(matches!(event, TraceEvent::Lost { .. }));
         match event {
             TraceEvent::Sent { message_id, .. } => assert!(sent.insert(*message_id), "{event} twice"),
-            TraceEvent::Delivered { message_id } | TraceEvent::Lost { message_id, .. } => {
+            TraceEvent::Delivered { message_id }
+            | TraceEvent::Lost { message_id, .. }
+            | TraceEvent::HeldByPause { message_id } => {
                 assert!(sent.contains(message_id), "{event} before it was sent");
             }
             _ => {}
@@ -41,6 +46,14 @@ fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
     }
     let (diagram, drawn) = diagram(reused, "", "", scenario, Window { events_max: usize::MAX, ..Window::default() });
     assert_eq!((drawn, diagram.messages.len()), (traced, sent.len()), "{scenario}");
+    let ends = || diagram.messages.iter().flat_map(|message| &message.ends);
+    assert_eq!(ends().filter(|end| end.how == CopyOutcome::Taken).count(), delivered_count, "{scenario}");
+    assert_eq!(ends().filter(|end| end.how == CopyOutcome::Lost).count(), lost_count, "{scenario}");
+    for message in &diagram.messages {
+        assert!(!message.ends.is_empty(), "{message:?}");
+        assert!(message.ends.iter().all(|end| (message.sent..=diagram.ended).contains(&end.at)), "{message:?}");
+        assert!(message.ends.iter().all(|end| end.held.is_none_or(|held| held <= end.at)), "{message:?}");
+    }
     let refined = reused.run(&format!("{scenario}refinement on\n").parse().unwrap());
     assert_eq!((refined.violation, refined.digest), (None, outcome.digest), "{scenario}");
 }
@@ -76,18 +89,15 @@ fn a_long_run_shows_the_latest_etcd_calls() {
 }
 
 #[test]
-fn the_trace_counts_calls_as_the_summary_does() {
+fn the_overview_counts_calls_as_the_summary_does() {
     let faults: String = (1..4).map(|second| format!("at {second}s crash all power for=10ms\n")).collect();
     let scenario =
         parse(&format!("workload ops=20 think=0s..400ms etcd_clients=1 etcd_calls=20\n{faults}at 3s crash c0\nrun 4s"));
-    let (counts, outcome) = world().listen(&scenario, [0; 3], |counts, _, event| match event {
-        TraceEvent::OperationBegan { .. } => counts[0] += 1,
-        TraceEvent::OperationEnded { outcome: Outcome::Done { .. }, .. } => counts[1] += 1,
-        TraceEvent::OperationEnded { outcome: Outcome::NotDone, .. } => counts[2] += 1,
-        _ => {}
-    });
+    let (diagram, outcome) = diagram(&mut world(), "", "", &scenario, Window::default());
+    let periods = diagram.overview.periods;
+    let sums = [0, 1, 2].map(|ending| periods.iter().map(|period| period.ends[ending]).sum::<u64>());
     let [answered, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
-    assert_eq!(counts, [outcome.operations, answered, not_done]);
+    assert_eq!(sums, [answered, not_done, outcome.operations - answered - not_done]);
 }
 
 #[test]
