@@ -405,7 +405,10 @@ mod tests {
     use iosdb_sim::{
         Violation,
         internals::{
-            Runner, expectation_mismatch, first_ineffective_line, scenario::Expect, sweep::Sweep, world::Moment,
+            Runner, expectation_mismatch, first_ineffective_line,
+            scenario::Expect,
+            sweep::Sweep,
+            world::{Moment, workload::Registry},
         },
     };
 
@@ -423,6 +426,10 @@ mod tests {
 
         fn trace(&mut self, _: &Scenario) -> Vec<String> {
             Vec::new()
+        }
+
+        fn registry(&self) -> Registry {
+            Registry::default()
         }
     }
 

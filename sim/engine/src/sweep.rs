@@ -270,6 +270,10 @@ mod tests {
         fn trace(&mut self, _: &Scenario) -> Vec<String> {
             Vec::new()
         }
+
+        fn registry(&self) -> Registry {
+            Registry::default()
+        }
     }
 
     /// The outcome depends on the scenario alone, and some seeds fail.

@@ -39,9 +39,7 @@ pub trait Runner {
     /// All events of a run as text.
     fn trace(&mut self, scenario: &Scenario) -> Vec<String>;
     /// The workloads that the runner supports.
-    fn registry(&self) -> Registry {
-        Registry::default()
-    }
+    fn registry(&self) -> Registry;
 }
 
 impl Runner for World {

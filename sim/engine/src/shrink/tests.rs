@@ -28,6 +28,10 @@ impl Runner for FakeRunner {
     fn trace(&mut self, _: &Scenario) -> Vec<String> {
         Vec::new()
     }
+
+    fn registry(&self) -> Registry {
+        Registry::default()
+    }
 }
 
 fn violation(oracle: Oracle, text: &str) -> Option<Violation> {

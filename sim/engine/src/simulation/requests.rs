@@ -5,7 +5,7 @@ use crate::{
     outcome::Outcome,
     scenario::{Liveness, Scenario},
     shrink::{Runner, SHRINK_BUDGET_EVENTS, Shrunk, shrink},
-    world::{Moment, World, trace_event::TraceEvent},
+    world::{Moment, World, trace_event::TraceEvent, workload::Registry},
 };
 use iosdb_core::Span;
 
@@ -42,5 +42,9 @@ impl Runner for WithoutWorkload {
 
     fn trace(&mut self, scenario: &Scenario) -> Vec<String> {
         Runner::trace(&mut self.0, scenario)
+    }
+
+    fn registry(&self) -> Registry {
+        self.0.registry().clone()
     }
 }

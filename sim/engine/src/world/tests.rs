@@ -42,9 +42,9 @@ fn a_lowered_range_limit_is_no_violation() {
 }
 
 #[test]
+#[should_panic(expected = "needs the workload etcd, which is not registered")]
 fn a_scenario_fails_if_its_workload_is_not_registered() {
-    let violation = run(&"workload etcd_clients=1".parse().unwrap()).violation.unwrap();
-    assert!(violation.text.contains("needs the workload etcd, which is not registered"), "{violation}");
+    World::default().run(&"workload etcd_clients=1".parse().unwrap());
 }
 
 #[test]

@@ -19,7 +19,6 @@ use super::{
     trace_event::MessageId,
 };
 use crate::{
-    oracle::Oracle,
     oracles::WorkloadState,
     scenario::{Action, Scenario, assertion::Observed},
 };
@@ -278,14 +277,14 @@ impl World {
         (client, self.clients[usize::from(client)].incarnation)
     }
 
-    /// Fails the run if it needs a workload that is not registered. Otherwise it would pass without testing anything.
-    pub(super) fn check_required_workloads(&mut self) {
+    /// Panics if the run needs a workload that is not registered. Otherwise it would pass without testing anything. An
+    /// ordinary violation would not do, because a scenario may expect one.
+    pub(super) fn check_required_workloads(&self) {
         if let Some(name) = self.workloads.registry.missing(&self.scenario) {
-            let text = format!(
+            panic!(
                 "the scenario needs the workload {name}, which is not registered in this simulator; \
                  replay it with the `sim` binary"
             );
-            self.report_violation(Oracle::Assertion, text);
         }
     }
 
