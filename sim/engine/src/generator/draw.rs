@@ -15,10 +15,11 @@ use rand_chacha::{
 pub(crate) enum Substream {
     /// Whether a non-stable member loses its disk, and whether a rare fault is added.
     NonStableMember = 1,
-    /// Whether the scenario is a variation of one in the corpus.
-    Corpus,
+    /// The faults that a unit test adds to a scenario.
+    #[cfg(test)]
+    TestFaults,
     /// Whether a disk lies about syncs, and when the power loss follows.
-    LyingDisk,
+    LyingDisk = 3,
     /// Whether an old copy of a disk is restored, and how old it is.
     OldDiskCopy,
     /// Whether a whole log file is corrupted.

@@ -13,7 +13,6 @@ mod clients;
 mod cluster;
 mod combinations;
 mod contested_index;
-mod corpus;
 mod faults;
 mod draw;
 pub(crate) mod dry_run;
@@ -63,8 +62,6 @@ use rare::add_rare_fault;
 use repairs::repairs;
 use spared_core::spared_core;
 
-/// One seed out of this many varies a scenario of the corpus.
-const VARIATION_ONE_IN: u64 = 24;
 /// One seed out of this many has the default settings, unless its cluster is built for overload.
 const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
 /// One seed out of this many has tight resources.
@@ -82,7 +79,7 @@ pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let profile = profile.of_seed(seed);
     let mut scenario = without_roles(registry, profile, seed);
     let roles_draw = &mut Draw::substream(seed, Substream::Roles);
-    let is_ordinary = profile == Profile::Protocol || profile == Profile::Service && !is_variation(seed);
+    let is_ordinary = profile == Profile::Protocol || profile == Profile::Service;
     if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
         roles::add_roles(roles_draw, &mut scenario);
         if profile == Profile::Sites || roles_draw.coin() {
@@ -103,7 +100,6 @@ fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
             scenario.cluster.is_varied = is_varied(seed);
             scenario
         }
-        Profile::Service if is_variation(seed) => corpus::variation(&mut draw, seed),
         Profile::Service if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
             slow::slow_cluster(&mut draw, seed)
         }
@@ -191,10 +187,6 @@ fn swarm_or_overload(registry: &Registry, draw: &mut Draw, seed: u64, needs_load
     // The bounds under load are computed from one set of options.
     scenario.cluster.is_varied = !has_load && !has_default_settings(seed) && is_varied(seed);
     scenario
-}
-
-fn is_variation(seed: u64) -> bool {
-    Draw::substream(seed, Substream::Corpus).one_in(VARIATION_ONE_IN)
 }
 
 fn is_varied(seed: u64) -> bool {
@@ -519,7 +511,7 @@ pub(super) mod tests {
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
             }
-            add_faults(&mut Draw::substream(seed, Substream::Corpus), &mut scenario);
+            add_faults(&mut Draw::substream(seed, Substream::TestFaults), &mut scenario);
             assert_eq!(check::first_error(&scenario), None, "{scenario}");
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
