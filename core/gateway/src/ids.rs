@@ -1,4 +1,4 @@
-//! The identifiers of calls, streams and requests. Connections are identified by [`ConnectionId`], from `core/`.
+//! The identifiers of calls, streams and requests. Connections are identified by [`ConnectionId`], from `iosdb-core`.
 
 use iosdb_core::ConnectionId;
 use std::ops::RangeInclusive;
