@@ -219,6 +219,7 @@ impl World {
 
     /// Runs a scenario from beginning to end. A panic in a node is reported as a violation.
     pub fn run(&mut self, scenario: &Scenario) -> Outcome {
+        self.check_required_workloads(scenario);
         let panic_payload = catch_unwind(AssertUnwindSafe(|| {
             self.reset(scenario);
             self.begin();
@@ -338,7 +339,6 @@ impl World {
         if self.scenario.is_lifecycle {
             return self.begin_script();
         }
-        self.check_required_workloads();
         self.create_clients();
         self.for_each_workload(|workload, world| workload.start(world));
         self.begin_script();
