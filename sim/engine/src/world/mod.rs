@@ -219,7 +219,6 @@ impl World {
 
     /// Runs a scenario from beginning to end. A panic in a node is reported as a violation.
     pub fn run(&mut self, scenario: &Scenario) -> Outcome {
-        self.check_required_workloads(scenario);
         let panic_payload = catch_unwind(AssertUnwindSafe(|| {
             self.reset(scenario);
             self.begin();
@@ -235,6 +234,7 @@ impl World {
             }
         }))
         .err();
+        self.check_required_workloads();
         if let Some(payload) = panic_payload {
             let text = payload.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");

@@ -279,8 +279,8 @@ impl World {
 
     /// Panics if the run needs a workload that is not registered. Otherwise it would pass without testing anything. An
     /// ordinary violation would not do, because a scenario may expect one.
-    pub(super) fn check_required_workloads(&self, scenario: &Scenario) {
-        if let Some(name) = self.workloads.registry.missing(scenario).filter(|_| !scenario.is_lifecycle) {
+    pub(super) fn check_required_workloads(&self) {
+        if let Some(name) = self.workloads.registry.missing(&self.scenario).filter(|_| !self.scenario.is_lifecycle) {
             panic!(
                 "the scenario needs the workload {name}, which is not registered in this simulator; \
                  replay it with the `sim` binary"
