@@ -64,6 +64,18 @@ impl Trial {
         eventually("the member is not ready", || http::get(address, "/readyz").0 == 503);
     }
 
+    fn restart_victim_behind_thin_link(&mut self) {
+        self.cluster.kill(self.victim);
+        self.write_backlog();
+        self.set_links_of_victim(THIN_LINK);
+        self.cluster.start_member(self.victim);
+    }
+
+    fn await_victim_that_knows_its_lag(&self) {
+        let address = self.cluster.http_address(self.victim);
+        eventually("the member knows that it is behind", || http::get(address, "/readyz/caught-up").0 == 503);
+    }
+
     /// Waits until the member has been behind for so long that it must reject writes. It forwards them at first, even
     /// while it is not ready. Each value of the backlog takes 5 s to arrive, so the second one is late enough.
     fn await_far_behind_victim(&self) {
@@ -115,10 +127,20 @@ impl Trial {
 #[test]
 fn clients_avoid_a_member_that_catches_up_after_a_restart() {
     let mut trial = Trial::start();
-    trial.cluster.kill(trial.victim);
-    trial.write_backlog();
-    trial.set_links_of_victim(THIN_LINK);
-    trial.cluster.start_member(trial.victim);
+    trial.restart_victim_behind_thin_link();
+    trial.await_unready_victim();
+    trial.await_victim_that_knows_its_lag();
+    trial.check_clients_are_served();
+    trial.check_watchers_are_served();
+}
+
+/// This test fails intermittently because of a fault that is not fixed yet: when a restarted member first hears from
+/// the leader, it sometimes considers itself up to date, and forwards writes for up to 2 s. Once that is fixed, this
+/// test replaces the one above.
+#[test]
+fn timed_clients_avoid_a_restarted_member_from_its_first_moment() {
+    let mut trial = Trial::start();
+    trial.restart_victim_behind_thin_link();
     trial.check_clients_are_served();
     trial.check_watchers_are_served();
 }
@@ -128,8 +150,7 @@ fn clients_avoid_a_member_that_falls_behind() {
     let trial = Trial::start();
     trial.set_links_of_victim(THIN_LINK);
     trial.write_backlog();
-    let address = trial.cluster.http_address(trial.victim);
-    eventually("the member knows that it is behind", || http::get(address, "/readyz/caught-up").0 == 503);
+    trial.await_victim_that_knows_its_lag();
     trial.check_watchers_are_served();
     trial.await_far_behind_victim();
     trial.check_clients_are_served();
