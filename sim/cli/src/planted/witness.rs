@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn each_regression_file_is_a_witness_or_a_script_and_each_bug_is_looked_for() {
         let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let (specs, files) = (load(&root.join("sim/mutants"), root, &[]).unwrap(), scenario_files(root).unwrap());
+        let specs = load(&root.join("sim/mutants"), root, &[]).unwrap();
+        let files = scenario_files(root).unwrap();
         let mut problems = Vec::new();
         for (name, file) in &files {
             let is_exempt = ["gallery", "prototype"].iter().any(|folder| file.parent().unwrap().ends_with(folder));

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 
 /// With the position of its line, the id of the later refreshes of a `lease keep`. They have no number.
 const FIRST_REFRESH_ID: u64 = 1 << 32;
-/// The pause of `ios lease keep` after a refresh without an answer.
+/// The pause of `ios lease keep` after a refresh without a response.
 const REFRESH_RETRY: Span = Span::millis(100);
 
 #[derive(Default)]
@@ -140,7 +140,8 @@ impl Driver<'_> {
         let sent_at = self.world.now();
         self.state_mut().pending.insert((client, operation), Pending { line, request: payload.clone(), sent_at });
         let deadline = sent_at + self.world.time_limit(Some(line)).max(self.world.scenario.cluster.client_deadline);
-        let (caller, is_urgent) = (Default::default(), iosdb_store::is_refresh(&payload));
+        let caller = Default::default();
+        let is_urgent = iosdb_store::is_refresh(&payload);
         self.world.step_client(
             client,
             ClientInput::Submit { operation, execution_mode, caller, payload, deadline, is_urgent },

@@ -109,10 +109,13 @@ impl World {
         };
         let (verbs, answers) = changes.iter().filter(|it| self.is_history_key(&it.after.key)).map(convert).unzip();
         let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });
-        let (now, client, origin) = (self.now().0, self.scenario.cluster.clients, Origin::Outside(revision));
+        let now = self.now().0;
+        let client = self.scenario.cluster.clients;
+        let origin = Origin::Outside(revision);
         let position = self.history.invoke(now, client.into(), verbs);
         self.history.end(now, position, outcome);
-        let (execution_mode, request) = (ExecutionMode::Write, Bytes::new());
+        let execution_mode = ExecutionMode::Write;
+        let request = Bytes::new();
         self.records.push(OperationRecord { client, number: 0, execution_mode, request, key: None, origin });
     }
 }
