@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes};
 use iosdb_core::{
-    Span,
+    Nanos,
     message::{ClientRequest, ClientResponse},
     wire::{Encoder, FrameReader, SmallPayloads},
 };
@@ -17,11 +17,11 @@ use std::{
     time::Duration,
 };
 
-const TIMEOUT: Span = Span::secs(10);
+const TIMEOUT: Nanos = Nanos::secs(10);
 /// A longer reply is neither kept nor checked for a refusal.
 const SHORT_BYTES: usize = 512;
 
-pub fn pause(length: Span) {
+pub fn pause(length: Nanos) {
     #[expect(clippy::disallowed_methods, reason = "the sockets and the member are polled")]
     std::thread::sleep(length.into());
 }
@@ -96,7 +96,7 @@ impl Exchange {
             if waited > TIMEOUT {
                 return Err(ErrorKind::TimedOut.into());
             } else if !self.turn() {
-                pause(Span(waited.0 / 8));
+                pause(Nanos(waited.0 / 8));
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use crate::{
     scene::{HASH, LEASE, PREFIX, RANGE, Scene, key},
 };
 use iosdb_core::{
-    Change, ClusterId, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Span,
+    Change, ClusterId, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Nanos,
     UnixTime,
     message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotMeta, Topic},
     rights::{Right, UserLimits},
@@ -82,7 +82,7 @@ fn about_users(name: &str) -> Vec<AuthRequest<'_>> {
         RenewToken { hash },
         ShowToken { hash },
         Quotas,
-        SetTokenTtl(Span::secs(600)),
+        SetTokenTtl(Nanos::secs(600)),
         TokenTtl,
     ]
 }
@@ -111,7 +111,7 @@ fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T)
         ("", Operation::Increment { key, by: 1 }),
         ("", Operation::PutSequential { prefix: new, value, lease: LEASE }),
         ("all", Operation::Delete { keys: RANGE, limit: u32::MAX, previous: true }),
-        ("", Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(60) }),
+        ("", Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(60) }),
         ("", Operation::Refresh { leases: List::new(&leases) }),
         ("", Operation::Revoke { lease: LEASE }),
         ("", Operation::Compact { revision: scene.last }),
@@ -122,7 +122,7 @@ fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T)
         ("", Operation::Backup(BackupRequest::Follow)),
         ("", Operation::Backup(BackupRequest::IsAncestor(ClusterId(1)))),
         ("", Operation::Backup(BackupRequest::Read { position: 0, time })),
-        ("", Operation::Backup(BackupRequest::Report { time, warn_after: Span::ZERO })),
+        ("", Operation::Backup(BackupRequest::Report { time, warn_after: Nanos::ZERO })),
         ("none", quota(None)),
         ("new", quota(Some(40 << 20))),
     ]);
@@ -139,7 +139,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
     let all = Watch { previous: true, ..Watch::new(RANGE) };
     let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationDraft::default()));
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
-    let (payload, timeout) = (encode_list(&[Operation::AllowLarge]).into(), Span::secs(30));
+    let (payload, timeout) = (encode_list(&[Operation::AllowLarge]).into(), Nanos::secs(30));
     vec![
         ("invented", Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout, payload }),
         ("", Body::Hello),

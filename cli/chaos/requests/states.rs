@@ -7,7 +7,7 @@ use crate::{
     scene::{BYTES_MAX, LEASE, PREFIX, RANGE, Scene, key},
     users::{Caller, Ports, Sender, User},
 };
-use iosdb_core::{LeaseId, Span};
+use iosdb_core::{LeaseId, Nanos};
 use iosdb_store::{
     Codec, ExecutionError, Keys, Operation, OperationReply, Reply,
     auth::{Allow, AuthRequest},
@@ -15,7 +15,7 @@ use iosdb_store::{
 };
 use std::io;
 
-const TTL: Span = Span::secs(3600);
+const TTL: Nanos = Nanos::secs(3600);
 /// Bytes of keys and values in one request that builds a state.
 const REQUEST_BYTES: usize = 128 << 10;
 

@@ -9,7 +9,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{
-    Credentials, Index, Revision, Sequence, SessionId, Span,
+    Credentials, Index, Revision, Sequence, SessionId, Nanos,
     client::{ClientOptions, Outcome},
     message::{Body, ClientRequest, ClientResponse},
     rights::UserLimits,
@@ -27,7 +27,7 @@ use iosdb_store::{
 use prost::Message;
 use std::{io, net::SocketAddr};
 
-const TIMEOUT: Span = Span::secs(30);
+const TIMEOUT: Nanos = Nanos::secs(30);
 /// The most writes that a session may have in flight.
 const SESSION_WRITES: usize = 64;
 /// The most bytes in the copies of one request.
@@ -108,7 +108,7 @@ pub fn add_users(member: Ports, quota: u64, limits: UserLimits) -> io::Result<()
         GrantRole { user: "eve", role: "eve" },
         SetQuota { prefix: b"eve/", limit: Some(quota) },
         SetLimits { subject: Subject::User, name: "eve", limits },
-        SetTokenTtl(Span::secs(24 * 3600)),
+        SetTokenTtl(Nanos::secs(24 * 3600)),
         Enable,
     ];
     let mut user = User::new(None, member)?;

@@ -2,7 +2,7 @@
 
 use iosdb::{EtcdClient, exit::CommandError};
 use iosdb_client::{ClientOptions, Credentials, Store, Tls, driver::Driver};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::{
     client::CallError,
     messages::etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
@@ -24,7 +24,7 @@ pub const TOKEN_USER: &str = "token";
 /// The name in the certificate of clients that log in. It is no user, so their rights come from the password.
 pub const GUEST: &str = "guest";
 /// How long a client of etcd waits for a connection to one member, and for each of its first calls there.
-const CONNECT_TIMEOUT: Span = Span::millis(500);
+const CONNECT_TIMEOUT: Nanos = Nanos::millis(500);
 
 /// Certificates and passwords. All clones see each change of them.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl Access {
         access
     }
 
-    pub fn store(&self, timeout: Span) -> Result<Store, CommandError> {
+    pub fn store(&self, timeout: Nanos) -> Result<Store, CommandError> {
         let options = self.with_credentials(ClientOptions::default());
         Store::with_tls(&self.endpoints, timeout.into(), options, self.tls()?)
             .map_err(|error| CommandError::system("create a client", error))

@@ -6,11 +6,11 @@ use iosdb::{
     exit::{CommandError, Exit},
     options::span,
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use std::path::PathBuf;
 
 /// The maximum duration of a run. The clients' history stays in memory until it is checked, so runs must be limited.
-const DURATION_MAX: Span = Span::secs(4 * 3600);
+const DURATION_MAX: Nanos = Nanos::secs(4 * 3600);
 
 #[derive(Args, Clone, Debug)]
 pub struct ChaosOptions {
@@ -28,7 +28,7 @@ pub struct ChaosOptions {
     /// How long to inject faults. The run takes longer, because the last fault must end and the final checks follow
     #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
     #[arg(default_value_if("soak", "true", "2h"))]
-    pub length: Span,
+    pub length: Nanos,
     /// Inject every fault this many times, instead of running for a fixed time
     #[arg(long, value_name = "N", conflicts_with = "length", value_parser = clap::value_parser!(u32).range(1..=100))]
     pub cycles: Option<u32>,
@@ -43,7 +43,7 @@ pub struct ChaosOptions {
     pub clients: u8,
     /// Shortest time between two requests of a client. Raise it to save processor time
     #[arg(long, value_name = "TIME", default_value = "8ms", value_parser = span)]
-    pub pace: Span,
+    pub pace: Nanos,
     /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -70,7 +70,7 @@ impl ChaosOptions {
 }
 
 /// Parses a duration that is greater than zero and at most [`DURATION_MAX`].
-fn parse_duration(text: &str) -> Result<Span, String> {
+fn parse_duration(text: &str) -> Result<Nanos, String> {
     match span(text)? {
         span if span > DURATION_MAX => Err(format!("must be at most {DURATION_MAX}; use several runs instead")),
         span => Ok(span),
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn durations_accept_minutes_and_are_bounded() {
-        assert_eq!((parse_duration("3m"), parse_duration("90s")), (Ok(Span::secs(180)), Ok(Span::secs(90))));
+        assert_eq!((parse_duration("3m"), parse_duration("90s")), (Ok(Nanos::secs(180)), Ok(Nanos::secs(90))));
         assert_eq!(parse_duration("4h"), Ok(DURATION_MAX));
         for invalid in ["241m", "0m", "0s", "m", "3 moments", "99999999999999999999m"] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");

@@ -9,7 +9,7 @@ use crate::{
     watchers::abridge,
 };
 use iosdb_client::{Change, Operation, Value};
-use iosdb_core::{LeaseId, Revision, Span, Time, UnixTime};
+use iosdb_core::{LeaseId, Revision, Nanos, Time, UnixTime};
 use iosdb_harness::describe_exit;
 use iosdb_net::clock::unix_ns;
 use rand::seq::IndexedRandom;
@@ -21,11 +21,11 @@ use std::collections::BTreeMap;
 const TIME_ERROR_MAX_MILLIS: i64 = 30_000;
 /// A leader takes a jump of both its clocks for a pause, until it has compared clocks again. The changes that it dates
 /// meanwhile reach a watch within this time, even after an election.
-const AFTER_A_JUMP: Span = Span::secs(5);
+const AFTER_A_JUMP: Nanos = Nanos::secs(5);
 
 pub fn kill_archiver(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let exit = describe_exit(cluster.deployment().end_archiver(Signal::KILL)?);
-    let downtime = cluster.wait_between(Span::millis(100), Span::secs(4))?;
+    let downtime = cluster.wait_between(Nanos::millis(100), Nanos::secs(4))?;
     cluster.deployment().start_archiver()?;
     took_effect(format!("the archiver ended with {exit}, and was down for {downtime}"))
 }

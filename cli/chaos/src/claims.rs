@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb::exit::CommandError;
 use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};
-use iosdb_core::{LeaseId, Span};
+use iosdb_core::{LeaseId, Nanos};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -23,13 +23,13 @@ use std::{
 const LOCK_CLIENTS: usize = 3;
 const LEASE_CLIENTS: usize = 3;
 /// The request timeout. It is short, so that some outcomes are unknown.
-const TIMEOUT: Span = Span::millis(1500);
+const TIMEOUT: Nanos = Nanos::millis(1500);
 /// How long a client waits for the lock before it gives up and tries again.
-const LOCK_TIMEOUT: Span = Span::secs(5);
+const LOCK_TIMEOUT: Nanos = Nanos::secs(5);
 /// Interval between checks that all locks and leases have ended.
-const POLL_INTERVAL: Span = Span::millis(100);
+const POLL_INTERVAL: Nanos = Nanos::millis(100);
 /// After the clients have stopped, all their locks and leases must end within this time.
-const CLEANUP_TIMEOUT: Span = Span::secs(30);
+const CLEANUP_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// The running clients.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ struct LockOrLeaseClient {
     number: usize,
     store: Store,
     /// Interval between checks that the lock is still held. The pauses between locks and leases grow with it.
-    pace: Span,
+    pace: Nanos,
     rng: ChaCha8Rng,
     clock: Clock,
     /// Never receives a message. The channel is closed to stop the client.
@@ -53,7 +53,7 @@ struct LockOrLeaseClient {
 }
 
 impl LockAndLeaseClients {
-    pub fn start(access: &Access, pace: Span, seed: u64) -> Result<Self, CommandError> {
+    pub fn start(access: &Access, pace: Nanos, seed: u64) -> Result<Self, CommandError> {
         let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..LOCK_CLIENTS + LEASE_CLIENTS {
             let store = access.for_client(number).store(TIMEOUT)?;
@@ -134,16 +134,16 @@ fn ignore_transient<T>(result: Result<T, StoreError>) -> Result<Option<T>, Store
 
 impl LockOrLeaseClient {
     /// Waits for a random time between `min` and `max`. Returns false if the client must stop.
-    fn sleep_between(&mut self, min: Span, max: Span) -> bool {
+    fn sleep_between(&mut self, min: Nanos, max: Nanos) -> bool {
         let now = self.clock.now();
-        let length = Span(self.rng.random_range(min.0..=max.0));
+        let length = Nanos(self.rng.random_range(min.0..=max.0));
         self.stop_signal.recv_timeout(until(now, now + length)) == Err(RecvTimeoutError::Timeout)
     }
 
     fn use_lock(mut self) -> Result<LockAndLeaseRecords, StoreError> {
         let name = LOCK_PREFIX.strip_suffix(b"/").expect("the prefix ends with a slash");
-        while self.sleep_between(Span::ZERO, self.pace.times(12)) {
-            let ttl = Span::millis(self.rng.random_range(500..3000));
+        while self.sleep_between(Nanos::ZERO, self.pace.times(12)) {
+            let ttl = Nanos::millis(self.rng.random_range(500..3000));
             let lock = match self.store.lock(name).ttl(ttl.into()).wait_timeout(LOCK_TIMEOUT.into()).acquire() {
                 Ok(lock) => lock,
                 Err(StoreError::NotObtained(_)) => continue,
@@ -165,7 +165,7 @@ impl LockOrLeaseClient {
     /// Uses the lock for a while, and records how long this client has relied on it.
     fn hold(&mut self, lock: &LockGuard) -> Result<(), StoreError> {
         let from = self.clock.now();
-        let end = from + Span::millis(self.rng.random_range(0..400));
+        let end = from + Nanos::millis(self.rng.random_range(0..400));
         let mut relied_until = from;
         loop {
             // Read the clock first: if the lock is still held afterwards, it was held at `now`.
@@ -191,7 +191,7 @@ impl LockOrLeaseClient {
 
     /// Sends a fenced write after the lock was released, as if it had been delayed.
     fn write_late(&mut self, fence: &Fence) -> Result<(), StoreError> {
-        self.sleep_between(Span::ZERO, Span::millis(200));
+        self.sleep_between(Nanos::ZERO, Nanos::millis(200));
         let token = fence.token.to_string();
         let put = Operation::put(FENCED_KEY, token.as_bytes());
         let late = ignore_transient(self.store.commit(&Transaction::new().when(fence.compare()).then(put)))?;
@@ -201,9 +201,9 @@ impl LockOrLeaseClient {
 
     fn use_leases(mut self) -> Result<LockAndLeaseRecords, StoreError> {
         let mut lease_number = 0;
-        while self.sleep_between(Span::ZERO, self.pace.times(36)) {
+        while self.sleep_between(Nanos::ZERO, self.pace.times(36)) {
             lease_number += 1;
-            let ttl = Span::millis(self.rng.random_range(300..2000));
+            let ttl = Nanos::millis(self.rng.random_range(300..2000));
             let grant_sent_at = self.clock.now();
             let Some(lease) = ignore_transient(self.store.grant(ttl.into()))? else { continue };
             let keys = [1, 2]
@@ -229,7 +229,7 @@ impl LockOrLeaseClient {
 
     /// Refreshes a lease a few times. Then lets it expire, or revokes it.
     fn refresh(&mut self, lease: LeaseId, lease_use: &mut LeaseUse) -> Result<(), StoreError> {
-        let interval = Span(lease_use.ttl.0 / 3);
+        let interval = Nanos(lease_use.ttl.0 / 3);
         let mut refresh_answered_at = Some(self.clock.now());
         for _ in 0..self.rng.random_range(0..6) {
             if !self.sleep_between(interval, interval) {

@@ -12,7 +12,7 @@ use crate::{
 };
 use iosdb_client::driver::ask;
 use iosdb_core::{
-    NodeId, Span, Time,
+    NodeId, Nanos, Time,
     message::{Admin, ClientRequest, Role},
 };
 use rand::{Rng, seq::IndexedRandom};
@@ -32,11 +32,11 @@ const JUMP_SECONDS: (i64, i64) = (1, 120);
 /// Fewest and most jumps. About a third of them leave no trace, so the jumps go on until one does.
 const JUMP_COUNT: (usize, usize) = (3, 12);
 /// Timeout for a transfer of leadership.
-const TRANSFER_TIMEOUT: Span = Span::secs(5);
+const TRANSFER_TIMEOUT: Nanos = Nanos::secs(5);
 /// The reasons that a leader logs when it steps down after a jump forward.
 const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
 /// Shortest and longest time between two jumps.
-const JUMP_INTERVAL: (Span, Span) = (Span::millis(500), Span::millis(1500));
+const JUMP_INTERVAL: (Nanos, Nanos) = (Nanos::millis(500), Nanos::millis(1500));
 const DAY: i64 = 86_400;
 /// Errors of the time of day, in seconds. With the first and the last, no certificate seems valid.
 const DATE_ERRORS: [i64; 5] = [-30 * DAY, -120, 45, 30 * DAY, 400 * DAY];
@@ -88,7 +88,7 @@ pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
             || findings(cluster)?.iter().any(|finding| finding["name"] == "clock-off" && finding["node"] == id);
         ensure(is_reported, format!("nothing reports that the clock of n{id} is wrong by {error} s"))
     })?;
-    cluster.wait_between(Span::secs(1), Span::secs(4))?;
+    cluster.wait_between(Nanos::secs(1), Nanos::secs(4))?;
     cluster.await_answers()?;
     set_offset(&file, 0)?;
     cluster.await_recovery()?;
@@ -120,7 +120,7 @@ fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64)
     let (Some(from), Some(to)) = (before.1, after.1) else { return false };
     let (log_elapsed, real_elapsed) = (to.since(from), after.0.since(before.0));
     match jump {
-        0.. => log_elapsed > real_elapsed + Span::millis(jump as u64 * 900),
+        0.. => log_elapsed > real_elapsed + Nanos::millis(jump as u64 * 900),
         // Log time stops until the clock has reached its old value again.
         _ => log_elapsed.0 < real_elapsed.0 / 2,
     }

@@ -14,7 +14,7 @@ use iosdb::{
 };
 use iosdb_chaos::{Caller, Case, Effect, Ports, Scene, Sender, Stage, User, Wire, add_users, pause, worst};
 use iosdb_core::{
-    LeaseId, Span, Time, View,
+    LeaseId, Nanos, Time, View,
     message::{Admin, ClientResponse, Status},
     rights::UserLimits,
     units,
@@ -34,7 +34,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-const START_TIMEOUT: Span = Span::secs(120);
+const START_TIMEOUT: Nanos = Nanos::secs(120);
 const METRICS_PORT: u16 = 7500;
 /// The limits that `docs/operations/users.md` suggests.
 const LIMITS: UserLimits = UserLimits {
@@ -47,10 +47,10 @@ const UNIT_BYTES: u64 = 480;
 /// The sizes of batches. The largest is just within the user's rate.
 const COPIES: [usize; 3] = [8, 128, 900];
 /// How long a sender waits for the answers to a batch.
-const PATIENCE: Span = Span::secs(1);
-const TICK: Span = Span::millis(10);
+const PATIENCE: Nanos = Nanos::secs(1);
+const TICK: Nanos = Nanos::millis(10);
 const LEASE: LeaseId = LeaseId(1 << 40);
-const LEASE_TTL: Span = Span::secs(5);
+const LEASE_TTL: Nanos = Nanos::secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct CostlyOptions {
@@ -65,16 +65,16 @@ pub struct CostlyOptions {
     no_limits: bool,
     /// How long to send requests
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = span)]
-    length: Span,
+    length: Nanos,
     /// How long to attack the TLS ports of another cluster beforehand. This needs `openssl`
     #[arg(long = "tls-for", value_name = "TIME", default_value = "30s", value_parser = span)]
-    tls_length: Span,
+    tls_length: Nanos,
     /// Stop after the attacks on TLS, which do not need root
     #[arg(long)]
     only_tls: bool,
     /// Highest accepted processor time of one step
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = span)]
-    step_at_most: Span,
+    step_at_most: Nanos,
     /// Decides the random requests and their members
     #[arg(long, value_name = "N", default_value_t = 0)]
     seed: u64,
@@ -128,7 +128,7 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     let is_back = |status: &&Status| status.leader.is_some() && Some(status.applied) >= applied;
     let are_back = || statuses().iter().filter(is_back).count() == members.len();
     while !are_back() && cluster.check().is_ok() && now() < deadline {
-        pause(Span::millis(200));
+        pause(Nanos::millis(200));
     }
     report.require(are_back(), "not all members restart");
     report.observe(&cluster);
@@ -170,7 +170,7 @@ fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) 
             // A refresh may fail. What counts is whether the lease exists in the end.
             let _ = holder.write(&[Operation::Refresh { leases: List::new(&lease) }]);
             report.refresh = report.refresh.max(now().since(start));
-            pause(Span::secs(1));
+            pause(Nanos::secs(1));
         }
         is_over.store(true, Relaxed);
         let revoked = holder.write(&[Operation::Revoke { lease: LEASE }]);
@@ -254,7 +254,7 @@ struct Report {
     peak_mib: [u64; 3],
     step_us: Option<u64>,
     /// The slowest refresh of the other user's lease.
-    refresh: Span,
+    refresh: Nanos,
     violations: Vec<String>,
 }
 

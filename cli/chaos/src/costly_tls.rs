@@ -11,7 +11,7 @@ use iosdb::{
 };
 use iosdb_client::{ClientOptions, Store, Tls};
 use iosdb_core::{
-    Span, View,
+    Nanos, View,
     message::{Body, ClientRequest, ReadMode},
     wire::Encoder,
 };
@@ -37,9 +37,9 @@ use std::{
     },
 };
 
-const START_TIMEOUT: Span = Span::secs(120);
+const START_TIMEOUT: Nanos = Nanos::secs(120);
 /// How long an honest client, or an attacker, waits for a response.
-const TIMEOUT: Span = Span::secs(10);
+const TIMEOUT: Nanos = Nanos::secs(10);
 /// The connections that attack one port at the same moment.
 const BURST: usize = 24;
 /// The length of a flood of records on one connection.
@@ -92,7 +92,7 @@ const ATTACKS: [Attack; 10] = [
 ];
 
 /// Runs the attacks for `length`, and at least once each. Fails if the cluster suffers.
-pub fn run(program: &Path, data: &Path, length: Span, step_at_most: Span) -> Result<(), CommandError> {
+pub fn run(program: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> Result<(), CommandError> {
     let directory = TempDir::create(data)?;
     let root = directory.path();
     let addresses = [(); 3].map(|()| Addresses::on_host(unique_loopback_address()));
@@ -157,9 +157,9 @@ fn serve_honest_parties(
     cluster: &mut LocalCluster,
     follower: u8,
     tls: &Tls,
-    length: Span,
-) -> Result<Span, CommandError> {
-    let write = |endpoints: &[String], timeout: Span| {
+    length: Nanos,
+) -> Result<Nanos, CommandError> {
+    let write = |endpoints: &[String], timeout: Nanos| {
         let started_at = Clock::default().now();
         let store = Store::with_tls(endpoints, timeout.into(), ClientOptions::default(), Some(tls.clone()));
         let store = store.map_err(|error| CommandError::system("create a client", error))?;
@@ -167,9 +167,9 @@ fn serve_honest_parties(
         Ok::<_, CommandError>(Clock::default().now().since(started_at))
     };
     let endpoints = cluster.endpoints();
-    let halfway = Clock::default().now() + Span(length.0 / 2);
+    let halfway = Clock::default().now() + Nanos(length.0 / 2);
     let end = Clock::default().now() + length;
-    let mut slowest = Span::ZERO;
+    let mut slowest = Nanos::ZERO;
     while Clock::default().now() < halfway {
         slowest = slowest.max(write(&endpoints, TIMEOUT)?);
     }

@@ -12,7 +12,7 @@ use crate::{
 };
 use iosdb::{exit::Exit, problems};
 use iosdb_client::driver::ask_report;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_server::{
     Directory,
     conditions::{QUARANTINED, REFUSED},
@@ -31,7 +31,7 @@ const FLIP_ATTEMPTS: usize = 30;
 /// A snapshot may replace a damaged file before anything reads it. The damage is then repeated, at most this often.
 const DAMAGE_ATTEMPTS: usize = 12;
 /// How long a member may take to react to a bad directory: to refuse a wrong one, or to report damage in it.
-const REACTION_TIMEOUT: Span = Span::secs(20);
+const REACTION_TIMEOUT: Nanos = Nanos::secs(20);
 /// What a member writes to its process log (its text output, not the replicated log) when its disk lacks records.
 const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
 
@@ -176,7 +176,7 @@ pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     let (victim, mut clone) = (cluster.describe(id), cluster.deployment().on_spare_host(id));
     pause_member(cluster, id)?;
     // Another thread may still be in a system call that renames a file.
-    cluster.wait(Span::millis(100))?;
+    cluster.wait(Nanos::millis(100))?;
     copy_directory(&cluster.members.get(id).data, &clone.data)?;
     cluster.signal(id, Signal::CONT)?;
     let [peer, client] = [PEER_PORT, CLIENT_PORT].map(|port| format!("0.0.0.0:{port}"));
@@ -259,7 +259,7 @@ fn expect_refusal(cluster: &mut TestCluster, id: u8, expected: &[&str]) -> Resul
     cluster.start(id)?;
     let mut reason = String::new();
     cluster.require(REACTION_TIMEOUT, &format!("n{id} is kept out: {expected:?}"), |cluster| {
-        let Ok(report) = ask_report(cluster.members.get(id).target(), Span::millis(500)) else { return false };
+        let Ok(report) = ask_report(cluster.members.get(id).target(), Nanos::millis(500)) else { return false };
         reason = QUARANTINED.describe(&report).or_else(|| REFUSED.describe(&report)).unwrap_or_default();
         expected.iter().any(|text| reason.contains(text))
     })?;

@@ -9,7 +9,7 @@ use crate::{
     test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::exit::Exit;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use rand::seq::IndexedRandom;
 use std::{
     fs::{self, File},
@@ -23,17 +23,17 @@ const FREE_BYTES: u64 = 6 << 20;
 /// Sizes of the writes that fill the disk. The last ones are small, so that no free byte remains.
 const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
 /// How long to wait for the member to run out of disk space and report it.
-const FULL_DISK_TIMEOUT: Span = Span::secs(30);
+const FULL_DISK_TIMEOUT: Nanos = Nanos::secs(30);
 /// Shortest and longest time that the disk stays full after the member has reported it.
-const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
+const FULL_DURATION: (Nanos, Nanos) = (Nanos::millis(200), Nanos::millis(3000));
 /// The log message of a member with a full disk.
 const DISK_FULL_MESSAGE: &str = "disk is full";
 /// The delay added to each sync while a disk is stuck, that is, very slow.
-const SYNC_DELAY: Span = Span::millis(1200);
+const SYNC_DELAY: Nanos = Nanos::millis(1200);
 /// Shortest and longest time that a disk is stuck.
-const STUCK_DURATION: (Span, Span) = (Span::millis(2500), Span::millis(4000));
+const STUCK_DURATION: (Nanos, Nanos) = (Nanos::millis(2500), Nanos::millis(4000));
 /// How long to wait for a member under load to hit the injected error and stop.
-const EXIT_TIMEOUT: Span = Span::secs(20);
+const EXIT_TIMEOUT: Nanos = Nanos::secs(20);
 
 /// A mounted file system of limited size, unmounted when dropped.
 struct SmallDisk {
@@ -101,7 +101,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Fills the disk, waits until the member reports it, and frees the space again. Returns how long the disk stayed full
 /// after the report; `None` if there was no report.
-fn fill_and_free(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>, RunError> {
+fn fill_and_free(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Nanos>, RunError> {
     cluster.await_recovery()?;
     let mut file = File::create(filler).map_err(|error| system_error("fill a disk", error))?;
     for size in CHUNK_SIZES {
@@ -191,7 +191,7 @@ const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("pwrite64", "EROFS", None),
 ];
 /// Shortest and longest duration of a temporary error.
-const TRANSIENT_ERROR_DURATION: (Span, Span) = (Span::millis(200), Span::millis(2000));
+const TRANSIENT_ERROR_DURATION: (Nanos, Nanos) = (Nanos::millis(200), Nanos::millis(2000));
 
 /// Makes system calls of a member fail. After an input/output error the member must stop, and must work again after a
 /// restart. It must survive all other errors.
@@ -233,7 +233,7 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
             "{victim}: {call} failed, and the member exited with {code:?}, not {expected_code}: {last_line}"
         )));
     }
-    cluster.wait_between(Span::millis(100), Span::millis(1500))?;
+    cluster.wait_between(Nanos::millis(100), Nanos::millis(1500))?;
     cluster.start(id)?;
     took_effect(format!(
         "{victim}: {injections} calls of {call} failed with {error}, exit code {}: {last_line}",

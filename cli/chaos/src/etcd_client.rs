@@ -4,7 +4,7 @@ use crate::access::Access;
 use bytes::Bytes;
 use iosdb::EtcdClient;
 use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
-use iosdb_core::{Revision, Span};
+use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::{
     client::CallError,
     messages::{
@@ -43,7 +43,7 @@ impl FailoverClient {
 
     /// Sends a request at most once, because etcd's protocol cannot detect a duplicate. The protocol also does not
     /// guarantee that a failed call had no effect, so the outcome of such a call is unknown.
-    pub fn call(&mut self, verbs: &[Verb], is_serializable: bool, timeout: Span) -> Outcome {
+    pub fn call(&mut self, verbs: &[Verb], is_serializable: bool, timeout: Nanos) -> Outcome {
         let Some(mut connection) = self.connection.take().or_else(|| self.connect(timeout)) else {
             return Outcome::NotDone;
         };
@@ -60,7 +60,7 @@ impl FailoverClient {
 
     /// Connects to the next member that answers a linearizable read. Without that read, an outage would fill the
     /// history with writes whose outcome is unknown, and the checker would have to try all of them.
-    pub fn connect(&mut self, timeout: Span) -> Option<EtcdClient> {
+    pub fn connect(&mut self, timeout: Nanos) -> Option<EtcdClient> {
         let deadline = self.clock.now() + timeout;
         while self.clock.now() < deadline {
             self.access.endpoints.rotate_left(1);

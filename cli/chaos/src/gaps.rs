@@ -1,6 +1,6 @@
 //! Measures the longest time in which no client got an answer.
 
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 
 /// Tracks the time between consecutive answers, regardless of which client received them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -8,7 +8,7 @@ pub struct Gaps {
     last_answer_at: Option<Time>,
     answers: u64,
     /// The longest gap, and the time when it ended.
-    longest: (Span, Time),
+    longest: (Nanos, Time),
 }
 
 impl Gaps {
@@ -30,7 +30,7 @@ impl Gaps {
     }
 
     /// The longest gap, and the time when it ended.
-    pub fn longest(&self) -> (Span, Time) {
+    pub fn longest(&self) -> (Nanos, Time) {
         self.longest
     }
 }
@@ -43,6 +43,6 @@ mod tests {
     fn the_longest_gap_between_answers_is_kept() {
         let mut gaps = Gaps::default();
         [5, 9, 8, 20, 21].into_iter().for_each(|at| gaps.record_answer(Time(at)));
-        assert_eq!((gaps.longest(), gaps.answers()), ((Span(11), Time(20)), 5));
+        assert_eq!((gaps.longest(), gaps.answers()), ((Nanos(11), Time(20)), 5));
     }
 }

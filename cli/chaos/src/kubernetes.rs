@@ -6,7 +6,7 @@
 use crate::{access::Access, claim_rules::KUBERNETES_PREFIX, etcd_client::FailoverClient};
 use bytes::Bytes;
 use iosdb::{EtcdClient, exit::CommandError};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_gateway::{
     client::CallError,
     messages::etcdserverpb::{
@@ -27,10 +27,10 @@ use std::{
 
 const WRITERS: usize = 3;
 const NODES_PER_WRITER: usize = 250;
-const WRITE_INTERVAL: Span = Span::millis(30);
-const CALL_TIMEOUT: Span = Span::secs(5);
+const WRITE_INTERVAL: Nanos = Nanos::millis(30);
+const CALL_TIMEOUT: Nanos = Nanos::secs(5);
 /// The request timeout of the API server. It covers all attempts of a call.
-const REQUEST_TIMEOUT: Span = Span::secs(60);
+const REQUEST_TIMEOUT: Nanos = Nanos::secs(60);
 /// A run of two hours has Kubernetes' interval of five minutes.
 const COMPACTIONS_PER_RUN: u64 = 24;
 
@@ -48,11 +48,11 @@ pub struct Kubernetes {
     /// Dropping the senders stops the clients.
     stop_senders: Vec<Sender<()>>,
     /// The duration of each write, with all its attempts.
-    pub latencies: Receiver<Span>,
+    pub latencies: Receiver<Nanos>,
 }
 
 impl Kubernetes {
-    pub fn start(access: &Access, length: Span, seed: u64) -> Result<Self, CommandError> {
+    pub fn start(access: &Access, length: Nanos, seed: u64) -> Result<Self, CommandError> {
         let (latency_sender, latencies) = channel();
         let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..=WRITERS {
@@ -67,7 +67,7 @@ impl Kubernetes {
                     connection: None,
                     clock: Clock::default(),
                     rng: ChaCha8Rng::seed_from_u64(seed.wrapping_add(number as u64)),
-                    compaction_interval: Span(length.0 / COMPACTIONS_PER_RUN).max(Span::secs(30)),
+                    compaction_interval: Nanos(length.0 / COMPACTIONS_PER_RUN).max(Nanos::secs(30)),
                     event_lease: (0, Time::ZERO),
                     latencies,
                     stop_signal,
@@ -105,10 +105,10 @@ struct ApiServer {
     connection: Option<EtcdClient>,
     clock: Clock,
     rng: ChaCha8Rng,
-    compaction_interval: Span,
+    compaction_interval: Nanos,
     /// The lease that new events share, and until when they do.
     event_lease: (i64, Time),
-    latencies: Sender<Span>,
+    latencies: Sender<Nanos>,
     stop_signal: Receiver<()>,
 }
 
@@ -150,7 +150,7 @@ impl ApiServer {
     fn list_and_compact(mut self) -> Result<(), String> {
         let mut earlier_revision = None;
         for turn in 0.. {
-            let due = self.clock.now() + Span(self.compaction_interval.0 / 5);
+            let due = self.clock.now() + Nanos(self.compaction_interval.0 / 5);
             if !self.sleep_until(due) {
                 break;
             }
@@ -181,10 +181,10 @@ impl ApiServer {
     fn put_event(&mut self) -> Result<(), String> {
         if self.event_lease.1 <= self.clock.now() {
             let ttl = self.compaction_interval.times(2) + REQUEST_TIMEOUT;
-            let request = LeaseGrantRequest { ttl: (ttl.0 / Span::secs(1).0).cast_signed(), id: 0 };
+            let request = LeaseGrantRequest { ttl: (ttl.0 / Nanos::secs(1).0).cast_signed(), id: 0 };
             let lease: LeaseGrantResponse =
                 self.call(|member| member.call("/etcdserverpb.Lease/LeaseGrant", &request))?;
-            self.event_lease = (lease.id, self.clock.now() + Span(self.compaction_interval.0 / 5));
+            self.event_lease = (lease.id, self.clock.now() + Nanos(self.compaction_interval.0 / 5));
         }
         let mut event = self.new_object(EVENT);
         self.put(&mut event, self.event_lease.0)

@@ -21,7 +21,7 @@ use iosdb_checker::history::{
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Revision, Span, Time,
+    Revision, Nanos, Time,
     client::{ClientOptions, ExecutionMode, Outcome},
     message::ReadMode,
 };
@@ -42,10 +42,10 @@ const KEY_COUNT: u64 = 5;
 /// Maximum number of operations in a run, because they all stay in memory until they are checked.
 const OPERATIONS_MAX: u64 = 500_000;
 /// Operation timeouts. Some are short, so that the history has operations with an unknown outcome.
-const TIMEOUT: Span = Span::secs(5);
-const SHORT_TIMEOUT: Span = Span::millis(300);
+const TIMEOUT: Nanos = Nanos::secs(5);
+const SHORT_TIMEOUT: Nanos = Nanos::millis(300);
 /// Timeout for the final check that a key exists.
-const LOOKUP_TIMEOUT: Span = Span::secs(60);
+const LOOKUP_TIMEOUT: Nanos = Nanos::secs(60);
 
 /// Operations by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -121,7 +121,7 @@ pub struct Observations {
     /// Operations by outcome, excluding the reads of the final check of the keys.
     pub counts: OutcomeCounts,
     /// The length and the end of the longest period in which no operation that needs a quorum was answered.
-    pub longest_gap: (Span, Time),
+    pub longest_gap: (Nanos, Time),
     /// The changes that every watch received, or a violation found by comparing the watches.
     pub watched: Result<WatchedChanges, String>,
     /// The records of the lock and lease clients, or a violation that one of them saw.
@@ -133,7 +133,7 @@ pub struct Observations {
 impl Load {
     pub fn start(chaos: &ChaosOptions, access: &Access, start: Revision, seed: u64) -> Result<Self, CommandError> {
         let clients = u64::from(chaos.clients);
-        let interval = chaos.pace.max(Span(chaos.length.0 / (OPERATIONS_MAX / clients)));
+        let interval = chaos.pace.max(Nanos(chaos.length.0 / (OPERATIONS_MAX / clients)));
         let shared = Arc::new(SharedState::default());
         let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..clients {
@@ -262,7 +262,7 @@ impl Worker {
         seed: u64,
         shared: Arc<SharedState>,
     ) -> Result<Self, CommandError> {
-        let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
+        let options = ClientOptions { try_timeout: Nanos::millis(500), ..Default::default() };
         let client = if number.is_multiple_of(2) {
             Client::Native(Box::new(access.driver(options)?))
         } else {
@@ -283,7 +283,7 @@ impl Worker {
 
     fn work(
         mut self,
-        interval: Span,
+        interval: Nanos,
         operations_max: u64,
         stop_signal: &Receiver<()>,
     ) -> Result<ClientRecord, CommandError> {
@@ -380,7 +380,7 @@ impl Worker {
     }
 
     /// Sends a request, and records its start and its outcome in the history.
-    fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Span) -> Result<history::Outcome, CommandError> {
+    fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Nanos) -> Result<history::Outcome, CommandError> {
         let writes = request.iter().any(Verb::writes);
         let is_stale = !writes && mode == ReadMode::Stale;
         let invoke = if is_stale { History::invoke_stale } else { History::invoke };
@@ -401,7 +401,7 @@ fn call_native(
     driver: &mut Driver,
     request: &[Verb],
     mode: ExecutionMode,
-    timeout: Span,
+    timeout: Nanos,
 ) -> Result<history::Outcome, CommandError> {
     let payload = encode_request(request).map_err(|error| CommandError::system("encode a request", error))?;
     match driver.call(mode, payload, timeout).map_err(|error| CommandError::system("wait for an answer", error))? {

@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_client::driver::ask;
 use iosdb_core::{
-    DiskNonce, NodeId, Span,
+    DiskNonce, NodeId, Nanos,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_harness::MemberProcess;
@@ -17,7 +17,7 @@ use iosdb_server::Directory;
 
 /// Shortest and longest time that the member is down. The member cannot return at once: the other members refuse its
 /// new disk until their links to the member have been down for one heartbeat interval.
-const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
+const DOWNTIME: (Nanos, Nanos) = (Nanos::millis(200), Nanos::millis(1000));
 
 /// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that
 /// the member votes with its new disk.
@@ -80,7 +80,7 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) 
 
 /// Asks `observer` which disk member `id` votes with; `None` if `observer` does not answer.
 fn disk_of(observer: &MemberProcess, id: u8) -> Option<DiskNonce> {
-    match ask(observer.target(), &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
+    match ask(observer.target(), &ClientRequest::new(0, Admin::Roster), Nanos::millis(500)).ok()? {
         ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
         _ => None,
     }

@@ -5,14 +5,14 @@ use crate::{
     outcome::{FaultOutcome, RunError},
     test_cluster::{TestCluster, no_effect, took_effect},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_harness::relay::{Delivery, LinkConditions};
 use rand::{Rng, seq::SliceRandom};
 
 /// Shortest and longest duration of a network fault.
-const DURATION: (Span, Span) = (Span::millis(500), Span::millis(4000));
+const DURATION: (Nanos, Nanos) = (Nanos::millis(500), Nanos::millis(4000));
 /// Shortest and longest duration of `stall`. It stays short because the whole cluster is unavailable meanwhile.
-const STALL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(1500));
+const STALL_DURATION: (Nanos, Nanos) = (Nanos::millis(200), Nanos::millis(1500));
 /// The bandwidth of a narrow link, in bytes per second. The workload needs more than this.
 const NARROW_LINK_RATE: u64 = 100_000;
 
@@ -86,8 +86,8 @@ pub fn slow_network(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
 /// Gives each link a random delay and jitter, and limits the bandwidth of about half of the links.
 pub fn slow_all_links(cluster: &mut TestCluster) {
     set_all_links(cluster, |cluster| LinkConditions {
-        delay: Span::millis(cluster.rng.random_range(1..=30)),
-        jitter: Span::millis(cluster.rng.random_range(0..=30)),
+        delay: Nanos::millis(cluster.rng.random_range(1..=30)),
+        jitter: Nanos::millis(cluster.rng.random_range(0..=30)),
         bytes_per_second: cluster.rng.random_bool(0.5).then_some(NARROW_LINK_RATE),
         ..LinkConditions::default()
     });
@@ -110,7 +110,7 @@ pub fn reset(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         let a = cluster.rng.random_range(ids.clone());
         let b = (a + cluster.rng.random_range(1..ids.end)) % ids.end;
         cluster.relay.reset(a, b);
-        cluster.wait_between(Span::millis(20), Span::millis(300))?;
+        cluster.wait_between(Nanos::millis(20), Nanos::millis(300))?;
     }
     match cluster.relay.reset_count() - before {
         0 => no_effect("there were no connections"),

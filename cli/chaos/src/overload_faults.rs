@@ -7,7 +7,7 @@ use crate::{
     slow_disk::SlowDisks,
     test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
-use iosdb::output::format_span;
+use iosdb::output::format_duration;
 use iosdb_core::client::{ClientOptions, ExecutionMode, Outcome};
 use iosdb_store::{Operation, encode};
 use rand::Rng;
@@ -77,7 +77,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
         client.turn(None).map_err(|error| system_error("wait for answers", error))?;
         outcomes.extend(client.completions().map(|completion| completion.outcome));
     }
-    let elapsed = format_span(cluster.now().since(started_at));
+    let elapsed = format_duration(cluster.now().since(started_at));
     let deadline = client.now() + ANSWER_TIMEOUT;
     client.close(deadline).map_err(|error| system_error("close a client", error))?;
     let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();

@@ -8,7 +8,7 @@ use crate::{
     process_faults::kill_member,
     test_cluster::{ANSWER_TIMEOUT, TestCluster, took_effect},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use rand::Rng;
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use serde_json::Value;
 const LASTING_FINDINGS: [&str; 6] =
     ["disk-slow", "disk-nearly-full", "memory-nearly-full", "file-limit-low", "many-elections", "overloaded"];
 /// How long members may take to read changed certificates.
-const RELOAD_TIME: Span = Span::secs(3);
+const RELOAD_TIME: Nanos = Nanos::secs(3);
 
 pub fn rolling_restart(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     for id in cluster.members.ids() {

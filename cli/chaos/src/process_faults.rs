@@ -4,15 +4,15 @@ use crate::{
     outcome::{FaultOutcome, RunError},
     test_cluster::{TestCluster, took_effect},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use rustix::process::Signal;
 use std::os::unix::process::ExitStatusExt;
 
 const SIGKILL: i32 = 9;
 /// Shortest and longest time between a process's exit and its restart.
-const DOWNTIME: (Span, Span) = (Span::millis(100), Span::millis(2500));
+const DOWNTIME: (Nanos, Nanos) = (Nanos::millis(100), Nanos::millis(2500));
 /// Shortest and longest pause: from less than one election timeout to several.
-const PAUSE: (Span, Span) = (Span::millis(300), Span::millis(3000));
+const PAUSE: (Nanos, Nanos) = (Nanos::millis(300), Nanos::millis(3000));
 
 /// Kills one member and restarts it.
 pub fn kill(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
@@ -52,7 +52,7 @@ pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 pub fn pause_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     cluster.signal(id, Signal::STOP)?;
-    cluster.require(Span::secs(5), &format!("n{id} is paused"), |cluster| process_state(cluster, id) == Some('T'))
+    cluster.require(Nanos::secs(5), &format!("n{id} is paused"), |cluster| process_state(cluster, id) == Some('T'))
 }
 
 /// The state of a process in `/proc`; `T` means paused.

@@ -23,7 +23,7 @@ use iosdb::{
     output::notice,
     temp_dir,
 };
-use iosdb_core::{Revision, Span, Time};
+use iosdb_core::{Revision, Nanos, Time};
 use iosdb_net::clock::unix_ns;
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -35,7 +35,7 @@ use std::{
 
 /// How long a slow network accompanies another fault. A member behind a link that is narrower than the load falls
 /// behind for that long, and some procedures wait for an answer from every member.
-const SLOW_NETWORK_MAX: Span = Span::secs(15);
+const SLOW_NETWORK_MAX: Nanos = Nanos::secs(15);
 
 /// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots. With
 /// `disk`, a member that moves to a small disk does not lower the quota.
@@ -137,7 +137,7 @@ fn inject_faults(
         notice(format_args!("{:>8}  {fault:13} {outcome_text}", format_seconds(recovered_at.since(started_at))));
         injections.push(FaultRecord { fault, began_at, recovered_at, outcome });
         if chaos.soak {
-            cluster.wait((began_at + Span(chaos.length.0 / FAULTS_PER_RUN)).since(recovered_at))?;
+            cluster.wait((began_at + Nanos(chaos.length.0 / FAULTS_PER_RUN)).since(recovered_at))?;
         }
     }
     Ok(())

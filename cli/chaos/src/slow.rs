@@ -6,7 +6,7 @@ use iosdb::{
     exit::{CommandError, Exit},
     output::line,
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{PutRequest, PutResponse};
 use iosdb_harness::LocalCluster;
 use iosdb_net::clock::Clock;
@@ -14,21 +14,21 @@ use rustix::process::Signal;
 use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 
 /// The limit for each step while the cluster is slow. A first start needs the most syncs.
-const SLOW_STEP_MAX: Span = Span::secs(240);
-const QUICK_FAILOVER_MAX: Span = Span::secs(4);
+const SLOW_STEP_MAX: Nanos = Nanos::secs(240);
+const QUICK_FAILOVER_MAX: Nanos = Nanos::secs(4);
 
 /// The clusters mostly wait, so they run side by side.
 pub fn run() -> Result<Exit, CommandError> {
     let cases = [(3, 2, 0), (5, 2, 0), (3, 0, 5), (5, 0, 5)];
     std::thread::scope(|scope| {
         let runs =
-            cases.map(|(nodes, trip, sync)| scope.spawn(move || check(nodes, Span::secs(trip), Span::secs(sync))));
+            cases.map(|(nodes, trip, sync)| scope.spawn(move || check(nodes, Nanos::secs(trip), Nanos::secs(sync))));
         runs.into_iter().try_for_each(|run| run.join().expect("a check does not panic"))
     })?;
     Ok(Exit::Ok)
 }
 
-fn check(nodes: u8, round_trip: Span, sync: Span) -> Result<(), CommandError> {
+fn check(nodes: u8, round_trip: Nanos, sync: Nanos) -> Result<(), CommandError> {
     let name = |step| format!("{nodes} members, round trips of {round_trip}, syncs of {sync}: {step}");
     // A quicker step shows that the delay has no effect.
     let slow = round_trip + sync..=SLOW_STEP_MAX;
@@ -36,7 +36,7 @@ fn check(nodes: u8, round_trip: Span, sync: Span) -> Result<(), CommandError> {
     let (mut members, relay) = members::prepare(directory.path(), nodes, "", 0)?;
     let disks =
         SlowDisks::prepare(directory.path(), members.ids()).map_err(|why| CommandError::new(Exit::Error, why))?;
-    relay.delay(Span(round_trip.0 / 2));
+    relay.delay(Nanos(round_trip.0 / 2));
     disks.delay_syncs(sync)?;
     members.ids().try_for_each(|id| members.get_mut(id).start(&[], &disks.environment(id)))?;
     let leader = timed(&name("start"), &slow, || members.await_leader(SLOW_STEP_MAX))?;
@@ -52,14 +52,14 @@ fn check(nodes: u8, round_trip: Span, sync: Span) -> Result<(), CommandError> {
     }
     fail_over(&name("failover"), &slow, &mut members)?;
     relay.heal();
-    disks.delay_syncs(Span::ZERO)?;
+    disks.delay_syncs(Nanos::ZERO)?;
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
     std::thread::sleep(Duration::from_secs(60));
-    fail_over(&name("failover after a quick minute"), &(Span::ZERO..=QUICK_FAILOVER_MAX), &mut members)
+    fail_over(&name("failover after a quick minute"), &(Nanos::ZERO..=QUICK_FAILOVER_MAX), &mut members)
 }
 
 /// Pauses the leader until a write succeeds. Its connections stay open, so only a timeout reveals the failure.
-fn fail_over(name: &str, allowed: &RangeInclusive<Span>, members: &mut LocalCluster) -> Result<(), CommandError> {
+fn fail_over(name: &str, allowed: &RangeInclusive<Nanos>, members: &mut LocalCluster) -> Result<(), CommandError> {
     let leader = members.await_leader(*allowed.end())?;
     let store = access_to(members, (leader + 1) % members.ids().end).store(SLOW_STEP_MAX)?;
     members.get(leader).signal(Signal::STOP)?;
@@ -73,7 +73,7 @@ fn access_to(members: &LocalCluster, id: u8) -> Access {
 
 fn timed<T, E: Display>(
     name: &str,
-    allowed: &RangeInclusive<Span>,
+    allowed: &RangeInclusive<Nanos>,
     step: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, CommandError> {
     let mut clock = Clock::default();

@@ -8,7 +8,7 @@
 //! the delay of each sync in nanoseconds.
 
 use iosdb::{exit::CommandError, temp_dir};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use std::{
     ffi::OsString,
     fs::{self, File},
@@ -67,7 +67,7 @@ impl SlowDisks {
         self.set(0, bytes_per_second.unwrap_or(0))
     }
 
-    pub fn delay_syncs(&self, delay: Span) -> Result<(), CommandError> {
+    pub fn delay_syncs(&self, delay: Nanos) -> Result<(), CommandError> {
         self.set(16, delay.0)
     }
 

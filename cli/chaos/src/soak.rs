@@ -8,7 +8,7 @@ use crate::{
     outcome::{RunError, ensure},
 };
 use iosdb::{exit::CommandError, output::columns};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_harness::{LocalCluster, MemberProcess};
 use plotters::prelude::*;
 use serde_json::{Map, Value, json};
@@ -19,7 +19,7 @@ pub const SURVIVOR: u8 = 0;
 pub const FAULTS_PER_RUN: u64 = 120;
 const SAMPLES_PER_RUN: u64 = 720;
 /// In a shorter run, the log has not yet reached its steady size, so growth is not judged.
-const JUDGED_LENGTH_MIN: Span = Span::secs(3600);
+const JUDGED_LENGTH_MIN: Nanos = Nanos::secs(3600);
 const GROWTH_MAX: f64 = 1.25;
 
 const RESOURCES: [&str; 4] = ["memory (RSS), MiB", "file descriptors", "threads", "data directory, MiB"];
@@ -56,7 +56,7 @@ impl Summary {
 
 #[derive(Debug)]
 pub struct Recorder {
-    length: Span,
+    length: Nanos,
     started_at: Time,
     due: Time,
     /// For each of [`RESOURCES`], a line for each member.
@@ -65,19 +65,19 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub fn new(now: Time, length: Span, member_count: u8) -> Self {
+    pub fn new(now: Time, length: Nanos, member_count: u8) -> Self {
         let resources = RESOURCES.map(|_| Vec::from_iter((0..member_count).map(|id| (format!("n{id}"), Vec::new()))));
         let latency = ["p50", "p99"].map(|name| (name.to_owned(), Vec::new()));
         Self { length, started_at: now, due: now, resources, latency }
     }
 
     /// Takes a sample, if one is due.
-    pub fn observe(&mut self, now: Time, members: &LocalCluster, latencies: &Receiver<Span>) {
+    pub fn observe(&mut self, now: Time, members: &LocalCluster, latencies: &Receiver<Nanos>) {
         if now < self.due {
             return;
         }
-        self.due = now + Span(self.length.0 / SAMPLES_PER_RUN).max(Span::secs(1));
-        let minute = now.since(self.started_at).0 as f64 / Span::secs(60).0 as f64;
+        self.due = now + Nanos(self.length.0 / SAMPLES_PER_RUN).max(Nanos::secs(1));
+        let minute = now.since(self.started_at).0 as f64 / Nanos::secs(60).0 as f64;
         for (id, member) in members.members().iter().enumerate() {
             // A member that is down has no sample.
             for (lines, value) in self.resources.iter_mut().zip(measure(member).into_iter().flatten()) {
@@ -124,7 +124,7 @@ impl Recorder {
         let mut svg = String::new();
         let page = SVGBackend::with_string(&mut svg, (960, 1200)).into_drawing_area();
         page.fill(&WHITE)?;
-        let minutes = self.due.since(self.started_at).0 as f64 / Span::secs(60).0 as f64;
+        let minutes = self.due.since(self.started_at).0 as f64 / Nanos::secs(60).0 as f64;
         let charts = RESOURCES.into_iter().zip(self.resources.iter().map(Vec::as_slice));
         let charts = charts.chain([("write latency, ms", &self.latency[..])]);
         for (area, (title, lines)) in page.split_evenly((RESOURCES.len() + 1, 1)).iter().zip(charts) {
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn a_leak_is_a_violation_but_a_warm_up_is_not() {
         let verdict = |descriptors: fn(f64) -> f64| {
-            let mut recorder = Recorder::new(Time::ZERO, Span::secs(7200), 3);
+            let mut recorder = Recorder::new(Time::ZERO, Nanos::secs(7200), 3);
             let minutes = || (0..120).map(f64::from);
             recorder.resources.iter_mut().for_each(|lines| lines[0].1.extend(minutes().map(|minute| (minute, 9.0))));
             recorder.resources[1][0].1 = minutes().map(|minute| (minute, descriptors(minute))).collect();

@@ -10,7 +10,7 @@ use crate::{
     soak::{Recorder, SURVIVOR},
 };
 use iosdb::{exit::CommandError, signals::stop_flag};
-use iosdb_core::{Index, Revision, Span, Time};
+use iosdb_core::{Index, Revision, Nanos, Time};
 use iosdb_harness::{LocalCluster, MemberProcess, relay::Relay};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
@@ -26,12 +26,12 @@ use std::{
 };
 
 /// Shortest time between two checks of a condition.
-const POLL_INTERVAL: Span = Span::millis(50);
+const POLL_INTERVAL: Nanos = Nanos::millis(50);
 /// How soon clients must get answers again once a fault has ended and all members are running. The same timeout limits
 /// the wait for a member to exit.
-pub const ANSWER_TIMEOUT: Span = Span::secs(20);
+pub const ANSWER_TIMEOUT: Nanos = Nanos::secs(20);
 /// How soon every member must catch up and repair its lost records.
-pub const RECOVERY_TIMEOUT: Span = Span::secs(60);
+pub const RECOVERY_TIMEOUT: Nanos = Nanos::secs(60);
 /// After a fault, the cluster counts as available again once clients have received this many answers.
 const ANSWERS_MIN: u64 = 20;
 
@@ -60,7 +60,7 @@ pub struct TestCluster {
     /// A channel that never gets a message. Receiving from it with a timeout is a way to sleep.
     sleeper: (Sender<()>, Receiver<()>),
     /// The longest time from the end of a fault until clients got answers again.
-    pub longest_recovery: Span,
+    pub longest_recovery: Nanos,
 }
 
 impl TestCluster {
@@ -88,7 +88,7 @@ impl TestCluster {
             clock: Clock::default(),
             should_stop: stop_flag()?,
             sleeper: channel(),
-            longest_recovery: Span::ZERO,
+            longest_recovery: Nanos::ZERO,
         })
     }
 
@@ -115,7 +115,7 @@ impl TestCluster {
     }
 
     /// Waits for `duration`. Fails with [`RunError::Stopped`] as soon as the run is stopped.
-    pub fn wait(&mut self, duration: Span) -> Result<(), RunError> {
+    pub fn wait(&mut self, duration: Nanos) -> Result<(), RunError> {
         let end = self.now() + duration;
         loop {
             let now = self.now();
@@ -136,14 +136,14 @@ impl TestCluster {
     }
 
     /// Waits for a random time between `shortest` and `longest`, and returns how long it waited.
-    pub fn wait_between(&mut self, shortest: Span, longest: Span) -> Result<Span, RunError> {
-        let duration = Span::millis(self.rng.random_range(shortest.0 / 1_000_000..=longest.0 / 1_000_000));
+    pub fn wait_between(&mut self, shortest: Nanos, longest: Nanos) -> Result<Nanos, RunError> {
+        let duration = Nanos::millis(self.rng.random_range(shortest.0 / 1_000_000..=longest.0 / 1_000_000));
         self.wait(duration)?;
         Ok(duration)
     }
 
     /// Waits until the condition holds; returns false if it does not hold in time.
-    pub fn wait_until(&mut self, timeout: Span, mut holds: impl FnMut(&mut Self) -> bool) -> Result<bool, RunError> {
+    pub fn wait_until(&mut self, timeout: Nanos, mut holds: impl FnMut(&mut Self) -> bool) -> Result<bool, RunError> {
         let deadline = self.now() + timeout;
         while !holds(self) {
             if self.now() >= deadline {
@@ -157,7 +157,7 @@ impl TestCluster {
     /// Like [`Self::wait_until`], but a timeout is a violation.
     pub fn require(
         &mut self,
-        timeout: Span,
+        timeout: Nanos,
         condition: &str,
         holds: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), RunError> {
@@ -172,7 +172,7 @@ impl TestCluster {
         let deadline = self.now() + RECOVERY_TIMEOUT;
         loop {
             match attempt(self) {
-                Err(RunError::Violation(_)) if self.now() < deadline => self.wait(Span::secs(1))?,
+                Err(RunError::Violation(_)) if self.now() < deadline => self.wait(Nanos::secs(1))?,
                 result => return result,
             }
         }

@@ -6,7 +6,7 @@
 use crate::{access::Access, claim_rules::WatchedChanges, etcd_client::FailoverClient};
 use iosdb::exit::CommandError;
 use iosdb_client::{Change, Store, StoreError, Value};
-use iosdb_core::{LeaseId, Revision, Span, Time};
+use iosdb_core::{LeaseId, Revision, Nanos, Time};
 use iosdb_gateway::messages::mvccpb::{Event, event::EventType};
 use iosdb_net::clock::{Clock, until};
 use std::{
@@ -18,9 +18,9 @@ use std::{
 /// This key is written last, to mark the end of the run. The clients stop when they see it.
 const END_KEY: &[u8] = b"end";
 const KEPT_VALUE_BYTES_MAX: usize = 64;
-const TIMEOUT: Span = Span::secs(60);
+const TIMEOUT: Nanos = Nanos::secs(60);
 /// A shorter timeout for a run that was aborted, because the cluster may then no longer answer.
-const ABORTED_RUN_TIMEOUT: Span = Span::secs(10);
+const ABORTED_RUN_TIMEOUT: Nanos = Nanos::secs(10);
 
 /// Changes with the times of their arrival.
 type TimedChanges = Vec<(Change, Time)>;

@@ -8,7 +8,7 @@ use crate::{
     unique_loopback_address,
 };
 use iosdb_client::Tls;
-use iosdb_core::{Span, message::Role};
+use iosdb_core::{Nanos, message::Role};
 use iosdb_net::clock::Clock;
 use std::{
     cmp::Ordering,
@@ -115,7 +115,7 @@ impl LocalCluster {
     }
 
     /// Waits for a leader, and returns its id. Fails early if a member exits.
-    pub fn await_leader(&mut self, timeout: Span) -> Result<u8, LaunchError> {
+    pub fn await_leader(&mut self, timeout: Nanos) -> Result<u8, LaunchError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
         while clock.now() < deadline {

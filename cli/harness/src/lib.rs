@@ -3,15 +3,15 @@
 //! `ios dev`, `ios bench`, `ios-chaos` and the tests all use it.
 //!
 //! ```no_run
-//! use iosdb_core::Span;
+//! use iosdb_core::Nanos;
 //! use iosdb_harness::{Addresses, LocalCluster};
 //!
 //! let addresses = Addresses::with_free_ports(3)?;
 //! let mut cluster = LocalCluster::prepare("ios".as_ref(), "cluster".as_ref(), "", &addresses)?;
 //! cluster.start()?;
-//! let leader = cluster.await_leader(Span::secs(20))?;
+//! let leader = cluster.await_leader(Nanos::secs(20))?;
 //! cluster.get_mut(leader).kill();
-//! cluster.await_leader(Span::secs(20))?;
+//! cluster.await_leader(Nanos::secs(20))?;
 //! cluster.stop()?;
 //! # Ok::<(), iosdb_harness::LaunchError>(())
 //! ```

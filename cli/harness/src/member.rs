@@ -5,7 +5,7 @@ use iosdb_client::{
     Tls,
     driver::{Target, ask_status},
 };
-use iosdb_core::{Span, message::Status};
+use iosdb_core::{Nanos, message::Status};
 use iosdb_net::child::{self, Purpose};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -17,7 +17,7 @@ use std::{
     process::{Child, Command, ExitStatus, Stdio},
 };
 
-const STATUS_TIMEOUT: Span = Span::millis(500);
+const STATUS_TIMEOUT: Nanos = Nanos::millis(500);
 /// These variables set the addresses of a single member. If several members inherited them, the members' addresses
 /// would collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];

@@ -10,7 +10,7 @@ use crate::{
     tools::{faketime, tool},
 };
 use iosdb_client::driver::ask_report;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -67,10 +67,10 @@ fn starting_member_is_live_but_not_ready() {
     assert!(code == 503 && text.contains("opening"), "{code} {text}");
     // Retry, because the member binds its client address later than its HTTP address.
     eventually("the member refuses native clients", || {
-        ask_report(client, Span::secs(20)).unwrap_err().to_string() == "the member is still starting"
+        ask_report(client, Nanos::secs(20)).unwrap_err().to_string() == "the member is still starting"
     });
     eventually("the member is ready", || get(http, "/readyz").0 == 200);
-    ask_report(client, Span::secs(20)).unwrap();
+    ask_report(client, Nanos::secs(20)).unwrap();
     drop(member.0.stdin.take());
     assert_eq!(member.end().0, Some(0));
 }

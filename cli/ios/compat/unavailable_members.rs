@@ -17,8 +17,8 @@ const CALLS: usize = 8;
 /// Over this link, the backlog of [`write_backlog`] takes three minutes.
 const THIN_LINK: LinkConditions = LinkConditions {
     delivery: Delivery::Pass,
-    delay: iosdb_core::Span::ZERO,
-    jitter: iosdb_core::Span::ZERO,
+    delay: iosdb_core::Nanos::ZERO,
+    jitter: iosdb_core::Nanos::ZERO,
     bytes_per_second: Some(20_000),
 };
 

@@ -5,11 +5,11 @@
 //! with the smallest budget decides how much history is kept.
 
 use crate::status::MemberStatus;
-use iosdb_core::{Revision, Span, Time};
+use iosdb_core::{Revision, Nanos, Time};
 use std::collections::VecDeque;
 
 /// How often the size of the history is checked while no etcd client is active.
-const CHECK_INTERVAL: Span = Span::millis(100);
+const CHECK_INTERVAL: Nanos = Nanos::millis(100);
 /// The revision is sampled this many times within [`Retention::time`].
 const SAMPLES: u64 = 64;
 
@@ -17,7 +17,7 @@ const SAMPLES: u64 = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
     /// Revisions older than this are compacted, unless the history is small. Zero disables compaction by age.
-    pub time: Span,
+    pub time: Nanos,
     /// This many revisions before the current one are never compacted because of their age.
     pub revisions: u64,
     /// A history of up to this many bytes is never compacted because of its age.
@@ -30,7 +30,7 @@ pub struct Retention {
 impl Default for Retention {
     /// The default time is ten minutes, because Kubernetes expects that revisions of this age can still be read.
     fn default() -> Self {
-        Self { time: Span::secs(600), revisions: 0, small_bytes: 256 << 20, store_bytes: 2 << 30 }
+        Self { time: Nanos::secs(600), revisions: 0, small_bytes: 256 << 20, store_bytes: 2 << 30 }
     }
 }
 
@@ -96,7 +96,7 @@ impl Compactor {
 
     /// Records the current revision. Returns the newest revision that is older than the retention time.
     fn sample(&mut self, now: Time, revision: Revision) -> Option<Revision> {
-        let time = Some(self.retention.time).filter(|time| *time > Span::ZERO)?;
+        let time = Some(self.retention.time).filter(|time| *time > Nanos::ZERO)?;
         if self.samples.back().is_none_or(|(at, _)| now.since(*at).0 > time.0 / SAMPLES) {
             self.samples.push_back((now, revision));
         }

@@ -10,7 +10,7 @@ use crate::{
     transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
-use iosdb_core::{Caller, Span, Time};
+use iosdb_core::{Caller, Nanos, Time};
 use std::{collections::BTreeSet, rc::Rc};
 
 /// The first bytes of a connection that speaks HTTP/2. No HTTP/1.1 method begins with them.
@@ -55,7 +55,7 @@ pub(crate) struct Connection {
     pub http_rules: Rc<HttpRules>,
     output_bytes_max: usize,
     message_bytes_max: usize,
-    stall_timeout: Span,
+    stall_timeout: Nanos,
     /// Bytes that were received before the protocol was known.
     first_bytes: BytesMut,
     has_input_ended: bool,

@@ -5,7 +5,7 @@
 //! calls about other keys do not change it. Two rules leave room for progress: no two such calls in a row get a fault,
 //! and each kind pauses after it has struck. Only the pauses depend on time.
 
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{NodeId, Nanos, Time};
 use std::{collections::BTreeSet, fmt};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -142,7 +142,7 @@ impl Decider {
 
     /// Begins the pause of a kind anew, for a fault that lasts until `end`.
     pub fn pause(&mut self, kind: Kind, end: Time) {
-        self.paused_until[kind as usize] = end + Span::millis(KINDS[kind as usize].2);
+        self.paused_until[kind as usize] = end + Nanos::millis(KINDS[kind as usize].2);
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
     const OF_WRITES: [Kind; 3] = [Kind::LostReply, Kind::LateWrite, Kind::Refusal];
 
     /// The faults of 1000 puts of `app/a`, which come `interval` apart. Each follows a put of `other`.
-    fn faults(plan: &str, interval: Span, other: &[u8]) -> Vec<Option<Kind>> {
+    fn faults(plan: &str, interval: Nanos, other: &[u8]) -> Vec<Option<Kind>> {
         let mut decider = Decider::new(Plan::parse(plan, 0).unwrap(), NodeId(0));
         let put = |number: u64| {
             decider.decide(Time::ZERO + interval.times(2 * number), "Put", other, &OF_WRITES);
@@ -164,23 +164,23 @@ mod tests {
 
     #[test]
     fn the_seed_fixes_the_faults_of_a_key_whatever_happens_to_others() {
-        let of = |plan, other| faults(plan, Span::secs(5), other);
+        let of = |plan, other| faults(plan, Nanos::secs(5), other);
         assert_eq!(of("all seed=7", b"b"), of("all seed=7", b"c"));
         assert_ne!(of("all seed=7", b"b"), of("all seed=8", b"b"));
     }
 
     #[test]
     fn faults_leave_pauses() {
-        let slow = faults("all", Span::secs(5), b"b");
+        let slow = faults("all", Nanos::secs(5), b"b");
         assert!((250..350).contains(&slow.iter().flatten().count()));
         assert!(slow.windows(2).all(|pair| pair.contains(&None)));
         // These calls take ten seconds.
-        assert_eq!(faults("lost-reply prefix=app/", Span::millis(5), b"b").iter().flatten().count(), 10);
+        assert_eq!(faults("lost-reply prefix=app/", Nanos::millis(5), b"b").iter().flatten().count(), 10);
     }
 
     #[test]
     fn only_the_chosen_kinds_strike_and_only_below_the_prefix() {
-        let kinds = |plan| Vec::from_iter(BTreeSet::from_iter(faults(plan, Span::secs(5), b"b").into_iter().flatten()));
+        let kinds = |plan| Vec::from_iter(BTreeSet::from_iter(faults(plan, Nanos::secs(5), b"b").into_iter().flatten()));
         assert_eq!(kinds("all prefix=app/"), OF_WRITES);
         assert_eq!(kinds("refusal,stale-read"), [Kind::Refusal]);
         assert!(kinds("all prefix=b").is_empty() && kinds("stale-read").is_empty());

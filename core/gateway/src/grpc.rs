@@ -6,7 +6,7 @@ use crate::{
 };
 use flate2::bufread::GzDecoder;
 use http::HeaderMap;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use miniz_oxide::inflate::{
     TINFLStatus,
     core::{
@@ -33,7 +33,7 @@ pub(crate) struct CallOptions {
     /// With `ios-read: stale`, the call reads this member's own state, and can change nothing.
     pub is_stale: bool,
     /// How long the client waits; zero without a valid `grpc-timeout`.
-    pub timeout: Span,
+    pub timeout: Nanos,
     /// Set if the call comes from etcd's Go client, whose rules for retries the gateway relies on.
     pub go_client: Option<GoClient>,
 }
@@ -77,15 +77,15 @@ impl CallOptions {
     }
 }
 
-fn parse_timeout(text: &[u8]) -> Option<Span> {
+fn parse_timeout(text: &[u8]) -> Option<Nanos> {
     let (unit, digits) = text.split_last().filter(|(_, digits)| digits.len() <= TIMEOUT_DIGITS_MAX)?;
     let unit = match unit {
-        b'H' => Span::secs(3600),
-        b'M' => Span::secs(60),
-        b'S' => Span::secs(1),
-        b'm' => Span::millis(1),
-        b'u' => Span::micros(1),
-        b'n' => Span::nanos(1),
+        b'H' => Nanos::secs(3600),
+        b'M' => Nanos::secs(60),
+        b'S' => Nanos::secs(1),
+        b'm' => Nanos::millis(1),
+        b'u' => Nanos::micros(1),
+        b'n' => Nanos::nanos(1),
         _ => return None,
     };
     Some(unit.times(str::from_utf8(digits).ok()?.parse().ok()?))
@@ -199,6 +199,6 @@ mod tests {
 
     #[test]
     fn a_timeout_has_at_most_eight_digits() {
-        assert_eq!([&b"00000001S"[..], b"000000001S"].map(parse_timeout), [Some(Span::secs(1)), None]);
+        assert_eq!([&b"00000001S"[..], b"000000001S"].map(parse_timeout), [Some(Nanos::secs(1)), None]);
     }
 }

@@ -4,7 +4,7 @@ use crate::{
     refusals::{Limit, Refusals},
     transport::{MESSAGE_MAX, OUTPUT_MAX},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use sha2::{Digest, Sha256};
 use std::{
     cell::RefCell,
@@ -47,14 +47,14 @@ pub struct Limits {
     /// Bytes of events in one fragment, if the client asks for fragments. A fragment can exceed this by one event.
     pub fragment_bytes: usize,
     /// How often a watch with `progress_notify` gets a notification while it has no events.
-    pub progress_interval: Span,
+    pub progress_interval: Nanos,
     /// The lifetime of tokens that a login at this member sets for the cluster.
     pub token_ttl: Option<TokenTtl>,
     /// Streams that wait for their client are aborted once their HTTP/2 connection has made no progress for this long.
-    pub stall_timeout: Span,
+    pub stall_timeout: Nanos,
     /// How long a call waits for memory, or for its member to get on with a snapshot. Clients that stop reading keep
     /// their memory, so without this timeout the call could wait forever.
-    pub wait_timeout: Span,
+    pub wait_timeout: Nanos,
     /// Maximum bytes of a call's messages that wait to be handled. A call that exceeds the limit is ended.
     pub inbox_bytes_max: usize,
     /// Maximum bytes buffered for a socket. The last write of the HTTP library may exceed the limit.
@@ -78,21 +78,21 @@ pub struct Limits {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenTtl {
     /// Use renews the token.
-    Idle(Span),
+    Idle(Nanos),
     /// The token ends this long after the login, by the time of day. The member accepts no other kind of token.
     /// The number is a fingerprint of the signing key, so that a new key revokes all tokens.
-    Fixed(Span, u64),
+    Fixed(Nanos, u64),
 }
 
 impl TokenTtl {
     /// White space in `key` does not count, because the files of the members may differ in it.
-    pub fn fixed(ttl: Span, key: &[u8]) -> Self {
+    pub fn fixed(ttl: Nanos, key: &[u8]) -> Self {
         let key: Vec<u8> = key.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
         let digest: [u8; 32] = Sha256::digest(key).into();
         Self::Fixed(ttl, u64::from_le_bytes(std::array::from_fn(|index| digest[index])))
     }
 
-    pub fn span(self) -> Span {
+    pub fn duration(self) -> Nanos {
         let (Self::Idle(span) | Self::Fixed(span, _)) = self;
         span
     }
@@ -109,10 +109,10 @@ impl Default for Limits {
             unread_bytes_max: 1 << 20,
             watch_credit_bytes: 1 << 20,
             fragment_bytes: 1 << 20,
-            progress_interval: Span::secs(5),
+            progress_interval: Nanos::secs(5),
             token_ttl: None,
-            stall_timeout: Span::secs(300),
-            wait_timeout: Span::secs(30),
+            stall_timeout: Nanos::secs(300),
+            wait_timeout: Nanos::secs(30),
             inbox_bytes_max: 16 << 20,
             output_bytes_max: OUTPUT_MAX,
             session_requests_max: 64,

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use iosdb_core::{
-    Span, Time,
+    Nanos, Time,
     work::{self, Work},
 };
 use std::{
@@ -33,7 +33,7 @@ const OUTPUT_RETAINED_MAX: usize = 32 << 10;
 /// An input buffer above this size is freed once the library has read its data.
 const INPUT_RETAINED_MAX: usize = 32 << 10;
 /// The timeout for the handshake, and for receiving one request.
-pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
+pub(crate) const RECEIVE_TIMEOUT: Nanos = Nanos::secs(10);
 
 /// How long `h2` remembers a stream that it has reset: forever. `h2` measures this time with the system's clock, so any
 /// finite value would make the bytes of a connection depend on that clock. Memory stays bounded, because the

@@ -6,12 +6,12 @@
 //! In this example, three nodes agree on a write to the key-value store:
 //!
 //! ```
-//! use iosdb_core::{NodeId, RamCluster, Span};
+//! use iosdb_core::{NodeId, RamCluster, Nanos};
 //! use iosdb_store::{Operation, Store, encode};
 //!
 //! let mut cluster = RamCluster::new(3, Store::default());
 //! cluster.write(NodeId(0), encode(&[Operation::put(b"greeting", b"hello")]).unwrap());
-//! cluster.run_for(Span::secs(1));
+//! cluster.run_for(Nanos::secs(1));
 //! for node in cluster.nodes() {
 //!     assert_eq!(node.service().get(b"greeting").unwrap().0, b"hello");
 //! }
@@ -96,6 +96,6 @@ pub use replica::flow::log_clock::{STAMP_STEP_MAX, tick_interval};
 pub use replica::turn::Turn;
 pub use service::work;
 pub use time::{
-    ParseSpanError, Span, Time,
+    ParseNanosError, Nanos, Time,
     unix_time::{ParseTimeError, UnixTime},
 };

@@ -4,7 +4,7 @@
 //! constants because a simulated cluster has too little data to reach the defaults. The simulator lowers the limits,
 //! so that it also runs the code that handles a reached limit by splitting, deferring or refusing work.
 
-use crate::time::Span;
+use crate::time::Nanos;
 use serde::{Deserialize, Serialize};
 
 macro_rules! limits {
@@ -121,22 +121,22 @@ impl Limits {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Durations {
     /// Between two comparisons of the time of day with a peer, because monotonic clocks drift apart.
-    pub clock_comparison: Span,
+    pub clock_comparison: Nanos,
     /// How long a member without a leader keeps trusting its local copy of the rights.
-    pub local_rights: Span,
+    pub local_rights: Nanos,
     /// A snapshot in memory that no client has read for this long is freed.
-    pub idle_snapshot: Span,
+    pub idle_snapshot: Nanos,
     /// After a member has lost office, a leader with a worse role first waits this long before it hands over to it.
-    pub handover_wait: Span,
+    pub handover_wait: Nanos,
 }
 
 impl Default for Durations {
     fn default() -> Self {
         Self {
-            clock_comparison: Span::secs(30),
-            local_rights: Span::secs(60),
-            idle_snapshot: Span::secs(30),
-            handover_wait: Span::secs(30),
+            clock_comparison: Nanos::secs(30),
+            local_rights: Nanos::secs(60),
+            idle_snapshot: Nanos::secs(30),
+            handover_wait: Nanos::secs(30),
         }
     }
 }

@@ -11,7 +11,7 @@ mod clusters;
 use bytes::Bytes;
 use clusters::{NodeCluster, ReplicaCluster};
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Index, NodeId, Sequence, SessionId, Span, Stamp, Time, View,
+    Batch, BatchBuilder, Command, Index, NodeId, Sequence, SessionId, Nanos, Stamp, Time, View,
     message::{Body, ClientRequest, PeerMessage},
     wire::{Encoder, FrameReader, Framed, HEAD_LEN, MAGIC, SmallPayloads, VERSION, checksum},
 };
@@ -132,7 +132,7 @@ fn healthy_link_allocates_per_chunk() {
             session,
             sequence: Sequence(1),
             acked: Sequence(0),
-            timeout: Span::FOREVER,
+            timeout: Nanos::FOREVER,
             payload: payload.clone(),
         },
     );

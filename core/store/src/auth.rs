@@ -7,7 +7,7 @@ use crate::codec::{Codec, Cursor, push_bytes};
 use alloc::{string::String, vec::Vec};
 use core::ops::RangeInclusive;
 use iosdb_core::{
-    Caller, Index, Span, Time,
+    Caller, Index, Nanos, Time,
     rights::{AuthStatus, Right, UserLimits},
 };
 use serde::{Deserialize, Serialize};
@@ -24,10 +24,10 @@ pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
 ];
 /// A token expires this long after it was issued or renewed, in log time. [`AuthRequest::SetTokenTtl`] overrides this
 /// default.
-pub const DEFAULT_TOKEN_TTL: Span = Span::secs(600);
+pub const DEFAULT_TOKEN_TTL: Nanos = Nanos::secs(600);
 /// The allowed lifetimes of a token. With a shorter lifetime, a token could expire before a member can renew it,
 /// because log time advances in steps while the cluster is idle.
-pub const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
+pub const VALID_TOKEN_TTLS: RangeInclusive<Nanos> = Nanos::secs(2)..=Nanos::secs(24 * 3600);
 
 /// Maximum number of users. The same limit applies to roles, and to quotas.
 pub(crate) const NAMES_MAX: usize = 4096;
@@ -163,7 +163,7 @@ pub enum AuthRequest<'a> {
     },
     Quotas,
     /// Applies to the tokens that are issued or renewed from now on.
-    SetTokenTtl(Span),
+    SetTokenTtl(Nanos),
     TokenTtl,
 }
 
@@ -207,12 +207,12 @@ pub enum AuthReply {
         user: String,
         version: u64,
         end: Time,
-        ttl: Span,
+        ttl: Nanos,
     },
     Failed(AuthError),
     Limits(UserLimits),
     Quotas(Vec<Quota>),
-    TokenTtl(Span),
+    TokenTtl(Nanos),
 }
 
 /// Why an [`AuthRequest`] failed. A failed request changes nothing.

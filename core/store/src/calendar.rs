@@ -9,10 +9,10 @@
 
 use crate::codec::Cursor;
 use alloc::vec::Vec;
-use iosdb_core::{Span, UnixTime};
+use iosdb_core::{Nanos, UnixTime};
 
 /// A clock that has run this long since its step is taken to be right from then on.
-const PROBATION: Span = Span::secs(3600);
+const PROBATION: Nanos = Nanos::secs(3600);
 /// Beyond this number, the smallest step is forgotten.
 const STEPS_MAX: usize = 64;
 /// The year 2100. Steady time does not follow a clock to a later date, where it would soon outgrow a stamp.
@@ -60,7 +60,7 @@ impl Calendar {
     }
 
     /// Takes the time of a batch, as in [`Timed::set_time_of_day`](iosdb_core::service::Timed::set_time_of_day).
-    pub fn set(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+    pub fn set(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
         if !time.is_known() {
             return;
         }
@@ -71,7 +71,7 @@ impl Calendar {
             return self.advance(steady, self.shift());
         }
         // A step has a millisecond of its own, so that it shifts no earlier stamp.
-        let expected = self.now + stepped_after.unwrap_or_default().max(Span::millis(1));
+        let expected = self.now + stepped_after.unwrap_or_default().max(Nanos::millis(1));
         let fits = |shift: &i64| by(*shift).since(expected).max(expected.since(by(*shift))) <= UnixTime::TOLERANCE;
         let known_shift = self.clocks().map(|(step, _)| step.shift).filter(fits).last();
         match known_shift {
@@ -165,14 +165,14 @@ mod tests {
     const DAY: u64 = 86_400;
 
     fn at(seconds: u64) -> UnixTime {
-        UnixTime(1_800_000_000_000) + Span::secs(seconds)
+        UnixTime(1_800_000_000_000) + Nanos::secs(seconds)
     }
 
     /// A clock that starts at `start`, and is set to `then` after 100 seconds.
     fn stepped(start: u64, then: u64) -> Calendar {
         let mut calendar = Calendar::default();
         calendar.set(at(start), None);
-        calendar.set(at(then), Some(Span::secs(100)));
+        calendar.set(at(then), Some(Nanos::secs(100)));
         calendar
     }
 
@@ -196,15 +196,15 @@ mod tests {
     #[test]
     fn the_smallest_steps_are_forgotten() {
         let mut calendar = stepped(0, 110);
-        (0..200).for_each(|number| calendar.set(at(DAY + 10 * number), Some(Span::secs(1))));
+        (0..200).for_each(|number| calendar.set(at(DAY + 10 * number), Some(Nanos::secs(1))));
         assert_eq!(calendar.steps.len(), STEPS_MAX);
         assert_eq!([101, 300].map(|steady| calendar.time_of_day(at(steady))), [at(DAY), at(DAY + 1990)]);
     }
 
     #[test]
     fn steady_time_does_not_follow_a_clock_to_an_implausible_date() {
-        let too_late = IMPLAUSIBLE + Span::millis(1);
-        for (time, steady) in [(IMPLAUSIBLE, IMPLAUSIBLE), (too_late, at(0) + Span::millis(1))] {
+        let too_late = IMPLAUSIBLE + Nanos::millis(1);
+        for (time, steady) in [(IMPLAUSIBLE, IMPLAUSIBLE), (too_late, at(0) + Nanos::millis(1))] {
             let mut calendar = Calendar::default();
             calendar.set(at(0), None);
             calendar.set(time, None);

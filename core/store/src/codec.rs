@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::{fmt, marker::PhantomData};
 use iosdb_core::{
-    LeaseId, Span,
+    LeaseId, Nanos,
     message::{Alarm, AlarmKind},
     service::word_bytes,
 };
@@ -124,13 +124,13 @@ impl<'a, T: Codec<'a>> Codec<'a> for Option<T> {
     }
 }
 
-impl Codec<'_> for Span {
+impl Codec<'_> for Nanos {
     fn encode(&self, out: &mut Vec<u8>) {
         push_words(out, [self.0]);
     }
 
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        from.u64().map(Span)
+        from.u64().map(Nanos)
     }
 }
 

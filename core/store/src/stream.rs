@@ -25,7 +25,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::num::NonZeroU64;
-use iosdb_core::{ClusterId, LeaseId, Revision, Span, UnixTime};
+use iosdb_core::{ClusterId, LeaseId, Revision, Nanos, UnixTime};
 
 /// A request of a program that takes backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ pub enum BackupRequest {
     Read { position: u64, time: UnixTime },
     /// Reports that a backup holds the state as of `time`. A time in the future means now. Members warn when this
     /// backup becomes older than `warn_after`. A `warn_after` of zero disables the warning.
-    Report { time: UnixTime, warn_after: Span },
+    Report { time: UnixTime, warn_after: Nanos },
     /// The reply is the number 1 if this cluster is among the store's [ancestors](crate::Store::ancestors), or else 0.
     IsAncestor(ClusterId),
 }
@@ -58,7 +58,7 @@ impl Codec<'_> for BackupRequest {
         match from.u8()? {
             0 => Some(Self::Follow),
             1 => Some(Self::Read { position: from.u64()?, time: UnixTime(from.u64()?) }),
-            2 => Some(Self::Report { time: UnixTime(from.u64()?), warn_after: Span(from.u64()?) }),
+            2 => Some(Self::Report { time: UnixTime(from.u64()?), warn_after: Nanos(from.u64()?) }),
             3 => Some(Self::IsAncestor(ClusterId(u128::from(from.u64()?) | u128::from(from.u64()?) << 64))),
             _ => None,
         }
@@ -143,7 +143,7 @@ pub(crate) enum StreamChange<'a> {
     },
     Grant {
         lease: LeaseId,
-        ttl: Span,
+        ttl: Nanos,
         owner: Option<NonZeroU64>,
         id_counter: u64,
     },
@@ -217,7 +217,7 @@ impl<'a> Codec<'a> for StreamChange<'a> {
             1 => Self::Delete { key: take(from)? },
             2 => {
                 let [lease, ttl, owner, id_counter]: [u64; 4] = take(from)?;
-                Self::Grant { lease: LeaseId(lease), ttl: Span(ttl), owner: NonZeroU64::new(owner), id_counter }
+                Self::Grant { lease: LeaseId(lease), ttl: Nanos(ttl), owner: NonZeroU64::new(owner), id_counter }
             }
             3 => Self::EndLease { lease: LeaseId(take(from)?) },
             4 => Self::Auth(AuthRequest::decode(from)?),

@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Output,
-    RamDisk, Sequence, Span, Time, journal,
+    RamDisk, Sequence, Nanos, Time, journal,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_typed::{Context, Request, StateMachine, Typed};
@@ -65,7 +65,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 }
                 Output::Reply { response: ClientResponse::Registered { session, .. }, .. } => {
                     let payload = Request::<Sum>::Command(5).encode()?.into();
-                    let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Span::FOREVER);
+                    let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Nanos::FOREVER);
                     inputs.push_back((id, from_client(Body::Write { session, sequence, acked, timeout, payload })));
                 }
                 Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => Err(refusal.to_string())?,

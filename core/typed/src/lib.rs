@@ -16,7 +16,7 @@ mod nested_options;
 mod service;
 
 pub use codec::{CodecError, decode, encode};
-pub use iosdb_core::{Index, Span, Time};
+pub use iosdb_core::{Index, Nanos, Time};
 pub use machine::{Context, Saved, StateMachine};
 pub use message::{REPLY_MAX, REQUEST_MAX, ReplyError, Request, decode_reply, encode_reply};
 pub use service::Typed;

@@ -21,7 +21,7 @@ use crate::{
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
 use iosdb_core::{
-    CallerRef, Capacity, Program, Programs, Revision, Span, Time,
+    CallerRef, Capacity, Program, Programs, Revision, Nanos, Time,
     service::{
         Access, ApplyContext, BRIEF_REPLY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
         RequestError, Rights, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The pause after a call of `expire` that has left the state overdue.
-const OVERDUE_PAUSE: Span = Span::secs(1);
+const OVERDUE_PAUSE: Nanos = Nanos::secs(1);
 
 // No part of the store begins with these bytes, so a backup leaves nothing out.
 const CHUNK: u8 = 0xf0;
@@ -381,7 +381,7 @@ impl<M: StateMachine> Timed for Typed<M> {
     }
 
     /// Any command may set a deadline.
-    fn shortest_ttl(&self, _request: &[u8], assumed: Span) -> Option<Span> {
+    fn shortest_ttl(&self, _request: &[u8], assumed: Nanos) -> Option<Nanos> {
         Some(assumed)
     }
 }

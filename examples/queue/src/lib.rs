@@ -1,6 +1,6 @@
 //! A replicated job queue. A claim times out, and a consumer waits without polling.
 
-use iosdb_embed::{Client, Config, Context, Error, Member, Span, StateMachine, Time};
+use iosdb_embed::{Client, Config, Context, Error, Member, Nanos, StateMachine, Time};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, env, io};
 
@@ -23,7 +23,7 @@ pub struct Job {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Command {
     Push(String),
-    Claim(Span),
+    Claim(Nanos),
     Ack { id: u64, attempt: u64 },
 }
 
@@ -87,7 +87,7 @@ impl StateMachine for Queue {
 }
 
 /// Waits for a job. Another consumer may be quicker, and then this one waits again.
-async fn take(queue: &Client<Queue>, length: Span) -> Result<Reply, Error> {
+async fn take(queue: &Client<Queue>, length: Nanos) -> Result<Reply, Error> {
     loop {
         queue.query_until_async((), |ready| *ready > 0).await?;
         if let job @ Reply::Claimed(_) = queue.propose_async(Command::Claim(length)).await? {
@@ -99,7 +99,7 @@ async fn take(queue: &Client<Queue>, length: Span) -> Result<Reply, Error> {
 async fn obey(queue: &Client<Queue>, line: &str) -> Result<Reply, Box<dyn std::error::Error>> {
     let command = match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["push", body] => Command::Push(body.into()),
-        ["take", length] => return Ok(take(queue, length.parse::<Span>()?).await?),
+        ["take", length] => return Ok(take(queue, length.parse::<Nanos>()?).await?),
         ["ack", id, attempt] => {
             let (id, attempt) = (id.parse()?, attempt.parse()?);
             Command::Ack { id, attempt }

@@ -1,7 +1,7 @@
 //! Workers that acknowledge their jobs, some of them too late.
 
 use super::{Command, Reply};
-use iosdb_embed::{Span, StateMachine, Time};
+use iosdb_embed::{Nanos, StateMachine, Time};
 use iosdb_sim::{Applied, News, Random, Request, Simulation};
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ where
                 let (id, attempt) = held.remove(0);
                 Command::Ack { id, attempt }
             }
-            _ => Command::Claim(Span::millis(*random.pick(&[1, 50, 2000]))),
+            _ => Command::Claim(Nanos::millis(*random.pick(&[1, 50, 2000]))),
         })
     };
     // The last attempt of each open job, and when it times out.

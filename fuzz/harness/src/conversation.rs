@@ -19,7 +19,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Change, ConfigurationDraft, ConnectionId, DiskNonce, Epoch, Input, NodeId, Revision, Seal, Sequence, SessionId,
-    Span,
+    Nanos,
     message::{Admin, Body, ClientRequest, ReadMode},
     wire::{Encoder, Framed, decode_frame},
 };
@@ -106,7 +106,7 @@ fn fixture() -> &'static Fixture {
 fn write(cluster: &mut Cluster, session: SessionId, sequence: u64, key: &[u8]) {
     let payload = iosdb_store::encode(&[Operation::put(key, b"1")]).expect("a small request");
     let write =
-        Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Span::FOREVER, payload };
+        Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
     cluster.step(LEADER, Input::Client { connection: CLIENT, request: ClientRequest::new(0, write) });
 }
 
@@ -167,7 +167,7 @@ fn client_requests() -> Vec<u8> {
         ClientRequest::new(2, Body::Register),
         ClientRequest::new(
             0,
-            Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload: payload.clone() },
+            Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload: payload.clone() },
         ),
         ClientRequest::new(3, Body::Read { mode: ReadMode::Leader, payload: payload.clone() }),
         ClientRequest::new(8, Body::Read { mode: ReadMode::Participant, payload: payload.clone() }),

@@ -3,7 +3,7 @@
 
 use crate::snapshot::{empty_machine, take_snapshot};
 use iosdb_core::{
-    ClusterId, LeaseId, NodeId, Revision, Span,
+    ClusterId, LeaseId, NodeId, Revision, Nanos,
     backup::RestoredLeases,
     service::{Integrity, Machine, Watchable},
 };
@@ -68,7 +68,7 @@ fn shrink(mut file: &[u8]) -> Vec<u8> {
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut machine = empty_machine();
     let (store, revision, lease) = (machine.service_mut(), Revision(9), LeaseId(7));
-    store.load_revision(revision).and_then(|()| store.load_lease(lease, Span::secs(5))).expect("a valid lease");
+    store.load_revision(revision).and_then(|()| store.load_lease(lease, Nanos::secs(5))).expect("a valid lease");
     store.load_auth(AuthRequest::AddUser { name: "ada", password: Some("$2a$04$") }).expect("a valid user");
     for key in [b"a", b"b", b"c"] {
         let metadata = Metadata { created: Revision(2), modified: revision, version: 3, lease };

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::Response;
 use iosdb_core::{
-    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Revision, SessionId, Span, Time, View,
+    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Revision, SessionId, Nanos, Time, View,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Role, Status},
     service::{Access, ApplyContext, Service, Watchable},
 };
@@ -55,7 +55,7 @@ fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<Cl
     let (key, mut reply) = (request.key(), Vec::new());
     let response = match request {
         ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => {
-            Ok(ClientResponse::Registered { tag, session: SessionId { index, position: 0 }, ttl: Span::secs(60) })
+            Ok(ClientResponse::Registered { tag, session: SessionId { index, position: 0 }, ttl: Nanos::secs(60) })
         }
         ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => {
             store.check(Access::Write, &payload).map(|()| {
@@ -100,7 +100,7 @@ fn member_status(revision: Revision) -> MemberStatus {
         time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
-        timeout: Span::millis(500),
+        timeout: Nanos::millis(500),
     };
     MemberStatus {
         auth: Default::default(),

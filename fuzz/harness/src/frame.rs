@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Batch, BatchBuilder, ClusterId, Command, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence,
-    SessionId, Span, Stamp, Time, View,
+    SessionId, Nanos, Stamp, Time, View,
     lifecycle::Metadata,
     message::{
         Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Introduction, PeerMessage, Promise,
@@ -215,7 +215,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
             session: SESSION,
             sequence: Sequence(1),
             acked: Sequence(0),
-            timeout: Span::FOREVER,
+            timeout: Nanos::FOREVER,
             payload: payload.clone(),
         },
     );
@@ -240,10 +240,10 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         time_of_day: Default::default(),
         unknown: 4,
         log_incomplete: true,
-        timeout: Span::millis(500),
+        timeout: Nanos::millis(500),
     };
     let written = ClientResponse::Written { session: SESSION, sequence: Sequence(1), revision: Revision(1), payload };
-    let registered = ClientResponse::Registered { tag, session: SESSION, ttl: Span::secs(60) };
+    let registered = ClientResponse::Registered { tag, session: SESSION, ttl: Nanos::secs(60) };
     let members = [(NodeId(0), "127.0.0.1:8080".to_owned()), (NodeId(1), "n1:80".to_owned())].into();
     let cluster = Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 });
     vec![

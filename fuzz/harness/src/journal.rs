@@ -7,7 +7,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Batch, BatchBuilder, Command, DiskNonce, DiskResult, FileId, Index, NodeConfig, NodeId, OpenError, Output, Seal,
-    Sequence, SessionId, Span, Stamp, Time, View,
+    Sequence, SessionId, Nanos, Stamp, Time, View,
     journal::{self, Journal, JournalError, Record, Recovered},
     message::{Body, ClientRequest},
 };
@@ -290,7 +290,7 @@ fn directory_with_snapshots(fresh: Directory) -> Directory {
         let payload = iosdb_store::encode(&[Operation::put(&key, &value)]).expect("a small request");
         ClientRequest::new(
             0,
-            Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Span::FOREVER, payload },
+            Body::Write { session, sequence: Sequence(sequence), acked: Sequence(0), timeout: Nanos::FOREVER, payload },
         )
     };
     for sequence in 1..=20 {

@@ -2,7 +2,7 @@
 
 use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT};
 use iosdb_core::{
-    Span,
+    Nanos,
     message::{Admin, Body, ClientRequest, ClientResponse, InForce},
 };
 use iosdb_engine_client::{
@@ -25,7 +25,7 @@ pub struct Cluster {
     /// The path of `ios.toml`.
     pub config: Option<PathBuf>,
     pub tls: Option<Tls>,
-    pub timeout: Span,
+    pub timeout: Nanos,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ pub enum ClusterError {
 
 impl Cluster {
     /// Timeout for probing whether a member answers at an address.
-    pub const PROBE_TIMEOUT: Span = Span::millis(250);
+    pub const PROBE_TIMEOUT: Nanos = Nanos::millis(250);
 
     /// Client addresses: the endpoints, or else those in the configuration file, or else the default ports of this
     /// machine. Each call looks again, so a caller that runs for long finds new members.
@@ -53,8 +53,8 @@ impl Cluster {
     }
 
     /// The timeout for one member. It is a part of the whole, so that a hung member does not block the command.
-    pub fn member_timeout(&self) -> Span {
-        self.timeout.min(Span::secs(2)).max(Span(self.timeout.0 / 3))
+    pub fn member_timeout(&self) -> Nanos {
+        self.timeout.min(Nanos::secs(2)).max(Nanos(self.timeout.0 / 3))
     }
 
     pub fn at(&self, address: &str) -> Target {

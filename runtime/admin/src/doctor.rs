@@ -2,14 +2,14 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Finding, LastResort, MEMBER_DOWN, advice::Advice, diagnose, format_span, merge_shared},
+    diagnosis::{Finding, LastResort, MEMBER_DOWN, advice::Advice, diagnose, format_duration, merge_shared},
     health::{ClusterHealth, NoCommit, why_no_leader},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
     survival::Situation,
 };
 use iosdb_config::ConfigError;
-use iosdb_core::{Span, message::Quarantine};
+use iosdb_core::{Nanos, message::Quarantine};
 use iosdb_server::{
     conditions::{COMMITS_STALLED, LEARNER, NO_LEADER, QUARANTINED},
     overview::Overview,
@@ -29,7 +29,7 @@ pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Finding>), ConfigE
 pub fn examine(overview: &Overview) -> Vec<Value> {
     let members = from_overview(overview);
     let has_leader = statuses(&members).any(|status| status.leader.is_some_and(|it| status.reachable.contains(&it)));
-    let commit = if has_leader { Ok(Span::ZERO) } else { Err(why_no_leader(&members)) };
+    let commit = if has_leader { Ok(Nanos::ZERO) } else { Err(why_no_leader(&members)) };
     all_findings(&members, &commit, None).iter().map(|finding| to_json(finding, &members)).collect()
 }
 
@@ -37,7 +37,7 @@ pub fn examine(overview: &Overview) -> Vec<Value> {
 /// about a permanently lost quorum, if there is one.
 fn all_findings(
     members: &[PolledMember],
-    commit: &Result<Span, NoCommit>,
+    commit: &Result<Nanos, NoCommit>,
     quorum_loss: Option<Finding>,
 ) -> Vec<Finding> {
     let is_taken_over =
@@ -84,9 +84,9 @@ fn no_commit_finding(members: &[PolledMember], why: &NoCommit) -> Finding {
     Finding::new(name, None, why.to_string(), advice)
 }
 
-pub fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span, NoCommit>) -> String {
+pub fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Nanos, NoCommit>) -> String {
     let cluster_state = match (leader(members), commit) {
-        (Some(leader), Ok(latency)) => format!("{} leads, and a commit took {}", leader.name(), format_span(*latency)),
+        (Some(leader), Ok(latency)) => format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency)),
         _ if statuses(members).next().is_none() => "no member answers".to_owned(),
         _ => "new writes cannot be committed".to_owned(),
     };
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn a_healthy_cluster_is_summarized_in_one_sentence() {
         let members = [member(0, |_| ()), member(1, |_| ())];
-        let commit = Ok(Span::millis(1));
+        let commit = Ok(Nanos::millis(1));
         let text = summary(&all_findings(&members, &commit, None), &members, &commit);
         assert_eq!(text, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
     }

@@ -2,12 +2,12 @@
 
 use crate::{
     Cluster,
-    diagnosis::{diagnose, format_span},
+    diagnosis::{diagnose, format_duration},
     members::{PolledMember, ask_all, is_reader, leader, statuses},
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
-    NodeId, Span,
+    NodeId, Nanos,
     message::{Body, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_engine_client::{
@@ -30,14 +30,14 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum timeout for a test commit, and for the last check of `--wait`. Without this minimum, healthy members
 /// could fail a check just because little time was left.
-const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
+const CHECK_TIMEOUT_MIN: Nanos = Nanos::secs(1);
 /// `--probe` reads no more of an answer. That of a member has a few lines.
 const PROBE_BYTES_MAX: usize = 64 << 10;
 /// Members load renewed certificates within this time, so waiting may end an error of TLS.
-const RELOAD_TIME: Span = Span::secs(5);
+const RELOAD_TIME: Nanos = Nanos::secs(5);
 
 /// Checks the cluster. If `wait` is given, repeats the check until it passes or `wait` has elapsed.
-pub fn check(cluster: &Cluster, wait: Option<Span>) -> Result<(ClusterHealth, Vec<HealthLine>), ConfigError> {
+pub fn check(cluster: &Cluster, wait: Option<Nanos>) -> Result<(ClusterHealth, Vec<HealthLine>), ConfigError> {
     let mut clock = Clock::default();
     let deadline = wait.map(|wait| clock.now() + wait);
     let reloaded_at = clock.now() + RELOAD_TIME;
@@ -56,7 +56,7 @@ pub fn check(cluster: &Cluster, wait: Option<Span>) -> Result<(ClusterHealth, Ve
 
 /// Whether the answer to `/readyz` has the status 200, and its body. In HTTP/1.0, the body is not split into chunks and
 /// ends with the connection.
-pub fn ask_readiness(address: &str, timeout: Span) -> io::Result<(bool, String)> {
+pub fn ask_readiness(address: &str, timeout: Nanos) -> io::Result<(bool, String)> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
     let mut socket = connect(address, timeout)?;
@@ -118,7 +118,7 @@ pub enum NoCommit {
 pub struct ClusterHealth {
     pub members: Vec<PolledMember>,
     /// Duration of the commit, or why it failed.
-    pub commit: Result<Span, NoCommit>,
+    pub commit: Result<Nanos, NoCommit>,
 }
 
 impl ClusterHealth {
@@ -202,7 +202,7 @@ fn pause(time: Duration) {
 
 /// Opens and closes a session. Neither step changes any data, but both are committed like writes, so a
 /// quorum must store them durably. Returns the duration of the first commit.
-fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Span) -> Result<Span, NoCommit> {
+fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> Result<Nanos, NoCommit> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, id)) = found else {
         return Err(why_no_leader(members));
@@ -226,7 +226,7 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Span) -> Re
             let latency = clock.now().since(started);
             // If closing fails, the session simply expires.
             let close = ClientRequest::new(0, Body::Close { session });
-            let _ = ask_member(id, cluster.at(address), &close, timeout.min(Span::secs(1)));
+            let _ = ask_member(id, cluster.at(address), &close, timeout.min(Nanos::secs(1)));
             Ok(latency)
         }
         Ok(other) => Err(failed(MemberError::from_response(other))),
@@ -248,7 +248,7 @@ pub(crate) fn why_no_leader(members: &[PolledMember]) -> NoCommit {
 pub struct HealthLine {
     pub name: String,
     pub address: Option<String>,
-    pub latency: Option<Span>,
+    pub latency: Option<Nanos>,
     pub problem: Option<String>,
 }
 
@@ -259,7 +259,7 @@ impl HealthLine {
 
     pub fn row(&self) -> Vec<String> {
         let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
-        let latency = self.latency.map(format_span);
+        let latency = self.latency.map(format_duration);
         vec![self.name.clone(), or_dash(self.address.clone()), self.health().to_owned(), or_dash(latency)]
     }
 
@@ -270,7 +270,7 @@ impl HealthLine {
 
     pub fn to_line(&self) -> String {
         let address = self.address.iter().map(|at| format!(" {at}")).collect::<String>();
-        let latency = self.latency.iter().map(|latency| format!(" took={}", format_span(*latency))).collect::<String>();
+        let latency = self.latency.iter().map(|latency| format!(" took={}", format_duration(*latency))).collect::<String>();
         let problem = self.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
         format!("{}{address} {}{latency}{problem}", self.name, self.health())
     }
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn each_line_shows_a_member_and_why_it_is_unhealthy() {
         let members = vec![member(0, |_| ()), silent(1)];
-        let health = ClusterHealth { members, commit: Ok(Span::micros(1200)) };
+        let health = ClusterHealth { members, commit: Ok(Nanos::micros(1200)) };
         let lines: Vec<String> = health.lines().iter().map(HealthLine::to_line).collect();
         assert_eq!(lines[0], "n0 127.0.0.1:8080 healthy took=1.0ms");
         assert!(
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn a_member_is_healthy_only_once_it_has_caught_up() {
         let applied_up_to = |applied| member(1, |report| report.status.applied = Index(applied));
-        let health = ClusterHealth { members: vec![member(0, |_| ()), applied_up_to(3)], commit: Ok(Span::millis(1)) };
+        let health = ClusterHealth { members: vec![member(0, |_| ()), applied_up_to(3)], commit: Ok(Nanos::millis(1)) };
         let problem = |answers: Vec<PolledMember>| {
             let (mut lines, mut rounds, mut answers) = (health.lines(), 0..answers.len(), answers.into_iter());
             health.wait_for_catch_up(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
@@ -325,13 +325,13 @@ mod tests {
 
     #[test]
     fn the_test_commit_fails_without_a_leader() {
-        let why = test_commit(&cluster(), &[silent(0), member(1, |_| ())], Span::secs(1)).unwrap_err().to_string();
+        let why = test_commit(&cluster(), &[silent(0), member(1, |_| ())], Nanos::secs(1)).unwrap_err().to_string();
         assert_eq!(why, "new writes cannot be committed: there is no leader, and 1 of 2 members answer");
     }
 
     #[test]
     fn unreachable_cluster_has_unknown_state() {
-        let why = test_commit(&cluster(), &[silent(0), silent(1)], Span::secs(1)).unwrap_err().to_string();
+        let why = test_commit(&cluster(), &[silent(0), silent(1)], Nanos::secs(1)).unwrap_err().to_string();
         assert_eq!(why, "no member answers from here, so the state of the cluster is unknown");
     }
 }

@@ -11,7 +11,7 @@ use iosdb_config::{
     shell_commands::{as_user, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, NodeId, NodeSet, Place, Span, Time, UnixTime,
+    ClusterId, Epoch, NodeId, NodeSet, Place, Nanos, Time, UnixTime,
     journal::UnsealedDisk,
     message::{
         Admin, Body, ClientRequest, ClientResponse, Launch, Quarantine, Refusal, Report, Role, Status, is_address,
@@ -32,7 +32,7 @@ use iosdb_server::{
 use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
 /// How long the remaining endpoints get once all members have answered in some way.
-const STRAGGLER_TIMEOUT: Span = Span::millis(250);
+const STRAGGLER_TIMEOUT: Nanos = Nanos::millis(250);
 
 /// A member, or an address at which one is expected.
 pub struct PolledMember {
@@ -45,7 +45,7 @@ pub struct PolledMember {
     /// The member's report, or the reason why there is none.
     pub answer: Result<Report, NoReport>,
     /// Duration of the request.
-    pub latency: Span,
+    pub latency: Nanos,
     /// How far the member's clock is ahead of this machine's, in nanoseconds. The measurement is off by at most half of
     /// `latency`.
     pub clock_offset_ns: i64,
@@ -128,7 +128,7 @@ impl StartInfo {
 pub fn ask_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     let (endpoints, own) = (cluster.addresses()?, cluster.clone());
     let mut race = Race::new(endpoints.clone(), move |endpoint| PolledMember::ask(endpoint.to_owned(), &own));
-    race.finish_within(Span::FOREVER);
+    race.finish_within(Nanos::FOREVER);
     let (mut members, mut asked) = (Vec::new(), BTreeSet::new());
     while let Some((endpoint, member)) = race.next() {
         if let (Ok(Report { status, client_addresses, .. }), None) = (&member.answer, &member.through) {

@@ -5,7 +5,7 @@ use crate::{
     members::{PolledMember, StartInfo},
 };
 use iosdb_core::{
-    ClusterId, Incarnation, Index, NodeId, Revision, Span, Time, View,
+    ClusterId, Incarnation, Index, NodeId, Revision, Nanos, Time, View,
     message::{Host, Launch, Report, Role, Status, Utilization},
 };
 
@@ -46,13 +46,13 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
-        timeout: Span::millis(500),
+        timeout: Nanos::millis(500),
     };
     let host = Host {
         version: "0.1.0".to_owned(),
-        uptime: Span::secs(100),
+        uptime: Nanos::secs(100),
         durable: true,
-        sync_p99: Span::micros(500),
+        sync_p99: Nanos::micros(500),
         disk: Utilization { used: 90 << 30, limit: 100 << 30 },
         ..Host::default()
     };
@@ -73,7 +73,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         kept: Utilization::default(),
         kept_bytes: Utilization::default(),
         lag: Some(0),
-        behind_for: Span::ZERO,
+        behind_for: Nanos::ZERO,
         is_catching_up: false,
         usage: Default::default(),
         launches,
@@ -86,7 +86,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         through: None,
         node: Some(NodeId(id)),
         answer: Ok(report),
-        latency: Span::millis(1),
+        latency: Nanos::millis(1),
         clock_offset_ns: 0,
         is_connected: true,
         start: Some(StartInfo { launch: launch(id), is_local: true, is_blank: false }),
@@ -100,7 +100,7 @@ pub fn silent(id: u8) -> PolledMember {
         through: None,
         node: Some(NodeId(id)),
         answer: Err(iosdb_engine_client::MemberError::from(std::io::Error::other("refused")).into()),
-        latency: Span::ZERO,
+        latency: Nanos::ZERO,
         clock_offset_ns: 0,
         is_connected: false,
         start: Some(StartInfo { launch: launch(id), is_local: true, is_blank: false }),
@@ -108,5 +108,5 @@ pub fn silent(id: u8) -> PolledMember {
 }
 
 pub fn cluster() -> Cluster {
-    Cluster { endpoints: vec![endpoint(0), endpoint(1)], config: None, tls: None, timeout: Span::secs(1) }
+    Cluster { endpoints: vec![endpoint(0), endpoint(1)], config: None, tls: None, timeout: Nanos::secs(1) }
 }

@@ -7,7 +7,7 @@
 use crate::members::PolledMember;
 use iosdb_config::{ClusterFile, MemberConfig};
 use iosdb_core::{
-    NodeId, Span,
+    NodeId, Nanos,
     message::{Body, ClientRequest, ListenerKind, ListenerReport},
 };
 use iosdb_engine_client::{
@@ -64,7 +64,7 @@ pub fn check_members(
     file: Option<&ClusterFile>,
     polled: &[PolledMember],
     anonymous_tls: Option<&Tls>,
-    timeout: Span,
+    timeout: Nanos,
 ) -> Vec<(NodeId, Check)> {
     let mut all = Vec::new();
     for member in members {
@@ -135,7 +135,7 @@ fn port_checks(
     member: &MemberConfig,
     listeners: Option<&[ListenerReport]>,
     anonymous_tls: Option<&Tls>,
-    timeout: Span,
+    timeout: Nanos,
 ) -> [Check; 3] {
     let at_client_ports = |tls: Option<&Tls>, problem_and_remedy: &str| {
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
@@ -197,7 +197,7 @@ fn addresses_of<'a>(listeners: impl Iterator<Item = &'a ListenerReport>) -> Stri
 
 /// Passes if the port rejects a plaintext client or, if `tls` is set, a TLS client without a certificate.
 /// On failure, `problem_and_remedy` completes the message "ADDRESS answers ...".
-fn probe(address: &str, tls: Option<&Tls>, timeout: Span, problem_and_remedy: &str) -> Verdict {
+fn probe(address: &str, tls: Option<&Tls>, timeout: Nanos, problem_and_remedy: &str) -> Verdict {
     let target = Target { address: address.into(), tls: tls.cloned() };
     let error = ask(target, &ClientRequest::new(0, Body::Members), timeout).err();
     match error.map(MemberError::from) {

@@ -5,7 +5,7 @@ use crate::{
     members::{PolledMember, leader, member_names},
 };
 use iosdb_core::{
-    Change, Configuration, Delays, Layout, NodeId, NodeSet, Progress, Roster, Span,
+    Change, Configuration, Delays, Layout, NodeId, NodeSet, Progress, Roster, Nanos,
     message::{Report, Role, Storage},
 };
 use iosdb_server::conditions::{BEHIND, REPAIRING};
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub const NO_FAILURE_SURVIVED: &str = "no-failure-survived";
 
 /// A member that the leader has not heard for this long counts as down.
-const SILENCE_MAX: Span = Span::secs(2);
+const SILENCE_MAX: Nanos = Nanos::secs(2);
 
 /// A layout, with what is known of its members.
 pub struct Situation {
@@ -26,9 +26,9 @@ pub struct Situation {
     /// Those of the other members.
     pub delays: Delays,
     /// The members that are more than a window behind the leader, each with the age of its state.
-    pub lags: BTreeMap<NodeId, Span>,
-    pub heartbeat: Span,
-    pub election_timeout: Span,
+    pub lags: BTreeMap<NodeId, Nanos>,
+    pub heartbeat: Nanos,
+    pub election_timeout: Nanos,
 }
 
 impl Situation {

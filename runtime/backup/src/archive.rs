@@ -10,7 +10,7 @@ use crate::{
     timeline::{continues, extent, timelines},
 };
 use iosdb_core::{
-    ClusterId, Configuration, ConfigurationDraft, Span, UnixTime,
+    ClusterId, Configuration, ConfigurationDraft, Nanos, UnixTime,
     service::{Costs, Timed},
 };
 use iosdb_net::clock::unix_ns;
@@ -27,7 +27,7 @@ const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// changes to a busy prefix might not fit into memory.
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
 /// A timestamp is in the future if it is ahead of the local clock by more than this.
-const CLOCK_TOLERANCE: Span = Span::secs(60);
+const CLOCK_TOLERANCE: Nanos = Nanos::secs(60);
 
 /// A source of past states: a single backup file, or a folder that holds plain backups, an archive, or both.
 pub struct Archive {

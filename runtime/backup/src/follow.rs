@@ -15,7 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_client::Store;
-use iosdb_core::{ClusterId, Span, UnixTime};
+use iosdb_core::{ClusterId, Nanos, UnixTime};
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
     Operation, OperationReply,
@@ -31,7 +31,7 @@ use std::{
 };
 
 /// While a task keeps failing, a warning is printed at this interval.
-const REMINDER_INTERVAL: Span = Span::secs(60);
+const REMINDER_INTERVAL: Nanos = Nanos::secs(60);
 /// The names of the threads, in the order of [`thread_of`].
 const THREADS: [&str; 6] = [
     "reading changes",
@@ -56,9 +56,9 @@ fn thread_of(task: &Task) -> usize {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Schedule {
     /// The interval at which new changes are stored.
-    pub flush_every: Option<Span>,
+    pub flush_every: Option<Nanos>,
     /// How far back a restore must be able to go. With `None`, nothing is deleted.
-    pub keep_for: Option<Span>,
+    pub keep_for: Option<Nanos>,
 }
 
 #[derive(Clone)]
@@ -109,7 +109,7 @@ fn follow_cluster<S: Copy>(
             follower.drain();
             // After the first signal, the follower has until the timeout to store the last changes. A second signal
             // ends it at once.
-            shutdown = Some((signal, clock.now() + if shutdown.is_none() { job.cluster.timeout } else { Span::ZERO }));
+            shutdown = Some((signal, clock.now() + if shutdown.is_none() { job.cluster.timeout } else { Nanos::ZERO }));
         }
         if let Some((signal, _)) = shutdown.filter(|(_, deadline)| follower.is_drained() || clock.now() >= *deadline) {
             if !follower.is_drained() {
@@ -143,12 +143,12 @@ fn options(job: &Job, schedule: Schedule) -> FollowOptions {
     let warn_after = job.warn_after.unwrap_or(default.warn_after.max(segment_every.times(5)));
     // While the cluster is idle, only empty segments keep the archive current. They must be frequent enough that the
     // cluster does not warn about an overdue backup.
-    let idle_max = if warn_after == Span::ZERO { Span::FOREVER } else { Span(warn_after.0 / 3) };
+    let idle_max = if warn_after == Nanos::ZERO { Nanos::FOREVER } else { Nanos(warn_after.0 / 3) };
     FollowOptions {
         segment_every,
         empty_segment_every: default.empty_segment_every.min(idle_max).max(segment_every),
         base_every: job.every.unwrap_or(default.base_every),
-        verify_every: if warn_after == Span::ZERO { default.verify_every } else { warn_after },
+        verify_every: if warn_after == Nanos::ZERO { default.verify_every } else { warn_after },
         keep_for: schedule.keep_for,
         warn_after,
         ..default

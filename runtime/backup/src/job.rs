@@ -18,7 +18,7 @@ use iosdb_admin::{
     backup::{self, SnapshotCopy, Source, not_a_snapshot},
 };
 use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
-use iosdb_core::{ClusterId, Revision, Span, UnixTime};
+use iosdb_core::{ClusterId, Revision, Nanos, UnixTime};
 use iosdb_store::{
     Operation, Transaction,
     archive::{BackupRequest, Object, Point},
@@ -33,9 +33,9 @@ use std::{
 
 /// The delay before a failed backup of a series (`--every`) is retried. If the interval of the series is shorter, that
 /// interval is used instead.
-pub const SERIES_RETRY_DELAY: Span = Span::secs(60);
+pub const SERIES_RETRY_DELAY: Nanos = Nanos::secs(60);
 /// The default of `--warn-after` without `--every`. The value suits a daily backup job.
-const WARN_AFTER: Span = Span::secs(48 * 3600);
+const WARN_AFTER: Nanos = Nanos::secs(48 * 3600);
 /// How many bytes at the start of a backup are searched for its [`Point`], the backup's position in the stream of
 /// changes. If the backup has a point, it is encoded within these bytes.
 const POINT_WITHIN_BYTES: usize = 1 << 20;
@@ -52,11 +52,11 @@ pub struct Job {
     /// Copies the state of one member without a quorum. The latest writes may be missing.
     pub stale: bool,
     /// The interval at which the caller takes backups, or a follower takes bases. Each gets a file of its own.
-    pub every: Option<Span>,
+    pub every: Option<Nanos>,
     /// How many backups of a series remain.
     pub keep: Option<u32>,
     /// The age of the last backup at which the cluster warns; zero for never. The default depends on `every`.
-    pub warn_after: Option<Span>,
+    pub warn_after: Option<Nanos>,
     pub notify: Notify,
     /// Empty at first.
     pub checksums: Checksums,

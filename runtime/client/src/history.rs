@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
 
 use crate::entry::Change;
-use iosdb_core::{Revision, Span, UnixTime};
+use iosdb_core::{Revision, Nanos, UnixTime};
 use iosdb_store::{self as store, StampedEvent};
 use std::{
     fmt,
@@ -88,5 +88,5 @@ impl fmt::Display for Author {
 }
 
 pub(crate) fn unix_time(time: SystemTime) -> UnixTime {
-    UnixTime::from_nanos(Span::from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()).0)
+    UnixTime::from_nanos(Nanos::from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()).0)
 }

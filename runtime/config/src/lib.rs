@@ -32,7 +32,7 @@ pub use tls::TlsTable;
 pub use values::{parse_zone, to_json};
 
 use document::Document;
-use iosdb_core::{Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, QuorumError, Span};
+use iosdb_core::{Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, QuorumError, Nanos};
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Port, ServerConfig};
 use members::{addresses, check_listen};
 use settings::Draft;
@@ -59,7 +59,7 @@ pub struct ClusterFile {
     pub clients_max: Option<usize>,
     pub clients_memory: Option<usize>,
     /// For how long old revisions are kept.
-    pub history_time: Span,
+    pub history_time: Nanos,
     /// How many revisions are kept beyond that time. `None` keeps a small history instead.
     pub history_revisions: Option<u64>,
     /// The storage quota in bytes. `None` means that the quota is derived from the memory budget.
@@ -70,7 +70,7 @@ pub struct ClusterFile {
     pub bcrypt_cost: Option<u32>,
     pub replace: Replace,
     /// With [`Replace::Auto`], how long the old disk must be silent before a new disk replaces it as a voter.
-    pub replace_after: Span,
+    pub replace_after: Nanos,
 }
 
 /// With less disk space, a few of the largest requests can exceed the reserve.
@@ -100,7 +100,7 @@ impl Default for ClusterFile {
             disk: None,
             clients_max: None,
             clients_memory: None,
-            history_time: Span::secs(600),
+            history_time: Nanos::secs(600),
             history_revisions: None,
             max_state_bytes: None,
             tls: TlsTable::default(),
@@ -109,7 +109,7 @@ impl Default for ClusterFile {
             bcrypt_cost: None,
             replace: Replace::Manual,
             // Long enough for a machine to restart, or for a volume to be attached again.
-            replace_after: Span::secs(600),
+            replace_after: Nanos::secs(600),
         }
     }
 }

@@ -322,7 +322,7 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use iosdb_core::{Delegate, Participant, Span};
+    use iosdb_core::{Delegate, Participant, Nanos};
     use iosdb_server::Persistence;
 
     const SERVERS: &str = "[servers]\naddress = 127.0.0.1:8090:8080\naddress = 127.0.0.1:8091:8081\n";
@@ -371,7 +371,7 @@ PersistenceMode = none
         let options = &file.options;
         assert!(options.participant_read && options.explicit_commit && options.thrifty);
         assert_eq!((options.delegate, options.participant), (Delegate::Rotate(1), Participant::Forward));
-        assert_eq!((options.batch_interval, options.max_batch), (Span::millis(12), 34));
+        assert_eq!((options.batch_interval, options.max_batch), (Nanos::millis(12), 34));
         assert_eq!((options.length, options.snapshot_interval), (1000, 6));
         let draft = file.configuration.draft();
         assert_eq!((draft.quorum.to_string().as_str(), draft.window), ("non-strict-majority", 5));
@@ -454,7 +454,7 @@ PersistenceMode = none
             ]],
         );
         let unbounded = file(&format!("{SERVERS}[performance]\nBatchInterval = 0\nMaxBatch = 0"));
-        assert_eq!((unbounded.options.batch_interval, unbounded.options.max_batch), (Span::ZERO, 1024));
+        assert_eq!((unbounded.options.batch_interval, unbounded.options.max_batch), (Nanos::ZERO, 1024));
         check(
             &format!("{SERVERS}[performance]\nMaxBatch = 0\nBatchInterval = 5"),
             expect![[

@@ -2,7 +2,7 @@
 
 use super::*;
 use expect_test::{Expect, expect};
-use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Span};
+use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Nanos};
 use iosdb_net::tls::{PeerRules, TlsMode};
 
 const MEMBERS: &str = r#"
@@ -124,11 +124,11 @@ seal_idle = "20ms"
 fn every_key_sets_its_option() {
     let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
     let options = Options {
-        heartbeat: Span::millis(16),
-        election_timeout: Span::millis(170),
+        heartbeat: Nanos::millis(16),
+        election_timeout: Nanos::millis(170),
         max_batch: 11,
         max_batch_bytes: 1200,
-        batch_interval: Span::millis(13),
+        batch_interval: Nanos::millis(13),
         explicit_commit: false,
         thrifty: true,
         delegate: Delegate::Rotate(2),
@@ -136,10 +136,10 @@ fn every_key_sets_its_option() {
         participant_read: true,
         queue_max: 14,
         reads_max: 15,
-        slow_request: Span::millis(22),
+        slow_request: Nanos::millis(22),
         snapshot_interval: 16,
         snapshot_growth: 160_000,
-        scrub_pause: Span::millis(70),
+        scrub_pause: Nanos::millis(70),
         length: 17,
         length_bytes: 17_000,
         snapshot_block: 1800,
@@ -147,7 +147,7 @@ fn every_key_sets_its_option() {
             segment_bytes: 32 << 20,
             segment_records: 1900,
             seal: Seal::Eager,
-            seal_idle: Span::millis(20),
+            seal_idle: Nanos::millis(20),
             ..JournalOptions::default()
         },
         ..default_options()
@@ -157,8 +157,8 @@ fn every_key_sets_its_option() {
         roles: [].into(),
         quorum: QuorumSpec::Fixed(2),
         window: 7,
-        lease: Some(Lease { duration: Span::millis(18), clock_error_ppm: 600 }),
-        session_ttl: Span::secs(9),
+        lease: Some(Lease { duration: Nanos::millis(18), clock_error_ppm: 600 }),
+        session_ttl: Nanos::secs(9),
         history_bytes: 1 << 20,
         application: "kv-store".to_owned(),
     };
@@ -167,7 +167,7 @@ fn every_key_sets_its_option() {
     assert_eq!(file.max_state_bytes, Some(20));
     let clients = file.reservations().unwrap().clients;
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
-    assert_eq!((clients.connections, clients.memory, file.limits.idle), (21, 22_000_000, Span::secs(23)));
+    assert_eq!((clients.connections, clients.memory, file.limits.idle), (21, 22_000_000, Nanos::secs(23)));
 }
 
 #[test]

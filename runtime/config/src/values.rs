@@ -1,6 +1,6 @@
 //! The types of settings: which values each accepts, and how a value is written in TOML.
 
-use iosdb_core::{Lease, NodeId, Span, check_zone, units};
+use iosdb_core::{Lease, NodeId, Nanos, check_zone, units};
 use iosdb_net::tls::TlsMode;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;
@@ -105,7 +105,7 @@ pub(super) fn size<T: TryFrom<i128> + Display + 'static>() -> ValueType<T> {
     ValueType::new("a size, such as 4096 or \"16MB\"", read, as_literal)
 }
 
-pub(super) fn duration() -> ValueType<Span> {
+pub(super) fn duration() -> ValueType<Nanos> {
     let parse = |text: &str| units::duration(text).map_err(|error| format!("\"{text}\": {error}"));
     ValueType::new("a duration in quotes, such as \"50ms\"", move |value| parse(string(value)?), as_string)
 }

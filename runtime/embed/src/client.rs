@@ -2,7 +2,7 @@
 
 use crate::{backup, config::Config, error::Error};
 use iosdb_admin::Cluster;
-use iosdb_core::{Configuration, Span, service::Access};
+use iosdb_core::{Configuration, Nanos, service::Access};
 use iosdb_engine_client::{Answer, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
 use iosdb_net::clock::Clock;
 use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
@@ -17,7 +17,7 @@ use std::{
 };
 
 /// The pause between two attempts while a call waits for a member.
-pub(crate) const RETRY_INTERVAL: Span = Span::millis(20);
+pub(crate) const RETRY_INTERVAL: Nanos = Nanos::millis(20);
 
 /// Calls a cluster that replicates `M`. It finds the leader, and retries after a failover. Clones share one session,
 /// and may be used by many threads at once.
@@ -186,6 +186,6 @@ pub(crate) fn encode<M: StateMachine>(request: Request<M>) -> Result<Vec<u8>, Er
 }
 
 #[expect(clippy::disallowed_methods, reason = "only calls that block use this")]
-pub(crate) fn pause(length: Span) {
+pub(crate) fn pause(length: Nanos) {
     std::thread::sleep(length.into());
 }

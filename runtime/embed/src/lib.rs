@@ -17,6 +17,6 @@ pub use iosdb_core::Versions;
 pub use iosdb_engine_client::{Edit, Effect, NodeId, Roster, Tls};
 pub use iosdb_server::Leaders;
 pub use iosdb_typed::{
-    CodecError, Context, Index, REPLY_MAX, REQUEST_MAX, ReplyError, Saved, Span, StateMachine, Time, decode, encode,
+    CodecError, Context, Index, REPLY_MAX, REQUEST_MAX, ReplyError, Saved, Nanos, StateMachine, Time, decode, encode,
 };
 pub use member::{Member, Start};

@@ -9,7 +9,7 @@ use crate::{
 use iosdb_admin::{Cluster, doctor, new_disk};
 use iosdb_config::Replace;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Span, Time,
+    Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Nanos, Time,
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRefusal, WhenEmpty},
     message::{Role, Status},
@@ -103,7 +103,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let draft = ConfigurationDraft { application: M::NAME.into(), ..config.file.configuration.draft().clone() };
         config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
         let rejoins = config.file.replace == Replace::Auto && start != Start::Join;
-        config.file.options.replace_after = Some(if rejoins { config.file.replace_after } else { Span::ZERO });
+        config.file.options.replace_after = Some(if rejoins { config.file.replace_after } else { Nanos::ZERO });
         config.file.options.check_replay = config.check_replay;
         let reserved = config.file.reservations().map_err(Error::invalid)?;
         let settings = config.file.server_config(&reserved, id, data.into());

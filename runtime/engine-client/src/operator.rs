@@ -9,7 +9,7 @@ use crate::{
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
-    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Span, Time,
+    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Nanos, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::{Clock, until};
@@ -20,11 +20,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The same for a change that has been refused for [`REPORT_DELAY`]. Each attempt costs the leader two TLS handshakes
 /// and two lines in its log.
 const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-const PATIENCE_MIN: Span = Span::millis(50);
+const PATIENCE_MIN: Nanos = Nanos::millis(50);
 /// The interval at which a change is proposed again until it takes effect.
-const PROPOSAL_INTERVAL: Span = Span::secs(1);
+const PROPOSAL_INTERVAL: Nanos = Nanos::secs(1);
 /// A refusal that ends sooner is not worth a report.
-const REPORT_DELAY: Span = Span::secs(3);
+const REPORT_DELAY: Nanos = Nanos::secs(3);
 
 /// The reason why a configuration change has failed.
 #[derive(Debug, thiserror::Error)]
@@ -80,9 +80,9 @@ pub struct Operator {
     /// The errors of the members that did not answer when the roster was last read.
     errors: MemberErrors,
     /// How long to wait for the leader's roster: twice the duration of the last attempt.
-    patience: Span,
+    patience: Nanos,
     clock: Clock,
-    timeout: Span,
+    timeout: Nanos,
     /// When the current change times out.
     deadline: Time,
     on_wait: fn(&str),
@@ -103,7 +103,7 @@ impl Operator {
     ) -> Result<Self, ChangeError> {
         let tls = tls.into();
         let endpoints = parse_addresses(addresses, tls.is_some()).map_err(ChangeError::Invalid)?;
-        let (mut clock, timeout) = (Clock::default(), Span::from(timeout));
+        let (mut clock, timeout) = (Clock::default(), Nanos::from(timeout));
         let started = clock.now();
         let cluster = find_cluster(&endpoints, tls.as_ref(), timeout).map_err(ChangeError::Unreachable)?;
         Ok(Self {
@@ -168,7 +168,7 @@ impl Operator {
         result
     }
 
-    fn race_for_roster(&mut self, timeout: Span) -> Result<Roster, ChangeError> {
+    fn race_for_roster(&mut self, timeout: Nanos) -> Result<Roster, ChangeError> {
         let (cluster, tls, mut newest) = (self.cluster, self.tls.clone(), None::<Roster>);
         let ask = move |endpoint: &str| {
             roster_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() }, timeout)
@@ -333,7 +333,7 @@ impl Operator {
 }
 
 /// The leader's roster, if the member at `target` can get it, and otherwise that member's own.
-fn roster_through(cluster: ClusterId, target: &Target, timeout: Span) -> Result<Roster, MemberError> {
+fn roster_through(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<Roster, MemberError> {
     let mut connection = DirectConnection::to_member(cluster, target, timeout)?;
     let mut ask = |body: Body| match connection.ask(&ClientRequest::new(0, body))? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),

@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span,
+    Revision, Nanos,
     client::{ClientOptions, ExecutionMode, Outcome, WatchEnd, WhyNotDone},
     message::ReadMode,
     service::Access,
@@ -38,7 +38,7 @@ impl Answer {
 #[derive(Clone, Debug)]
 pub struct ServiceClient {
     worker: Arc<Worker>,
-    timeout: Span,
+    timeout: Nanos,
 }
 
 impl ServiceClient {

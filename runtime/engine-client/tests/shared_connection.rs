@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Credentials, Index, NodeId, Revision, SessionId, Span,
+    ClusterId, Credentials, Index, NodeId, Revision, SessionId, Nanos,
     client::{ClientOptions, Outcome},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey},
     service::Access,
@@ -73,7 +73,7 @@ impl Peer {
             }
             ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => {
                 let session = SessionId { index: Index(tag), position: 0 };
-                self.send(&ClientResponse::Registered { tag, session, ttl: Span::secs(60) });
+                self.send(&ClientResponse::Registered { tag, session, ttl: Nanos::secs(60) });
             }
             ClientRequest { body: Body::Write { session, .. }, .. } => self.writes.push((session, request)),
             _ => {}
@@ -97,10 +97,10 @@ impl Peer {
 
 /// Runs the client and the node until the condition holds.
 fn run_until(driver: &mut Driver, node: &mut Node, mut condition: impl FnMut(&mut Driver, &mut Node) -> bool) {
-    let deadline = driver.now() + Span::secs(30);
+    let deadline = driver.now() + Nanos::secs(30);
     while !condition(driver, node) {
         assert!(driver.now() < deadline, "timed out waiting for the condition");
-        let limit = driver.now() + Span::millis(2);
+        let limit = driver.now() + Nanos::millis(2);
         driver.turn(Some(limit)).unwrap();
         node.turn();
     }
@@ -110,10 +110,10 @@ fn run_until(driver: &mut Driver, node: &mut Node, mut condition: impl FnMut(&mu
 fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     let mut node = Node::new();
     let address = node.listener.local_addr().unwrap().to_string();
-    let client = ClientOptions { try_timeout: Span::millis(100), ..ClientOptions::default() };
+    let client = ClientOptions { try_timeout: Nanos::millis(100), ..ClientOptions::default() };
     let options = DriverOptions { sessions: 2, connections: 1, client };
     let mut driver = Driver::new(&[address], options).unwrap();
-    let deadline = driver.now() + Span::secs(30);
+    let deadline = driver.now() + Nanos::secs(30);
     let submit = |driver: &mut Driver| driver.submit(Access::Write, Bytes::from_static(b"w"), deadline);
     let operations = [submit(&mut driver), submit(&mut driver)];
     run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
@@ -142,7 +142,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     let (request, refusal) = (RequestKey::Write(session, sequence), Refusal::Invalid("made up".to_owned()));
     node.peers[0].send(&ClientResponse::Refused { request, refusal });
     for _ in 0..20 {
-        let limit = driver.now() + Span::millis(2);
+        let limit = driver.now() + Nanos::millis(2);
         driver.turn(Some(limit)).unwrap();
         assert_eq!(driver.completions().next(), None);
     }
@@ -164,7 +164,7 @@ fn an_unsolicited_member_list_reaches_every_lane_on_the_connection() {
     let address = |node: &Node| node.listener.local_addr().unwrap().to_string();
     let options = DriverOptions { sessions: 2, connections: 1, client: ClientOptions::default() };
     let mut driver = Driver::new(&[address(&old)], options).unwrap();
-    let deadline = driver.now() + Span::secs(30);
+    let deadline = driver.now() + Nanos::secs(30);
     (0..2).for_each(|_| _ = driver.submit(Access::Write, Bytes::from_static(b"w"), deadline));
     let has_both_writes =
         |_: &mut Driver, node: &mut Node| node.peers.iter().flat_map(|peer| &peer.writes).count() >= 2;
@@ -195,13 +195,13 @@ fn all_lanes_stay_with_the_cluster_that_one_of_them_has_found() {
         let deadline = driver.now() + timeout;
         driver.submit(Access::Write, Bytes::from_static(b"w"), deadline)
     };
-    submit(&mut driver, Span::secs(30));
+    submit(&mut driver, Nanos::secs(30));
     run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 1));
 
     // Another cluster takes over the address of the node before the second lane has connected.
     node.cluster = ClusterId(2);
     node.peers.clear();
-    let second = submit(&mut driver, Span::millis(200));
+    let second = submit(&mut driver, Nanos::millis(200));
     let mut completion = None;
     run_until(&mut driver, &mut node, |driver, _| {
         completion = driver.completions().find(|ended| ended.operation == second);
@@ -219,7 +219,7 @@ fn a_connection_sends_nothing_if_its_login_cannot_be_encoded() {
     let credentials = Some(Credentials { user: "ada".into(), password: "x".repeat(1 << 16) });
     let client = ClientOptions { credentials, ..ClientOptions::default() };
     let mut driver = Driver::new(&[address], DriverOptions { sessions: 1, connections: 1, client }).unwrap();
-    let deadline = driver.now() + Span::secs(30);
+    let deadline = driver.now() + Nanos::secs(30);
     driver.submit(Access::Write, Bytes::from_static(b"w"), deadline);
     run_until(&mut driver, &mut node, |_, node| node.peers.len() > 1);
     assert!(node.peers.iter().all(|peer| peer.writes.is_empty()), "the write was sent without its user");

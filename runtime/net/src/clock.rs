@@ -4,7 +4,7 @@
 //! came after another. Leases and expiry also need a clock that keeps running while the machine is suspended, as
 //! `CLOCK_BOOTTIME` does. Systems that lack that clock use `CLOCK_MONOTONIC`.
 
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ pub struct Clock {
 impl Clock {
     /// Returns a time later than every earlier reading of this clock.
     pub fn now(&mut self) -> Time {
-        self.last = Time(read_ns(CLOCK)).max(self.last + Span::nanos(1));
+        self.last = Time(read_ns(CLOCK)).max(self.last + Nanos::nanos(1));
         self.last
     }
 
     /// Returns the last reading plus one nanosecond, without a system call. Use it for events that had already happened
     /// at the time of that reading.
     pub fn tick(&mut self) -> Time {
-        self.last = self.last + Span::nanos(1);
+        self.last = self.last + Nanos::nanos(1);
         self.last
     }
 }
@@ -40,20 +40,20 @@ const CLOCK: ClockId = ClockId::Boottime;
 const CLOCK: ClockId = ClockId::Monotonic;
 
 /// Processor time used by the calling thread.
-pub fn thread_processor_time() -> Span {
-    Span(read_ns(ClockId::ThreadCPUTime))
+pub fn thread_processor_time() -> Nanos {
+    Nanos(read_ns(ClockId::ThreadCPUTime))
 }
 
 /// Limits the CPU time of a loop whose steps vary widely in cost, such as the steps of TLS handshakes.
 #[derive(Debug)]
 pub struct CpuBudget {
-    limit: Span,
+    limit: Nanos,
     /// The thread's CPU time when the first step began.
-    started_at: Option<Span>,
+    started_at: Option<Nanos>,
 }
 
 impl CpuBudget {
-    pub fn new(limit: Span) -> Self {
+    pub fn new(limit: Nanos) -> Self {
         Self { limit, started_at: None }
     }
 
@@ -67,8 +67,8 @@ impl CpuBudget {
 }
 
 /// Processor time used by all threads of this process.
-pub fn process_processor_time() -> Span {
-    Span(read_ns(ClockId::ProcessCPUTime))
+pub fn process_processor_time() -> Nanos {
+    Nanos(read_ns(ClockId::ProcessCPUTime))
 }
 
 /// Wall-clock time in nanoseconds since 1970. It can jump backwards, so leases and timeouts do not use it. It serves as

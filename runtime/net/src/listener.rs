@@ -5,7 +5,7 @@
 //! started. So binding waits until the name resolves and the address exists.
 
 use crate::{clock::Clock, log_limiter::LogLimiter, names, pipe::Pipe, tls::Certificates};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use mio::{
     Interest, Registry, Token,
     net::{TcpListener, UnixListener},
@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 /// How long to pause after `accept` has failed, usually for lack of file descriptors.
-const ACCEPT_BACKOFF: Span = Span::millis(100);
+const ACCEPT_BACKOFF: Nanos = Nanos::millis(100);
 /// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
 /// existing connections have to wait.
 const ACCEPTS_PER_ITERATION: usize = 16;

@@ -4,14 +4,14 @@
 //! up to an hour. Each line says how many events were suppressed before it. The limiter starts over once no
 //! event has happened for [`RESET_AFTER`].
 
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 
 /// The first interval during which events are suppressed.
-const INTERVAL_MIN: Span = Span::secs(1);
+const INTERVAL_MIN: Nanos = Nanos::secs(1);
 /// The longest interval.
-const INTERVAL_MAX: Span = Span::secs(3600);
+const INTERVAL_MAX: Nanos = Nanos::secs(3600);
 /// After this long without events, the limiter starts over: it treats the next event like the very first one.
-const RESET_AFTER: Span = Span::secs(600);
+const RESET_AFTER: Nanos = Nanos::secs(600);
 
 /// The limit for one kind of event.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ mod tests {
     fn interval_doubles_up_to_an_hour() {
         let mut limiter = LogLimiter::default();
         // Ten events a second for a day.
-        let at = |tenths: u64| START + Span::millis(100 * tenths);
+        let at = |tenths: u64| START + Nanos::millis(100 * tenths);
         let lines: Vec<(u64, u64)> =
             (0..864_000).filter_map(|tenths| Some((tenths / 10, limiter.record(at(tenths))?))).collect();
         assert_eq!(lines[..5], [(0, 0), (1, 9), (3, 19), (7, 39), (15, 79)]);
@@ -78,18 +78,18 @@ mod tests {
     fn after_a_quiet_time_the_next_event_is_logged_at_once() {
         let mut limiter = LogLimiter::default();
         for ms in 0..100_000 {
-            limiter.record(START + Span::millis(ms));
+            limiter.record(START + Nanos::millis(ms));
         }
-        let later = START + Span::secs(100) + RESET_AFTER;
+        let later = START + Nanos::secs(100) + RESET_AFTER;
         assert_eq!(limiter.record(later), Some(36_999));
-        assert_eq!((limiter.record(later), limiter.record(later + Span::secs(1))), (None, Some(1)));
+        assert_eq!((limiter.record(later), limiter.record(later + Nanos::secs(1))), (None, Some(1)));
     }
 
     #[test]
     fn initial_burst_is_logged() {
         let mut limiter = LogLimiter::with_burst(3);
-        let lines: Vec<u64> = (0..1000).filter_map(|ms| limiter.record(START + Span::millis(ms))).collect();
+        let lines: Vec<u64> = (0..1000).filter_map(|ms| limiter.record(START + Nanos::millis(ms))).collect();
         assert_eq!(lines, [0; 4]);
-        assert_eq!(limiter.record(START + Span::secs(2)), Some(996));
+        assert_eq!(limiter.record(START + Nanos::secs(2)), Some(996));
     }
 }

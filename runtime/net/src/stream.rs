@@ -5,7 +5,7 @@ use crate::{
     read_buffer::ReadBuffer,
 };
 use iosdb_core::{
-    Span,
+    Nanos,
     wire::{Encoded, FrameError, FrameReader, Framed},
 };
 use mio::net::TcpStream;
@@ -13,7 +13,7 @@ use std::io;
 
 /// The interval at which a client is told that a slow request or response is still being transferred, so that the
 /// client does not time out.
-pub const PROGRESS_INTERVAL: Span = Span::millis(200);
+pub const PROGRESS_INTERVAL: Nanos = Nanos::millis(200);
 
 /// A connection and the decoder for its incoming frames.
 #[derive(Debug)]

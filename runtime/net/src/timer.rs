@@ -84,7 +84,7 @@ impl Timer {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use iosdb_core::Span;
+    use iosdb_core::Nanos;
     use mio::{Events, Poll};
 
     struct Fixture {
@@ -113,7 +113,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn the_timer_fires_within_a_millisecond_and_can_be_reused() {
         let Fixture { mut poll, mut events, mut clock, mut timer } = fixture();
-        let span = Span::micros(200);
+        let span = Nanos::micros(200);
         let mut wait = || {
             let started_at = clock.now();
             assert_eq!(timer.timeout(started_at, Some(started_at + span)), None, "the timer ends the wait");
@@ -122,7 +122,7 @@ mod tests {
             clock.now().since(started_at)
         };
         let shortest = (0..20).map(|_| wait()).min().unwrap();
-        assert!((span..Span::micros(900)).contains(&shortest), "{shortest}");
+        assert!((span..Nanos::micros(900)).contains(&shortest), "{shortest}");
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
     fn the_timer_stays_set_for_later_deadlines_and_is_set_again_for_earlier_ones() {
         let Fixture { mut poll, mut events, mut clock, mut timer } = fixture();
         let now = clock.now();
-        let (soon, later) = (now + Span::millis(5), now + Span::secs(1000));
+        let (soon, later) = (now + Nanos::millis(5), now + Nanos::secs(1000));
         for (deadline, expected) in [(later, later), (soon, soon), (later, soon)] {
             assert_eq!((timer.timeout(now, Some(deadline)), timer.fires_at), (None, expected));
         }

@@ -1,7 +1,7 @@
 //! Writes the node's part of the audit log: changes, refused requests, and operators' requests with their outcomes.
 
 use iosdb_core::{
-    Caller, ConnectionId, Index, Note, Output, Span, Time,
+    Caller, ConnectionId, Index, Note, Output, Nanos, Time,
     fair::Tenant,
     message::{Admin, ClientResponse, RequestKey},
 };
@@ -15,12 +15,12 @@ const REASONS_MAX: usize = 32;
 /// Maximum number of tenants with a rate limit of their own. All further tenants share a single limit.
 const LIMITERS_MAX: usize = 1024;
 /// All rate limiters are reset at this interval, so that a tenant cannot silence the log for long.
-const LIMITERS_TTL: Span = Span::secs(60);
+const LIMITERS_TTL: Nanos = Nanos::secs(60);
 /// Maximum length of each list: recent downloads, recent readers, and the requests that wait for an answer.
 const REMEMBERED_MAX: usize = 64;
 /// After this long without an answer, a request's outcome is logged as unknown. The node sends no answer if the client
 /// has disconnected.
-const ANSWER_TIMEOUT: Span = Span::secs(30);
+const ANSWER_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// An operator's request that has no answer yet.
 struct Pending {

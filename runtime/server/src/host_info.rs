@@ -312,7 +312,7 @@ fn number_after(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::Span;
+    use iosdb_core::Nanos;
 
     #[test]
     fn reported_facts_are_plausible() {
@@ -330,10 +330,10 @@ mod tests {
         };
         let late = Time::ZERO + Host::ELECTIONS_PERIOD;
         [Time(5), late, late].into_iter().for_each(|at| host_info.elections.record(at));
-        let mut host = host_info.report(late + Span::nanos(5), &SyncTimes::default(), Storage::Writable);
+        let mut host = host_info.report(late + Nanos::nanos(5), &SyncTimes::default(), Storage::Writable);
         while host.memory.limit == 0 {
             thread::yield_now();
-            host = host_info.report(late + Span::nanos(5), &SyncTimes::default(), Storage::Writable);
+            host = host_info.report(late + Nanos::nanos(5), &SyncTimes::default(), Storage::Writable);
         }
         assert_eq!((host.recent_elections, host.uptime), (2, Host::ELECTIONS_PERIOD));
         assert!(host.durable);

@@ -1,7 +1,7 @@
 //! Counts and logs the trace events ([`Note`]) of a node. The more frequent a kind is, the lower its log level.
 
 use crate::metrics::{Counter, Registry};
-use iosdb_core::{NodeId, Note, Span, Time};
+use iosdb_core::{NodeId, Note, Nanos, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -87,7 +87,7 @@ kinds! {
 
 /// Warns that the configured heartbeat interval is too long for the leader's lease. `heartbeat` is the shorter interval
 /// that the node uses instead. If it is `None`, the configured interval fits, and nothing is logged.
-pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
+pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Nanos>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(
             "`heartbeat` is too long for the lease of the cluster, so this member uses {heartbeat} while it leads. Set \
@@ -244,17 +244,17 @@ fn log(note: &Note, is_voter: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{Ignored, Span, message::LinkRefusal};
+    use iosdb_core::{Ignored, Nanos, message::LinkRefusal};
 
     #[test]
     fn events_for_operators_are_rate_limited_per_peer() {
         let mut log = NoteLog::new(&Registry::default());
         let refused = |peer| Note::RefusedLink { peer: NodeId(peer), why: LinkRefusal::Cluster };
         for ms in 0..5000 {
-            log.record(Time(1) + Span::millis(ms), &refused(1), true);
-            log.record(Time(1) + Span::millis(ms), &Note::Ignored(Ignored::Stranger), true);
+            log.record(Time(1) + Nanos::millis(ms), &refused(1), true);
+            log.record(Time(1) + Nanos::millis(ms), &Note::Ignored(Ignored::Stranger), true);
         }
-        log.record(Time(1) + Span::secs(5), &refused(2), true);
+        log.record(Time(1) + Nanos::secs(5), &refused(2), true);
         let suppressed: Vec<u64> = log.limiters.values().map(LogLimiter::suppressed).collect();
         assert_eq!(suppressed, [1989, 0]);
     }

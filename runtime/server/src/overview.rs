@@ -5,14 +5,14 @@
 //! comparable.
 
 use crate::survey::{Part, Parts, Silence};
-use iosdb_core::{Histogram, Latencies, NodeId, Span, Time, message::Report};
+use iosdb_core::{Histogram, Latencies, NodeId, Nanos, Time, message::Report};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, OnceLock},
 };
 
-const INTERVAL: Span = Span::secs(2);
+const INTERVAL: Nanos = Nanos::secs(2);
 /// The timeline covers five minutes.
 const TIMELINE_POINTS: usize = 150;
 
@@ -24,7 +24,7 @@ pub type Doctor = fn(&Overview) -> Vec<serde_json::Value>;
 pub struct Overview {
     /// The report of this member, which ran the survey. It is taken when the survey ends.
     pub own: Report,
-    pub duration: Span,
+    pub duration: Nanos,
     /// Each member's answer, or the reason why there is none. This member is included.
     pub members: BTreeMap<NodeId, Result<Answer, Silence>>,
     /// The loads in this survey and in earlier ones, oldest first.
@@ -59,14 +59,14 @@ pub struct Load {
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Rate {
     pub per_second: f64,
-    pub mean_latency: Span,
+    pub mean_latency: Nanos,
 }
 
 impl Rate {
-    fn between(earlier: &Histogram, later: &Histogram, elapsed: Span) -> Self {
+    fn between(earlier: &Histogram, later: &Histogram, elapsed: Nanos) -> Self {
         let count = later.count() - earlier.count();
         let mean_ns = (later.sum_ns() - earlier.sum_ns()) / u128::from(count.max(1));
-        Self { per_second: count as f64 * 1e9 / elapsed.0.max(1) as f64, mean_latency: Span(mean_ns as u64) }
+        Self { per_second: count as f64 * 1e9 / elapsed.0.max(1) as f64, mean_latency: Nanos(mean_ns as u64) }
     }
 }
 

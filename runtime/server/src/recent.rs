@@ -1,28 +1,28 @@
 //! The usual value of a delay.
 
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// The last `N` samples.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Recent<const N: usize> {
-    samples: [Span; N],
+    samples: [Nanos; N],
     count: usize,
 }
 
 impl<const N: usize> Default for Recent<N> {
     fn default() -> Self {
-        Self { samples: [Span::ZERO; N], count: 0 }
+        Self { samples: [Nanos::ZERO; N], count: 0 }
     }
 }
 
 impl<const N: usize> Recent<N> {
-    pub(crate) fn record(&mut self, sample: Span) {
+    pub(crate) fn record(&mut self, sample: Nanos) {
         self.samples[self.count % N] = sample;
         self.count += 1;
     }
 
     /// Zero without a sample.
-    pub(crate) fn median(&self) -> Span {
+    pub(crate) fn median(&self) -> Nanos {
         let (mut samples, count) = (self.samples, self.count.clamp(1, N));
         *samples[..count].select_nth_unstable((count - 1) / 2).1
     }
@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn the_median_ignores_an_outlier_and_follows_a_change() {
         let mut recent = Recent::<3>::default();
-        let medians = [5, 900, 6, 40, 41].map(|sample| (recent.record(Span(sample)), recent.median().0).1);
+        let medians = [5, 900, 6, 40, 41].map(|sample| (recent.record(Nanos(sample)), recent.median().0).1);
         assert_eq!(medians, [5, 5, 6, 40, 40]);
     }
 }

@@ -10,7 +10,7 @@
 
 use crate::overview::Overview;
 use iosdb_core::{
-    Caller, Input, Latencies, Output, Revision, SessionId, Span, Unavailability,
+    Caller, Input, Latencies, Output, Revision, SessionId, Nanos, Unavailability,
     message::{Certificate, Refusals, Report, Status, Storage, Usage, Utilization},
     rights::AuthStatus,
     service::Activity,
@@ -84,8 +84,8 @@ pub(crate) struct ClientUsage {
 pub(crate) struct ConnectionStatus {
     pub(crate) caller: Caller,
     pub(crate) protocol: &'static str,
-    pub(crate) age: Span,
-    pub(crate) idle: Span,
+    pub(crate) age: Nanos,
+    pub(crate) idle: Nanos,
     pub(crate) unsent_bytes: usize,
     pub(crate) sessions: Vec<SessionId>,
 }

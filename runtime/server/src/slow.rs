@@ -13,19 +13,19 @@
 //! of its kind were suppressed before it.
 
 use crate::usage::{Sample, Vocabulary};
-use iosdb_core::{Index, Note, Span, Time};
+use iosdb_core::{Index, Note, Nanos, Time};
 use iosdb_net::{LogLimiter, clock::thread_processor_time};
 use std::collections::BTreeMap;
 use tracing::{Level, field::display};
 
 /// The log target `steps` shows steps of at least this processor time at the level `debug`, and the others at `trace`.
-const LONG_STEP: Span = Span::millis(5);
+const LONG_STEP: Nanos = Nanos::millis(5);
 
 /// Runs one iteration of the event loop. Reading the processor time is a system call, so it happens only for the log.
 pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
     let start = tracing::enabled!(target: "steps", Level::DEBUG).then(thread_processor_time);
     let result = step();
-    match start.map(|start| Span(thread_processor_time().0 - start.0)) {
+    match start.map(|start| Nanos(thread_processor_time().0 - start.0)) {
         Some(took) if took >= LONG_STEP => tracing::debug!(target: "steps", processor_us = micros(took), "step"),
         Some(took) => tracing::trace!(target: "steps", processor_us = micros(took), "step"),
         None => {}
@@ -36,7 +36,7 @@ pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
 /// Logs slow requests, rate-limited.
 pub(crate) struct SlowLog {
     /// Shortest duration that counts as slow; zero turns this logging off.
-    threshold: Span,
+    threshold: Nanos,
     pub(crate) vocabulary: Vocabulary,
     step_limiter: LogLimiter,
     /// One for each longest phase. With a shared limit, the most frequent cause would hide the others.
@@ -46,15 +46,15 @@ pub(crate) struct SlowLog {
 /// The time that requests spent in each phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Phases {
-    queue: Span,
-    sync: Span,
-    consensus: Span,
-    apply: Span,
+    queue: Nanos,
+    sync: Nanos,
+    consensus: Nanos,
+    apply: Nanos,
 }
 
 impl Phases {
-    fn total(&self) -> Span {
-        Span(self.queue.0 + self.sync.0 + self.consensus.0 + self.apply.0)
+    fn total(&self) -> Nanos {
+        Nanos(self.queue.0 + self.sync.0 + self.consensus.0 + self.apply.0)
     }
 
     fn longest_phase(&self) -> &'static str {
@@ -82,12 +82,12 @@ impl Phases {
     }
 }
 
-fn micros(length: Span) -> u64 {
+fn micros(length: Nanos) -> u64 {
     length.0 / 1000
 }
 
 impl SlowLog {
-    pub(crate) fn new(threshold: Span, vocabulary: Vocabulary) -> Self {
+    pub(crate) fn new(threshold: Nanos, vocabulary: Vocabulary) -> Self {
         Self { threshold, vocabulary, step_limiter: LogLimiter::default(), request_limiters: BTreeMap::new() }
     }
 
@@ -108,7 +108,7 @@ impl SlowLog {
     pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&Sample>) {
         let apply = now.since(started_at);
         if apply >= self.threshold
-            && self.threshold > Span::ZERO
+            && self.threshold > Nanos::ZERO
             && let Some(suppressed) = self.step_limiter.record(now)
         {
             let (caller, operation) = heaviest.map(|it| (display(&it.caller), it.operation)).unzip();
@@ -124,15 +124,15 @@ mod tests {
 
     #[test]
     fn the_longest_phase_is_reported() {
-        let phases = Phases { sync: Span::millis(80), consensus: Span::millis(90), ..Phases::default() };
-        assert_eq!((phases.longest_phase(), phases.total()), ("consensus", Span::millis(170)));
-        assert_eq!(Phases { apply: Span::millis(91), ..phases }.longest_phase(), "apply");
+        let phases = Phases { sync: Nanos::millis(80), consensus: Nanos::millis(90), ..Phases::default() };
+        assert_eq!((phases.longest_phase(), phases.total()), ("consensus", Nanos::millis(170)));
+        assert_eq!(Phases { apply: Nanos::millis(91), ..phases }.longest_phase(), "apply");
     }
 
     #[test]
     fn only_slow_steps_are_logged() {
-        let mut log = SlowLog::new(Span::millis(100), Vocabulary::OPAQUE);
-        let at = |ms| Time::ZERO + Span::millis(ms);
+        let mut log = SlowLog::new(Nanos::millis(100), Vocabulary::OPAQUE);
+        let at = |ms| Time::ZERO + Nanos::millis(ms);
         log.log_step(at(3000), at(3099), None);
         assert_eq!(log.step_limiter.record(at(3100)), Some(0), "the step was not slow, so nothing was logged");
         log.log_step(at(4000), at(4200), None);
@@ -142,11 +142,11 @@ mod tests {
     #[test]
     fn one_cause_does_not_hide_another() {
         let (mut log, slow, now) =
-            (SlowLog::new(Span::millis(100), Vocabulary::OPAQUE), Span::secs(1), Time::ZERO + Span::secs(1));
+            (SlowLog::new(Nanos::millis(100), Vocabulary::OPAQUE), Nanos::secs(1), Time::ZERO + Nanos::secs(1));
         log.log_step(Time::ZERO, now, None);
-        for (queue, sync) in [(slow, Span::ZERO), (slow, Span::ZERO), (Span::ZERO, slow)] {
+        for (queue, sync) in [(slow, Nanos::ZERO), (slow, Nanos::ZERO), (Nanos::ZERO, slow)] {
             let (index, first) = Default::default();
-            log.log_requests(now, now, &Note::Slow { index, requests: 1, first, queue, sync, consensus: Span::ZERO });
+            log.log_requests(now, now, &Note::Slow { index, requests: 1, first, queue, sync, consensus: Nanos::ZERO });
         }
         assert_eq!(["queue", "sync"].map(|phase| log.request_limiters[phase].suppressed()), [1, 0]);
     }

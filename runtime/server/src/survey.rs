@@ -4,13 +4,13 @@
 //! that a client reaches therefore forwards the question to the other members. A survey needs no leader. This file has
 //! no clock and no socket.
 
-use iosdb_core::{Caller, ConnectionId, NodeId, Span, Time, fair::FairQueue, message::Topic};
+use iosdb_core::{Caller, ConnectionId, NodeId, Nanos, Time, fair::FairQueue, message::Topic};
 use std::collections::BTreeMap;
 
 /// How long a survey waits for the members, unless the node itself waits longer.
-const TIMEOUT: Span = Span::secs(2);
+const TIMEOUT: Nanos = Nanos::secs(2);
 /// The shortest time between the starts of two surveys. Any user may ask, and each survey costs all members some work.
-const INTERVAL: Span = Span::millis(50);
+const INTERVAL: Nanos = Nanos::millis(50);
 /// The maximum number of queued requests: in total, and per tenant.
 const WAITING_MAX: usize = 64;
 const WAITING_PER_TENANT_MAX: usize = 16;
@@ -98,7 +98,7 @@ impl Surveys {
     }
 
     /// Starts the next survey of `members` if one is due, and returns it with its number.
-    pub(crate) fn start(&mut self, now: Time, members: &[NodeId], timeout: Span) -> Option<(u64, SurveyRequest)> {
+    pub(crate) fn start(&mut self, now: Time, members: &[NodeId], timeout: Nanos) -> Option<(u64, SurveyRequest)> {
         let request = self.waiting.pop_front_if(|_| self.next_start <= now)?;
         (self.next_start, self.last_number) = (now + INTERVAL, self.last_number.wrapping_add(1));
         let parts = members.iter().map(|member| (*member, NO_ANSWER)).collect();
@@ -157,7 +157,7 @@ mod tests {
         let mut surveys = Surveys::new(0);
         assert_eq!((0..1000).filter(|_| surveys.push(request("eve"))).count(), WAITING_PER_TENANT_MAX);
         assert!(surveys.push(request("root")));
-        let started = (0..200).filter_map(|ms| surveys.start(Time::ZERO + Span::millis(ms), &MEMBERS, TIMEOUT));
+        let started = (0..200).filter_map(|ms| surveys.start(Time::ZERO + Nanos::millis(ms), &MEMBERS, TIMEOUT));
         let started: Vec<_> = started.map(|(_, request)| request).collect();
         assert!(started.len() == 4 && started.contains(&request("root")), "{started:?}");
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
-    Addresses, Configuration, ConfigurationDraft, NodeId, Options, Span,
+    Addresses, Configuration, ConfigurationDraft, NodeId, Options, Nanos,
     client::{ClientOptions, OperationId, Outcome},
     service::Access,
 };
@@ -12,7 +12,7 @@ use iosdb_server::{Persistence, Server, ServerConfig};
 use iosdb_store::{Keys, Operation, Reply, Store, encode};
 use std::{collections::BTreeMap, net::SocketAddr};
 
-const TIMEOUT: Span = Span::secs(20);
+const TIMEOUT: Nanos = Nanos::secs(20);
 
 /// A cluster of one member. Dropping it stops the server.
 struct SingleMember {
@@ -134,7 +134,7 @@ fn an_unresolvable_name_does_not_affect_other_addresses() {
 fn a_turn_does_not_return_before_its_deadline() {
     let member = SingleMember::start();
     let mut driver = Driver::new(std::slice::from_ref(&member.address), DriverOptions::default()).unwrap();
-    let until = driver.now() + Span::micros(300);
+    let until = driver.now() + Nanos::micros(300);
     driver.turn(Some(until)).unwrap();
     assert!(driver.now() >= until, "the turn must not end early");
     // The test does not check how late the turn ends, because a busy machine may delay it. The next turn has a deadline

@@ -8,7 +8,7 @@
 //! Like wyhash, the hash uses one folded multiplication per word. A decision costs a few nanoseconds, a tenth of the
 //! cost of a cryptographic generator.
 
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// The kind of a decision. It is part of the key, so equal words in different streams give independent results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,8 +136,8 @@ impl Chooser {
     }
 
     /// A time span from `low` to `high`, both inclusive.
-    pub fn span(self, (low, high): (Span, Span), stream: Stream, words: &[u64]) -> Span {
-        Span(self.between(low.0, high.0, stream, words))
+    pub fn duration(self, (low, high): (Nanos, Nanos), stream: Stream, words: &[u64]) -> Nanos {
+        Nanos(self.between(low.0, high.0, stream, words))
     }
 }
 

@@ -4,7 +4,7 @@
 //! Such a regression shows in the percentiles of a sweep.
 
 use crate::choice::round_to_two_digits;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    pub(crate) fn new(fault: LeaderFault, milestone: Milestone, elapsed: Span, election_timeout: Span) -> Self {
+    pub(crate) fn new(fault: LeaderFault, milestone: Milestone, elapsed: Nanos, election_timeout: Nanos) -> Self {
         let name = match (fault, milestone) {
             (LeaderFault::Crash, Milestone::Leader) => "crash_to_leader",
             (LeaderFault::Crash, Milestone::Writes) => "crash_to_writes",
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn percentiles_of_merged_histograms_are_those_of_all_samples() {
         let sample =
-            |millis| Sample::new(LeaderFault::Crash, Milestone::Leader, Span::millis(millis), Span::millis(100));
+            |millis| Sample::new(LeaderFault::Crash, Milestone::Leader, Nanos::millis(millis), Nanos::millis(100));
         let (mut times, mut slower) = (FailoverTimes::default(), FailoverTimes::default());
         times.add(&(1..=98).map(sample).collect::<Vec<_>>());
         slower.add(&[sample(1234), sample(5000)]);

@@ -1,17 +1,17 @@
 //! Rates in bytes per second. A rate of zero means no limit.
 
 use crate::scenario::{Action, Scenario};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 const SECOND: u128 = 1_000_000_000;
 
 /// The time needed to transfer `bytes` at `rate`.
-pub fn time_for(bytes: u64, rate: u64) -> Span {
-    Span((u128::from(bytes) * SECOND).checked_div(rate.into()).unwrap_or(0) as u64)
+pub fn time_for(bytes: u64, rate: u64) -> Nanos {
+    Nanos((u128::from(bytes) * SECOND).checked_div(rate.into()).unwrap_or(0) as u64)
 }
 
 /// The number of bytes transferred in `time` at `rate`.
-pub fn bytes_in(time: Span, rate: u64) -> u64 {
+pub fn bytes_in(time: Nanos, rate: u64) -> u64 {
     (u128::from(time.0) * u128::from(rate) / SECOND) as u64
 }
 

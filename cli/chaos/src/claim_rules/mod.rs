@@ -6,7 +6,7 @@
 
 use iosdb_checker::history::{LeftOut, store::change_count};
 use iosdb_client::Change;
-use iosdb_core::{Revision, Span, Time};
+use iosdb_core::{Revision, Nanos, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The key prefix of the lock's queue.
@@ -21,7 +21,7 @@ pub const BURST_KEY: &[u8] = b"burst";
 pub const KUBERNETES_PREFIX: &[u8] = b"/registry/";
 /// The longest allowed delay between the end of a lease's TTL and the deletion of its keys. Time during faults does not
 /// count.
-const EXPIRY_DELAY_MAX: Span = Span::secs(10);
+const EXPIRY_DELAY_MAX: Nanos = Nanos::secs(10);
 
 /// An interval in which one client held the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub struct LockHold {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseUse {
     pub keys: Vec<Vec<u8>>,
-    pub ttl: Span,
+    pub ttl: Nanos,
     /// When the last successful refresh was sent. The lease must stay valid for a full TTL from then on.
     pub refresh_sent_at: Time,
     /// When the last refresh was answered. `None` if a refresh with an unknown outcome may still take effect.
@@ -140,7 +140,7 @@ impl LockAndLeaseRecords {
             }
             // Allow 1 % for clock drift.
             let earliest_end =
-                (lease.refresh_sent_at + Span(lease.ttl.0 / 100 * 99)).min(lease.revoked_at.unwrap_or(Time::NEVER));
+                (lease.refresh_sent_at + Nanos(lease.ttl.0 / 100 * 99)).min(lease.revoked_at.unwrap_or(Time::NEVER));
             let ended_by = deletion_seen_at.min(lease.found_expired_at.unwrap_or(Time::NEVER));
             if ended_by < earliest_end {
                 return Err(format!("the lease of {name} ended {} too early", earliest_end.since(ended_by)));

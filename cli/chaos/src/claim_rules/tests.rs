@@ -5,7 +5,7 @@ use iosdb_client::Value;
 use iosdb_core::LeaseId;
 
 fn at(millis: u64) -> Time {
-    Time::ZERO + Span::millis(millis)
+    Time::ZERO + Nanos::millis(millis)
 }
 
 fn put(revision: u64, created: u64, key: &str, value: &str) -> Change {
@@ -65,7 +65,7 @@ fn overlapping_holders_are_detected_unless_a_clock_jumped() {
 fn early_late_partial_or_missing_lease_expiry_is_detected() {
     let lease = |refresh_sent_at, refresh_answered_at, revoked_at: Option<u64>| LeaseUse {
         keys: vec![b"lease/a".to_vec(), b"lease/b".to_vec()],
-        ttl: Span::millis(1000),
+        ttl: Nanos::millis(1000),
         refresh_sent_at: at(refresh_sent_at),
         refresh_answered_at: Some(at(refresh_answered_at)),
         revoked_at: revoked_at.map(at),

@@ -7,7 +7,7 @@ use iosdb::{
     output::{columns, data, line},
 };
 use iosdb_checker::{Verdict, check, history::History};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -41,16 +41,16 @@ pub struct Report {
     /// The number of members.
     pub nodes: u8,
     /// The time from the first fault to the last recovery.
-    pub duration: Span,
+    pub duration: Nanos,
     /// The faults that were chosen on the command line.
     pub faults: Vec<Fault>,
     /// The injected faults in order.
     pub injections: Vec<FaultRecord>,
     pub counts: OutcomeCounts,
     /// The length and the end of the longest period in which no request that needs a quorum was answered.
-    pub longest_gap: (Span, Time),
+    pub longest_gap: (Nanos, Time),
     /// The longest time from the end of a fault until clients were answered again.
-    pub longest_recovery: Span,
+    pub longest_recovery: Nanos,
     /// The number of keys that were put once and checked at the end.
     pub write_once_keys: usize,
     /// The number of changes that every watch received.
@@ -201,7 +201,7 @@ impl Report {
     }
 }
 
-pub fn format_seconds(span: Span) -> String {
+pub fn format_seconds(span: Nanos) -> String {
     format!("{:.1} s", span.0 as f64 / 1e9)
 }
 

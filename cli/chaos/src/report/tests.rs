@@ -14,7 +14,7 @@ fn report() -> Report {
     Report {
         seed: 7,
         nodes: 3,
-        duration: Span::secs(61),
+        duration: Nanos::secs(61),
         faults: vec![Fault::Kill, Fault::SlowNetwork, Fault::ClockJump, Fault::BitFlip],
         injections: vec![
             injection(Fault::Kill, 10, FaultOutcome::TookEffect("n0 was down".to_owned())),
@@ -22,8 +22,8 @@ fn report() -> Report {
             injection(Fault::ClockJump, 30, FaultOutcome::Skipped("there is no library".to_owned())),
         ],
         counts: OutcomeCounts { done: 900, done_through_etcd: 440, not_done: 2, unknown: 3 },
-        longest_gap: (Span::millis(1234), Time(17)),
-        longest_recovery: Span::millis(456),
+        longest_gap: (Nanos::millis(1234), Time(17)),
+        longest_recovery: Nanos::millis(456),
         write_once_keys: 45,
         watched_changes: 900,
         locks_and_leases: LockAndLeaseCounts { lock_holds: 80, refused_writes: 70, leases: 60 },

@@ -15,7 +15,7 @@
 //! stops reading, and TCP slows the sender down. With a bandwidth limit, the proxy reads no faster than the limit: like
 //! a real link, it buffers only a little ([`RECEIVE_BUFFER_SIZE`]), and the rest waits at the sender.
 
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -39,7 +39,7 @@ const QUEUE_MAX: usize = 64;
 /// The receive buffer of the proxy's sockets. Without a fixed size, the kernel lets it grow to megabytes.
 const RECEIVE_BUFFER_SIZE: usize = 64 << 10;
 /// If the thread of a throttled link wakes up late, the link makes up for at most this much lost time.
-const CATCH_UP_MAX: Span = Span::millis(2);
+const CATCH_UP_MAX: Nanos = Nanos::millis(2);
 /// Timeout for connecting to a member. It rarely expires, because the kernel answers at once: it refuses the
 /// connection if the member is down, and accepts it if the member is paused.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,9 +59,9 @@ pub enum Delivery {
 pub struct LinkConditions {
     pub delivery: Delivery,
     /// The delay of each chunk.
-    pub delay: Span,
+    pub delay: Nanos,
     /// The largest additional random delay.
-    pub jitter: Span,
+    pub jitter: Nanos,
     /// The bandwidth; `None` for no limit.
     pub bytes_per_second: Option<u64>,
 }
@@ -143,7 +143,7 @@ impl Link {
         let Some(bytes_per_second) = state.conditions.bytes_per_second else { return };
         let now = clock.now();
         let sending_starts_at = state.busy_until.max(Time(now.0.saturating_sub(CATCH_UP_MAX.0)));
-        state.busy_until = sending_starts_at + Span(bytes * 1_000_000_000 / bytes_per_second.max(1));
+        state.busy_until = sending_starts_at + Nanos(bytes * 1_000_000_000 / bytes_per_second.max(1));
         state.stats.throttled_bytes += bytes;
         let wait = until(now, state.busy_until.max(now));
         drop(self.changed.wait_timeout_while(state, wait, |state| state.conditions.bytes_per_second.is_some()));
@@ -154,7 +154,7 @@ impl Link {
     fn due_time(&self, now: Time, previous_due: Time) -> Time {
         let mut state = self.state();
         let LinkConditions { delay, jitter, .. } = state.conditions;
-        let extra = Span(state.rng.random_range(0..=jitter.0));
+        let extra = Nanos(state.rng.random_range(0..=jitter.0));
         (now + delay + extra).max(previous_due)
     }
 
@@ -294,7 +294,7 @@ impl Relay {
     }
 
     /// Delays every link, and removes all other faults.
-    pub fn delay(&self, delay: Span) {
+    pub fn delay(&self, delay: Nanos) {
         self.links().for_each(|link| link.set(LinkConditions { delay, ..LinkConditions::default() }));
     }
 

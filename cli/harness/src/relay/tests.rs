@@ -67,7 +67,7 @@ fn bytes_pass_both_ways_and_a_close_reaches_the_other_end() {
 #[test]
 fn a_delay_affects_one_direction_and_keeps_order() {
     let pair = RelayedPair::new();
-    let slow = LinkConditions { delay: Span::millis(80), jitter: Span::millis(40), ..LinkConditions::default() };
+    let slow = LinkConditions { delay: Nanos::millis(80), jitter: Nanos::millis(40), ..LinkConditions::default() };
     pair.relay.set(1, 0, slow);
     assert!(pair.transfer(1, b"first") >= Duration::from_millis(80));
     let sent: Vec<u8> = (0..200).collect();

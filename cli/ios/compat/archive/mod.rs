@@ -18,7 +18,7 @@ use crate::{
     tools::{require, tool},
 };
 use iosdb_client::{Entry, Store};
-use iosdb_core::{Span, UnixTime};
+use iosdb_core::{Nanos, UnixTime};
 use iosdb_store::archive::Object;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -370,7 +370,7 @@ impl Load {
 
 /// Archives a cluster under faults, destroys it, and restores it. Returns how much was lost: the time from the last
 /// archived change of `counter` to the cluster's destruction.
-fn play_disaster(options: &str) -> Span {
+fn play_disaster(options: &str) -> Nanos {
     let (s3, mut cluster) = (S3::start(), Cluster::start(3, ""));
     let ((endpoint, link), options) = (relay(&s3, 8333), format!("{options} --recipient {}", s3.recipient));
     let (archive, load) = (s3.archive("ios", format!("http://{endpoint}")), Load::start(&cluster));
@@ -457,7 +457,7 @@ fn twenty_points_in_time_are_restored_from_s3_after_a_disaster() {
 fn timed_a_disaster_loses_at_most_five_seconds() {
     let lost = play_disaster("");
     println!("lost: {lost}");
-    assert!(lost <= Span::secs(5));
+    assert!(lost <= Nanos::secs(5));
 }
 
 /// Runs the commands that follow the first transcript in `docs/operations/backup.md`. The test is slow, because the S3

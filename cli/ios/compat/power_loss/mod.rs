@@ -14,7 +14,7 @@ use crate::fixture::{Cluster, TIMEOUT, eventually};
 use file_system::read_image;
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, DiskAction, NodeId, Options, RamCluster, ReadDisk, Span,
+    Configuration, ConfigurationDraft, DiskAction, NodeId, Options, RamCluster, ReadDisk, Nanos,
     client::{ClientOptions, Outcome},
     service::Access,
 };
@@ -91,7 +91,7 @@ impl Machine {
 
 fn put(client: &mut Driver, key: &str, value: &[u8]) {
     let request = encode(&[Operation::put(key.as_bytes(), value)]).unwrap();
-    let outcome = client.call(Access::Write, request, Span::secs(TIMEOUT.as_secs())).unwrap();
+    let outcome = client.call(Access::Write, request, Nanos::secs(TIMEOUT.as_secs())).unwrap();
     assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
 }
 
@@ -108,7 +108,7 @@ fn genesis() -> Configuration {
 /// The configuration after an operator has edited `[cluster]`. A member can start with this configuration only if the
 /// genesis is recorded on the member's disk.
 fn edited_configuration() -> Configuration {
-    Configuration::new(ConfigurationDraft { session_ttl: Span::secs(77), ..genesis().draft().clone() }).unwrap()
+    Configuration::new(ConfigurationDraft { session_ttl: Nanos::secs(77), ..genesis().draft().clone() }).unwrap()
 }
 
 fn require(condition: bool, error: &str) -> Result<(), String> {

@@ -18,7 +18,7 @@ use crate::{
     kv_commands::arguments::KvCommand,
     monitoring::usage::UsageCommand,
     options::{
-        ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, node, span, variables,
+        ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, node, duration, variables,
         with_global_options_once, without_empty_variable,
     },
     process::output,
@@ -28,7 +28,7 @@ use crate::{
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
 use clap_complete::Shell;
 use iosdb_config::closest_name;
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 use std::{ffi::OsString, path::PathBuf};
 
 /// The help is wrapped at this column, even on a wider terminal.
@@ -223,7 +223,7 @@ pub enum Command {
     Health {
         /// Check again until all is well, for at most this long [default: 60s]
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = span)]
-        wait: Option<Span>,
+        wait: Option<Nanos>,
         /// Only ask whether the member with this `metrics` address is ready, as /readyz does. This needs no
         /// certificate and commits nothing, so it suits the health check of a container
         #[arg(long, value_name = "HOST:PORT", value_parser = crate::options::address, conflicts_with = "wait")]

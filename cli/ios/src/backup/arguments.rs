@@ -3,12 +3,12 @@
 use crate::{
     connection::moment::Moment,
     exit::CommandError,
-    options::{MemberArguments, span, span_or_zero},
+    options::{MemberArguments, duration, duration_or_zero},
     process::output::notice,
 };
 use clap::{Args, Subcommand, value_parser};
 use iosdb_backup::{Archive, BackupError, Decryption, Identities, Recipient, parse_cluster};
-use iosdb_core::{ClusterId, Span};
+use iosdb_core::{ClusterId, Nanos};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -26,7 +26,7 @@ pub struct Backup {
     pub stale: bool,
     /// Keep running and take a backup at this interval, each in a new file. With --follow, the default is 1h
     #[arg(long, value_name = "TIME", value_parser = span)]
-    pub every: Option<Span>,
+    pub every: Option<Nanos>,
     /// Write a new file with the date in its name, then delete all such files except the newest N
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
@@ -36,17 +36,17 @@ pub struct Backup {
     /// With --follow: how far back a restore must be able to go, such as 7d. Files that are no longer needed for that
     /// are deleted
     #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
-    pub keep_for: Option<Span>,
+    pub keep_for: Option<Nanos>,
     /// With --follow: store new changes at this interval, by default 2s
     #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
-    pub flush_every: Option<Span>,
+    pub flush_every: Option<Nanos>,
     /// Encrypt for this public key from `age-keygen`. May be repeated
     #[arg(long, value_name = "KEY", value_parser = Recipient::parse)]
     pub recipient: Vec<Recipient>,
     /// Make the cluster warn once its last backup is this old; 0 for never. The default depends on how often backups
     /// are taken
-    #[arg(long, value_name = "TIME", value_parser = span_or_zero, conflicts_with = "stale")]
-    pub warn_after: Option<Span>,
+    #[arg(long, value_name = "TIME", value_parser = duration_or_zero, conflicts_with = "stale")]
+    pub warn_after: Option<Nanos>,
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
 }

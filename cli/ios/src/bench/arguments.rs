@@ -1,8 +1,8 @@
 //! The commands of `ios bench` and their options.
 
-use crate::options::{seconds, size, span_or_zero, whole_units};
+use crate::options::{seconds, size, duration_or_zero, whole_units};
 use clap::{Args, Subcommand};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_server::Persistence;
 use std::path::PathBuf;
 
@@ -112,7 +112,7 @@ pub struct LoadOptions {
     #[arg(long, value_name = "BYTES", value_parser = size::<0, 1_048_576>)]
     pub value_size: Option<u32>,
     /// Milliseconds that a client waits between an answer and its next request [default: 0]
-    #[arg(long, value_name = "MS", value_parser = |text: &str| whole_units::<0, 3_600_000>(Span::millis(1), text))]
+    #[arg(long, value_name = "MS", value_parser = |text: &str| whole_units::<0, 3_600_000>(Nanos::millis(1), text))]
     pub interval: Option<u32>,
     /// Seconds to measure [default: 6, unless a number of requests is given]
     #[arg(long, value_name = "S", conflicts_with = "requests")]
@@ -122,8 +122,8 @@ pub struct LoadOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: Option<u64>,
     /// Time to run before measuring, such as 500ms; 0s for no warm-up
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span_or_zero)]
-    pub warm_up: Span,
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration_or_zero)]
+    pub warm_up: Nanos,
     /// Number of connections to the leader, shared by all clients
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub connections: u32,

@@ -8,7 +8,7 @@ use crate::{
 use hdrhistogram::Histogram;
 use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};
 use iosdb_core::{
-    LeaseId, Revision, Span, Time,
+    LeaseId, Revision, Nanos, Time,
     client::{ClientOptions, ExecutionMode, OperationId, Outcome},
 };
 use iosdb_store::{Event, Keys, List, Operation, Put, PutLease, Watch, encode, encode_list};
@@ -25,12 +25,12 @@ use std::{
 /// The number of connections of the background client, and also its number of sessions.
 const CONNECTIONS: usize = 10;
 /// Leases are refreshed at this interval. Their TTL is twice as long.
-const REFRESH_INTERVAL: Span = Span::secs(3);
+const REFRESH_INTERVAL: Nanos = Nanos::secs(3);
 /// The number of leases in one refresh request.
 const REFRESH_BATCH: usize = 1000;
 /// The maximum number of requests in flight while the leases and their keys are created.
 const IN_FLIGHT_MAX: usize = 512;
-const TIMEOUT: Span = Span::secs(20);
+const TIMEOUT: Nanos = Nanos::secs(20);
 
 /// The watches and leases to hold during the measurement.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ pub struct BackgroundLoad {
     pub watched_writes_per_second: Option<u64>,
     pub leases: u32,
     /// Leases are refreshed for this long after the start, and then left to expire.
-    pub refresh_duration: Span,
+    pub refresh_duration: Nanos,
 }
 
 /// The results of the background load.
@@ -144,14 +144,14 @@ impl Worker {
             while let Some(rate) = self.background.watched_writes_per_second
                 && now >= write_at
             {
-                write_at = write_at + Span(1_000_000_000 / rate);
+                write_at = write_at + Nanos(1_000_000_000 / rate);
                 let operation = self.submit(&[Operation::put(&key("watched", 0), b"value")]);
                 self.pending_writes.insert(operation);
             }
             let wake_at = if self.background.watched_writes_per_second.is_some() { write_at } else { refresh_at };
-            self.poll(wake_at.min(now + Span::millis(100)))?;
+            self.poll(wake_at.min(now + Nanos::millis(100)))?;
         }
-        let end = self.driver.now() + Span::secs(2);
+        let end = self.driver.now() + Nanos::secs(2);
         while self.missing_events() > 0 && self.driver.now() < end {
             self.poll(end)?;
         }

@@ -7,7 +7,7 @@
 use crate::options::client_tls::{at, tls};
 use iosdb_client::driver::{Race, ask, find_cluster};
 use iosdb_core::{
-    ClusterId, Span,
+    ClusterId, Nanos,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_harness::{LocalCluster, MemberProcess};
@@ -20,9 +20,9 @@ use std::{
 };
 
 /// The timeout of the request that fetches all members' addresses from one member.
-const QUERY_TIMEOUT: Span = Span::millis(500);
+const QUERY_TIMEOUT: Nanos = Nanos::millis(500);
 /// The unit of the CPU times in `/proc/PID/stat`. It is 10 ms on all common architectures.
-const TICK: Span = Span::millis(10);
+const TICK: Nanos = Nanos::millis(10);
 
 /// The processes of the members that run on this machine.
 pub struct Servers {
@@ -36,16 +36,16 @@ pub struct Servers {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CpuTime {
     /// CPU time of the load generator's thread.
-    pub client: Span,
+    pub client: Nanos,
     /// CPU time of all servers; `None` if unknown.
-    pub servers: Option<Span>,
+    pub servers: Option<Nanos>,
 }
 
 impl CpuTime {
     /// The difference between two readings.
     pub fn since(self, earlier: Self) -> Self {
-        let servers = self.servers.zip(earlier.servers).map(|(now, then)| Span(now.0.saturating_sub(then.0)));
-        Self { client: Span(self.client.0 - earlier.client.0), servers }
+        let servers = self.servers.zip(earlier.servers).map(|(now, then)| Nanos(now.0.saturating_sub(then.0)));
+        Self { client: Nanos(self.client.0 - earlier.client.0), servers }
     }
 }
 
@@ -87,7 +87,7 @@ impl Servers {
         let client = thread_processor_time();
         // If a server process has ended, the sum would be incomplete, so the servers' time is reported as unknown.
         let sum: Option<u64> = self.pids.iter().map(|pid| processor_time(*pid)).sum();
-        let servers = sum.filter(|_| !self.pids.is_empty()).map(Span);
+        let servers = sum.filter(|_| !self.pids.is_empty()).map(Nanos);
         CpuTime { client, servers }
     }
 }

@@ -8,7 +8,7 @@
 //! New results are appended to existing files.
 
 use crate::exit::CommandError;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
@@ -41,7 +41,7 @@ impl CsvFiles {
         &mut self,
         start_unix_ns: u64,
         number: u64,
-        latency: Span,
+        latency: Nanos,
         tries: u32,
         is_read: bool,
     ) -> io::Result<()> {
@@ -49,7 +49,7 @@ impl CsvFiles {
     }
 
     /// Appends a run to `results.csv`.
-    pub fn append_run(&mut self, clients: u32, total: Span, per_second: f64, kbps: f64) -> Result<(), CommandError> {
+    pub fn append_run(&mut self, clients: u32, total: Nanos, per_second: f64, kbps: f64) -> Result<(), CommandError> {
         let row = format!("{clients},{},{per_second:.2},{kbps:.2}", total.0 / 1_000_000);
         let written = self.latency.flush().and_then(|()| writeln!(self.results, "{row}"));
         written.map_err(|error| write_error(&self.directory, error))

@@ -28,7 +28,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
-    Span, Time,
+    Nanos, Time,
     client::{ClientOptions, ExecutionMode, OperationId, Outcome},
     message::ReadMode,
 };
@@ -38,9 +38,9 @@ use std::collections::VecDeque;
 /// Clients per session. A session allows twice this many writes in flight, so one slow write does not block the others.
 const CLIENTS_PER_SESSION: u32 = 32;
 /// Timeout for closing the sessions at the end.
-const CLOSE_TIMEOUT: Span = Span::millis(500);
+const CLOSE_TIMEOUT: Nanos = Nanos::millis(500);
 /// Time between two updates of the progress bar.
-const PROGRESS_INTERVAL: Span = Span::millis(100);
+const PROGRESS_INTERVAL: Nanos = Nanos::millis(100);
 
 /// The parameters of one run.
 pub struct Plan {
@@ -50,10 +50,10 @@ pub struct Plan {
     pub workload: Workload,
     /// Requests per second in an open loop; `None` for a closed loop.
     pub rate: Option<u64>,
-    pub warm_up: Span,
+    pub warm_up: Nanos,
     pub read: ReadMode,
     /// The timeout of each request.
-    pub timeout: Span,
+    pub timeout: Nanos,
     /// The client addresses of the members.
     pub endpoints: Vec<String>,
     pub client: ClientOptions,

@@ -7,12 +7,12 @@ use crate::{
     process::{signals, temp_dir},
 };
 use iosdb_backup::temporary::TemporaryPath;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_harness::{Addresses, LocalCluster};
 use iosdb_server::Persistence;
 use std::{fs, path::Path};
 
-const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);
+const BOOTSTRAP_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// A temporary directory, removed when this value is dropped or a signal ends the process.
 pub struct TempDir(TemporaryPath);

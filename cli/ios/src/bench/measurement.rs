@@ -3,7 +3,7 @@
 use super::{cpu::CpuTime, report::histogram};
 use hdrhistogram::Histogram;
 use iosdb_client::driver::Completion;
-use iosdb_core::{Span, client::Outcome};
+use iosdb_core::{Nanos, client::Outcome};
 
 /// The measured requests of one run. Only successful requests count towards latency and throughput.
 ///
@@ -12,7 +12,7 @@ use iosdb_core::{Span, client::Outcome};
 pub struct Measurement {
     pub clients: u32,
     /// The length of the measurement window ("the window" below), which excludes the warm-up.
-    pub window: Span,
+    pub window: Nanos,
     /// Latencies in nanoseconds of successful writes that were due in the window.
     pub puts: Histogram<u64>,
     /// Latencies in nanoseconds of successful reads that were due in the window.
@@ -51,7 +51,7 @@ impl Measurement {
     pub fn new(clients: u32) -> Self {
         Self {
             clients,
-            window: Span::ZERO,
+            window: Nanos::ZERO,
             puts: histogram(),
             gets: histogram(),
             done_in_window: 0,
@@ -65,7 +65,7 @@ impl Measurement {
     }
 
     /// Records a finished request that was due in the window. `latency` is the time since it was due.
-    pub fn record(&mut self, is_read: bool, latency: Span, completion: &Completion) {
+    pub fn record(&mut self, is_read: bool, latency: Nanos, completion: &Completion) {
         self.retried_requests += u64::from(completion.attempts > 1);
         match &completion.outcome {
             Outcome::Done { .. } => {
@@ -106,7 +106,7 @@ impl Measurement {
 
     /// Microseconds of processor time per successful request: of the load generator, and of the servers if known.
     pub fn cpu_us_per_request(&self) -> (f64, Option<f64>) {
-        let per_request = |cpu_time: Span| cpu_time.0 as f64 / 1000.0 / self.done_in_window.max(1) as f64;
+        let per_request = |cpu_time: Nanos| cpu_time.0 as f64 / 1000.0 / self.done_in_window.max(1) as f64;
         (per_request(self.cpu_time.client), self.cpu_time.servers.map(per_request))
     }
 

@@ -34,7 +34,7 @@ use background::BackgroundLoad;
 use cpu::Servers;
 use csv::CsvFiles;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use iosdb_core::{Span, client::ClientOptions};
+use iosdb_core::{Nanos, client::ClientOptions};
 use iosdb_harness::Addresses;
 use iosdb_server::Persistence;
 use load::Plan;
@@ -46,7 +46,7 @@ use workload::{Length, Workload};
 /// `ios bench run`: runs one measurement with a fixed number of clients.
 pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
     let workload = Workload::new(&bench.load)?;
-    if bench.rate.is_some() && workload.interval > Span::ZERO {
+    if bench.rate.is_some() && workload.interval > Nanos::ZERO {
         let message = "with --rate, requests follow a fixed schedule: the interval of the workload must be 0";
         return Err(CommandError::new(Exit::Usage, message));
     }
@@ -67,8 +67,8 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
 
 /// The watches and leases that the command line asks for, if any.
 fn background_load(bench: &BenchRun, workload: &Workload) -> Option<BackgroundLoad> {
-    let window = if let Length::Time(window) = workload.length { window } else { Span::ZERO };
-    let refresh_duration = bench.load.warm_up + Span(window.0 / 2);
+    let window = if let Length::Time(window) = workload.length { window } else { Nanos::ZERO };
+    let refresh_duration = bench.load.warm_up + Nanos(window.0 / 2);
     let (watches, leases) = (bench.watches, bench.leases);
     (watches + leases > 0).then_some(BackgroundLoad {
         watches,

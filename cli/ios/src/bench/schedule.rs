@@ -1,13 +1,13 @@
 //! Decides when the load generator's next request is due, in a closed or an open loop.
 
 use super::load::Plan;
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use std::collections::VecDeque;
 
 /// The times at which requests are due, and the idle clients that can send them.
 pub enum Schedule {
     /// A closed loop. `idle_clients` holds the time of each idle client's next request, earliest first.
-    Closed { idle_clients: VecDeque<Time>, interval: Span },
+    Closed { idle_clients: VecDeque<Time>, interval: Nanos },
     /// An open loop. Request number i is due at `begin` + i / `rate`, with `rate` in requests per second. `next` is the
     /// sequence number of the next request. `idle_clients` counts the clients that can send one.
     Open { begin: Time, rate: u64, next: u64, idle_clients: u32 },
@@ -69,7 +69,7 @@ fn count_due_before(begin: Time, rate: u64, until: Time) -> u64 {
 }
 
 fn due_time(begin: Time, rate: u64, number: u64) -> Time {
-    begin + Span((u128::from(number) * 1_000_000_000 / u128::from(rate)) as u64)
+    begin + Nanos((u128::from(number) * 1_000_000_000 / u128::from(rate)) as u64)
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_closed_loop_waits_between_answer_and_next_request() {
-        let mut schedule = Schedule::Closed { idle_clients: VecDeque::from([Time(5)]), interval: Span(100) };
+        let mut schedule = Schedule::Closed { idle_clients: VecDeque::from([Time(5)]), interval: Nanos(100) };
         schedule.record_send();
         assert_eq!(schedule.next_due(), None);
         schedule.record_completion(Time(50));

@@ -18,7 +18,7 @@ use iosdb_config::{
     ConfigError,
     ini::{self, SectionKeys},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_store::{Operation, encode};
 use std::path::Path;
 
@@ -28,7 +28,7 @@ pub struct Workload {
     /// The percentage of requests that are reads.
     pub reads: u8,
     /// The time that a client waits between an answer and its next request.
-    pub interval: Span,
+    pub interval: Nanos,
     /// The number of different keys.
     pub keys: u64,
     /// The size of a key in bytes.
@@ -42,7 +42,7 @@ pub struct Workload {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Length {
     /// Measures all requests that are due within this time.
-    Time(Span),
+    Time(Nanos),
     /// Measures this number of requests.
     Requests(u64),
 }
@@ -50,7 +50,7 @@ pub enum Length {
 impl Default for Workload {
     fn default() -> Self {
         let (keys, key_size, value_size) = (10_000, 16, 64);
-        Self { reads: 0, interval: Span::ZERO, keys, key_size, value_size, length: Length::Time(Span::secs(6)) }
+        Self { reads: 0, interval: Nanos::ZERO, keys, key_size, value_size, length: Length::Time(Nanos::secs(6)) }
     }
 }
 
@@ -63,12 +63,12 @@ impl Workload {
             None => Self::default(),
         };
         workload.reads = load.reads.unwrap_or(workload.reads);
-        workload.interval = load.interval.map_or(workload.interval, |interval| Span::millis(u64::from(interval)));
+        workload.interval = load.interval.map_or(workload.interval, |interval| Nanos::millis(u64::from(interval)));
         workload.keys = load.keys.unwrap_or(workload.keys);
         workload.key_size = load.key_size.map_or(workload.key_size, |size| size as usize);
         workload.value_size = load.value_size.map_or(workload.value_size, |size| size as usize);
         workload.length = match (load.seconds, load.requests) {
-            (Some(seconds), _) => Length::Time(Span::secs(u64::from(seconds))),
+            (Some(seconds), _) => Length::Time(Nanos::secs(u64::from(seconds))),
             (None, Some(requests)) => Length::Requests(requests),
             (None, None) => workload.length,
         };
@@ -96,7 +96,7 @@ impl Workload {
             let number = |min: i64, max: i64| entry.number(min, max).map(|number| number as u64);
             match entry.key {
                 "reads" => workload.reads = number(0, 100)? as u8,
-                "interval" => workload.interval = Span::millis(number(0, 3_600_000)?),
+                "interval" => workload.interval = Nanos::millis(number(0, 3_600_000)?),
                 "keys" => workload.keys = number(1, 100_000_000)?,
                 "keySize" => workload.key_size = number(1, 4096)? as usize,
                 "valueSize" => workload.value_size = number(0, 1 << 20)? as usize,

@@ -9,7 +9,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::{output::notice, signals},
 };
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_net::{
     child::Purpose,
     clock::{Clock, until},
@@ -34,10 +34,10 @@ use std::{
 };
 
 /// The guard wakes at least this often, to notice a deadline that passed while the machine was suspended.
-const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
+const SUSPEND_CHECK_INTERVAL: Nanos = Nanos::millis(100);
 /// Processes that outlive the command get this long to exit on their own, but no longer than the grace period. Some
 /// need the time: `tee` in `exec > >(tee log)` sees the end of its input only when the command has ended.
-const LINGER_MAX: Span = Span::secs(2);
+const LINGER_MAX: Nanos = Nanos::secs(2);
 /// Only Linux has subreapers: processes that adopt their orphaned descendants. On other systems, the guard reaches such
 /// descendants by signalling its own process group.
 const HAS_SUBREAPER: bool = cfg!(target_os = "linux");
@@ -194,7 +194,7 @@ impl Guard {
         }
     }
 
-    fn stop(&mut self, grace: Span) {
+    fn stop(&mut self, grace: Nanos) {
         let kill_at = self.clock.now() + grace;
         self.stop_deadline = Some(self.stop_deadline.map_or(kill_at, |previous| previous.min(kill_at)));
         self.interrupt();

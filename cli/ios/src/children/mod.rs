@@ -22,7 +22,7 @@ use crate::{
     options::Global,
 };
 use clap::Subcommand;
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_net::child::{self, Purpose};
 use rustix::{
     io::retry_on_intr,
@@ -50,7 +50,7 @@ use std::{
 use tree::Process;
 
 /// The maximum grace period between SIGTERM and SIGKILL. It does not apply to a [`Deadline`], which has its own times.
-pub const GRACE_MAX: Span = Span::secs(10);
+pub const GRACE_MAX: Nanos = Nanos::secs(10);
 
 /// The hidden subcommands that `ios` uses to start copies of itself.
 #[derive(Subcommand, Clone, Debug)]
@@ -83,7 +83,7 @@ pub fn run(command: &InternalCommand) -> Result<Exit, CommandError> {
 pub struct Policy {
     /// The grace period between SIGTERM and SIGKILL. It applies when the guard's parent has exited, and it also applies
     /// to processes that the command has left behind.
-    pub grace: Span,
+    pub grace: Nanos,
     /// Whether descendants may keep running after the command has exited on its own.
     pub allows_daemons: bool,
 }
@@ -105,7 +105,7 @@ enum Request {
     Start(Policy, Deadline),
     Extend(Deadline),
     Signal(i32),
-    Stop { grace: Span },
+    Stop { grace: Nanos },
 }
 
 /// A message from the guard. [`CommandEvent::Ended`] is the last one.
@@ -201,7 +201,7 @@ impl GuardedCommand {
     }
 
     /// Sends SIGTERM now, and SIGKILL after `grace` or at the deadline, whichever comes first.
-    pub fn stop(&self, grace: Span) {
+    pub fn stop(&self, grace: Nanos) {
         self.request(&Request::Stop { grace });
     }
 

@@ -4,13 +4,13 @@
 //! remains a descendant of the subreaper.
 
 use crate::exit::CommandError;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_net::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{collections::BTreeMap, fs, thread, time::Duration};
 
 /// If a process still exists this long after the first SIGKILL, it is reported as a survivor.
-const KILL_TIMEOUT: Span = Span::secs(2);
+const KILL_TIMEOUT: Nanos = Nanos::secs(2);
 /// The pause between two rounds of SIGKILL.
 const KILL_INTERVAL: Duration = Duration::from_millis(2);
 /// The longer pause that is used once [`KILL_TIMEOUT`] has passed.

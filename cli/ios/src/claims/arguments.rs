@@ -1,8 +1,8 @@
 //! The commands for locks, elections and semaphores, and their options.
 
-use crate::options::{span_or_zero, ttl};
+use crate::options::{duration_or_zero, ttl};
 use clap::{Args, Subcommand, value_parser};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_store::recipes::PERMITS_MAX;
 use std::ffi::OsString;
 
@@ -22,7 +22,7 @@ pub enum ClaimCommand {
         /// Skip the command, with exit code 3, if a successful run on any host began within this period. The period is
         /// shortened by 10%, but by at most 10 minutes, so that the next start by cron is not skipped
         #[arg(long, value_name = "TIME", value_parser = ttl)]
-        once_per: Option<Span>,
+        once_per: Option<Nanos>,
         #[command(flatten)]
         run: RunOptions,
     },
@@ -83,7 +83,7 @@ pub struct Register {
     pub value: OsString,
     /// Time to live: the key expires this long after this client stops refreshing it
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
-    pub ttl: Span,
+    pub ttl: Nanos,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
@@ -93,10 +93,10 @@ pub struct Register {
 pub struct RunOptions {
     /// Time to live: the lock expires this long after this client stops refreshing it
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
-    pub ttl: Span,
+    pub ttl: Nanos,
     /// Wait at most this long for other holders, then exit with 9 [default: wait for ever]
-    #[arg(long, value_name = "TIME", value_parser = span_or_zero)]
-    pub wait: Option<Span>,
+    #[arg(long, value_name = "TIME", value_parser = duration_or_zero)]
+    pub wait: Option<Nanos>,
     /// Do not wait for other holders; the same as --wait 0s
     #[arg(long, conflicts_with = "wait")]
     pub r#try: bool,

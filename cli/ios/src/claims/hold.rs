@@ -10,7 +10,7 @@ use crate::{
     process::{output::notice, signals},
 };
 use iosdb_client::Store;
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_net::clock::{Clock, until};
 use iosdb_store::recipes::{Claim, ClaimOptions, End, Holding, Report, Target};
 use signal_hook::consts::SIGWINCH;
@@ -24,13 +24,13 @@ use std::{
 const EXIT_LOCK_LOST: i32 = 10;
 /// The grace period between SIGTERM and SIGKILL if the lock was revoked. It is short, because the next holder may
 /// already be running.
-const REVOKED_GRACE: Span = Span::millis(250);
+const REVOKED_GRACE: Nanos = Nanos::millis(250);
 /// Killing takes time, so SIGKILL is sent TTL / 20 before the lease expires. This is the upper limit of that margin.
-const KILL_MARGIN_MAX: Span = Span::secs(1);
+const KILL_MARGIN_MAX: Nanos = Nanos::secs(1);
 
 struct Holder<'a> {
     store: &'a Store,
-    timeout: Span,
+    timeout: Nanos,
     target: Target,
     arguments: &'a RunOptions,
     sender: Sender<ClaimEvent>,
@@ -52,9 +52,9 @@ pub fn run(
     store: &Store,
     target: Target,
     arguments: &RunOptions,
-    once_per: Option<Span>,
+    once_per: Option<Nanos>,
 ) -> Result<i32, CommandError> {
-    let grace = Span(arguments.ttl.0 / 3).min(GRACE_MAX);
+    let grace = Nanos(arguments.ttl.0 / 3).min(GRACE_MAX);
     let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
     let (sender, events) = super::events()?;
     let (timeout, mut clock) = (global.timeout, Clock::default());
@@ -118,14 +118,14 @@ impl Holder<'_> {
 
     fn deadline(&self, holding: &Holding) -> Deadline {
         let ttl = self.arguments.ttl.0;
-        let kill_at = holding.until - Span(ttl / 20).min(KILL_MARGIN_MAX);
-        Deadline { terminate_at: holding.until - Span(ttl / 3), kill_at }
+        let kill_at = holding.until - Nanos(ttl / 20).min(KILL_MARGIN_MAX);
+        Deadline { terminate_at: holding.until - Nanos(ttl / 3), kill_at }
     }
 
     /// Waits until the claim is held and its lease has enough time left to start the command. If a stop signal arrives
     /// first, returns `Ok(Err(signal))`.
     fn acquire(&mut self) -> Result<Result<Holding, i32>, CommandError> {
-        let wait = if self.arguments.r#try { Span::ZERO } else { self.arguments.wait.unwrap_or(Span::FOREVER) };
+        let wait = if self.arguments.r#try { Nanos::ZERO } else { self.arguments.wait.unwrap_or(Nanos::FOREVER) };
         let mut check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
         loop {
             let now = self.clock.now();
@@ -155,12 +155,12 @@ impl Holder<'_> {
         }
     }
 
-    fn handle_report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
+    fn handle_report_while_waiting(&mut self, report: Report, wait: Nanos) -> Result<(), CommandError> {
         match report {
             Report::Waiting { predecessor } => {
                 // With `--try` or `--conflict-exit-code` nothing is printed, because cron mails any output, and waiting
                 // is not an error.
-                if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
+                if wait > Nanos::ZERO && self.arguments.conflict_exit_code.is_none() {
                     notice(format_args!("waiting: {} is ahead", predecessor.escape_ascii()));
                 }
                 self.predecessor = Some(predecessor.to_vec());

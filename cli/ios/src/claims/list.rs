@@ -7,7 +7,7 @@ use crate::{
     options::{Format, Global},
     process::output::{columns, data, line},
 };
-use iosdb_core::{Span, UnixTime};
+use iosdb_core::{Nanos, UnixTime};
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     files::export::insert_bytes,
@@ -42,13 +42,13 @@ pub fn run(global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-fn age(participant: &Participant<'_>, now: UnixTime) -> Option<Span> {
+fn age(participant: &Participant<'_>, now: UnixTime) -> Option<Nanos> {
     (participant.since != UnixTime::UNKNOWN).then(|| now.since(participant.since))
 }
 
 /// Formats an age in its two largest units, such as `3h5m`.
-fn format_age(age: Span) -> String {
-    match age.0 / Span::secs(1).0 {
+fn format_age(age: Nanos) -> String {
+    match age.0 / Nanos::secs(1).0 {
         seconds @ 0..60 => format!("{seconds}s"),
         seconds @ 60..3600 => format!("{}m{}s", seconds / 60, seconds % 60),
         seconds @ 3600..86400 => format!("{}h{}m", seconds / 3600, seconds % 3600 / 60),

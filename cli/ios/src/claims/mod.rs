@@ -17,7 +17,7 @@ use crate::{
 };
 use arguments::{ClaimCommand, RunOptions};
 use iosdb_client::Store;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_net::clock::{Clock, unix_ns, until};
 use iosdb_store::{
     files::backup::utc,
@@ -32,7 +32,7 @@ use std::{
 /// A message shows at most this many characters of a value.
 const SHOWN_CHARS_MAX: usize = 300;
 /// The interval at which [`check_cluster`] is called while `ios` waits for a claim or for a new leader.
-const CLUSTER_CHECK_INTERVAL: Span = Span::millis(500);
+const CLUSTER_CHECK_INTERVAL: Nanos = Nanos::millis(500);
 
 pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError> {
     let bytes = |text: &OsStr| text.as_bytes().to_vec();
@@ -56,7 +56,7 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError
     }
 }
 
-fn hold(global: &Global, target: Target, run: &RunOptions, once_per: Option<Span>) -> Result<Exit, CommandError> {
+fn hold(global: &Global, target: Target, run: &RunOptions, once_per: Option<Nanos>) -> Result<Exit, CommandError> {
     with_store(global, global.timeout, |store| {
         match (hold::run(global, store, target, run, once_per), run.conflict_exit_code) {
             (Err(CommandError { exit: Exit::LockNotAcquired | Exit::False, .. }), Some(code)) => Ok(code.into()),
@@ -68,7 +68,7 @@ fn hold(global: &Global, target: Target, run: &RunOptions, once_per: Option<Span
 /// Runs `body`, closes the client to release its claims, and exits with the code that `body` has returned.
 fn with_store(
     global: &Global,
-    close_timeout: Span,
+    close_timeout: Nanos,
     body: impl FnOnce(&Store) -> Result<i32, CommandError>,
 ) -> Result<Exit, CommandError> {
     let store = connect(global)?;

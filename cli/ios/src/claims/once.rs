@@ -10,13 +10,13 @@ use crate::{
 };
 use iosdb_client::{LeaseId, Store};
 use iosdb_config::shell_commands::quoted;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// The key prefix for records of successful runs. The records must be outside the lock's prefix `NAME/`, because every
 /// key there counts as a holder of the lock.
 const PREFIX: &[u8] = b".ios/once-per/";
 /// A period's lease is shorter than the period by 10%, but by no more than this (see [`ttl`]).
-const TOLERANCE_MAX: Span = Span::secs(600);
+const TOLERANCE_MAX: Nanos = Nanos::secs(600);
 
 /// A period in which the command has not succeeded yet.
 pub struct Period {
@@ -26,7 +26,7 @@ pub struct Period {
 
 impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
-    pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, CommandError> {
+    pub fn begin(store: &Store, name: &[u8], length: Nanos) -> Result<Self, CommandError> {
         let key = [PREFIX, name].concat();
         // An earlier run with a longer `--once-per` may have left a record that outlives this period. So a record
         // prevents the run only if the record is younger than this period, or has no lease.
@@ -66,14 +66,14 @@ impl Period {
 }
 
 /// The time since a lease was granted, or `None` if the lease no longer exists.
-fn age(store: &Store, lease: LeaseId) -> Result<Option<Span>, CommandError> {
+fn age(store: &Store, lease: LeaseId) -> Result<Option<Nanos>, CommandError> {
     Ok(store.lease(lease)?.map(|lease| lease.ttl.saturating_sub(lease.remaining).into()))
 }
 
 /// The TTL of a period's lease, slightly shorter than the period. With the full length, a daily job would be skipped
 /// whenever it started a moment earlier than on the day before.
-fn ttl(period: Span) -> Span {
-    Span(period.0 - (period.0 / 10).min(TOLERANCE_MAX.0))
+fn ttl(period: Nanos) -> Nanos {
+    Nanos(period.0 - (period.0 / 10).min(TOLERANCE_MAX.0))
 }
 
 #[cfg(test)]
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn a_period_ends_before_the_next_start_by_cron() {
-        assert_eq!(ttl(Span::secs(60)), Span::secs(54));
-        assert_eq!(ttl(Span::secs(24 * 3600)), Span::secs(24 * 3600 - 600));
+        assert_eq!(ttl(Nanos::secs(60)), Nanos::secs(54));
+        assert_eq!(ttl(Nanos::secs(24 * 3600)), Nanos::secs(24 * 3600 - 600));
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     process::{output::notice, signals},
 };
 use iosdb_client::{Compare, LeaseId, Operation, Relation, Store, Transaction};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_net::clock::{Clock, until};
 use std::{
     os::unix::ffi::OsStrExt,
@@ -22,12 +22,12 @@ use std::{
 };
 
 /// The longest time from the start of a failed renewal to the next attempt.
-const RETRY_DELAY: Span = Span::millis(500);
+const RETRY_DELAY: Nanos = Nanos::millis(500);
 
 struct Registration<'a> {
     key: &'a [u8],
     value: &'a [u8],
-    ttl: Span,
+    ttl: Nanos,
     lease: Option<LeaseId>,
     /// Whether the key was written with the current lease.
     is_written: bool,
@@ -99,7 +99,7 @@ impl Registration<'_> {
     /// Renews the registration three times per TTL, until the sender of `stop` is dropped. Fails if the cluster was
     /// replaced.
     fn keep_alive(&mut self, store: &Store, stop: &Receiver<()>) -> Result<(), CommandError> {
-        let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
+        let (mut clock, interval) = (Clock::default(), Nanos(self.ttl.0 / 3));
         // An error's exit code serves as its kind: consecutive errors of the same kind are reported only once.
         let (mut renew_at, mut last_error_exit) = (clock.now() + interval, None);
         while stop.recv_timeout(until(clock.now(), renew_at)) == Err(RecvTimeoutError::Timeout) {

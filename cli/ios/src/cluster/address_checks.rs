@@ -7,7 +7,7 @@ use iosdb_client::{
 };
 use iosdb_config::ClusterFile;
 use iosdb_core::{
-    Addresses, Change, NodeId, Roster, Span,
+    Addresses, Change, NodeId, Roster, Nanos,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_net::names::{Address, is_loopback};
@@ -20,9 +20,9 @@ use std::{
 };
 
 /// Timeout for name resolution, and for probing an address.
-const TIMEOUT: Span = Span::secs(2);
+const TIMEOUT: Nanos = Nanos::secs(2);
 /// How long members get to answer at their own addresses, to show that this machine is in their network.
-const NEIGHBOUR_TIMEOUT: Span = Span::millis(500);
+const NEIGHBOUR_TIMEOUT: Nanos = Nanos::millis(500);
 
 fn resolve(address: &str) -> io::Result<IpAddr> {
     Address::from(address).find(Duration::from_nanos(TIMEOUT.0)).map(|found| found[0].ip())
@@ -81,7 +81,7 @@ impl Port {
 }
 
 /// Probes every address that a change introduces. The error explains why an address is unusable.
-pub fn check_change(roster: &Roster, change: &Change, timeout: Span) -> Result<(), String> {
+pub fn check_change(roster: &Roster, change: &Change, timeout: Nanos) -> Result<(), String> {
     const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
     let can_probe = LazyCell::new(|| is_in_network_of(roster));
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
@@ -144,7 +144,7 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
 
 /// Probes `address`, and fails if it is unreachable or the wrong server answers. A closed port is acceptable for an
 /// existing member, which listens at its new address only after a restart.
-fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: Span) -> Result<(), String> {
+fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: Nanos) -> Result<(), String> {
     let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     match ask(at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
         Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {

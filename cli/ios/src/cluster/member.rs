@@ -17,7 +17,7 @@ use iosdb_admin::{
     survival::{check_survival, shortfall},
 };
 use iosdb_core::{
-    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
+    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Nanos,
     message::{Role, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -261,7 +261,7 @@ impl Row<'_> {
     fn cells(&self) -> Vec<String> {
         let (addresses, silent) = (self.addresses, self.disk.and_then(|disk| disk.silent));
         let disk = self.disk.map_or_else(|| "-".to_owned(), |disk| short_nonce(disk.nonce));
-        let last_contact = silent.map(|silent| match silent.0 / Span::secs(1).0 {
+        let last_contact = silent.map(|silent| match silent.0 / Nanos::secs(1).0 {
             0 => "now".to_owned(),
             seconds @ ..120 => format!("{seconds} s ago"),
             seconds @ ..7200 => format!("{} min ago", seconds / 60),
@@ -284,7 +284,7 @@ impl Row<'_> {
         serde_json::json!({
             "id": self.id.0, "disk": disk, "role": self.role, "peer": peer, "client": client, "etcd": etcd,
             "member_role": self.place.role.name(), "zone": self.place.zone(),
-            "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Span::millis(1).0),
+            "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Nanos::millis(1).0),
         })
     }
 }

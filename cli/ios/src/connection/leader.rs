@@ -15,7 +15,7 @@ use iosdb_client::{
     driver::{AskError, DirectConnection, Race, find_cluster},
 };
 use iosdb_core::{
-    NodeId, Span,
+    NodeId, Nanos,
     message::{Admin, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::Clock;
@@ -79,7 +79,7 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
             };
             if is_refusal(&error) {
                 // The longer this member knows no leader, the longer it pays to wait for the others.
-                race.finish_within(Span(clock.now().since(started).0 / 4) + RETRY_INTERVAL.into());
+                race.finish_within(Nanos(clock.now().since(started).0 / 4) + RETRY_INTERVAL.into());
             }
             errors.push(&endpoint, error);
         }

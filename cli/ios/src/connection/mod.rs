@@ -18,7 +18,7 @@ use iosdb_client::{
 };
 use iosdb_config::{ClusterFile, ConfigError};
 use iosdb_core::{
-    Span,
+    Nanos,
     client::ClientOptions,
     message::{Body, ClientRequest},
 };
@@ -27,7 +27,7 @@ use iosdb_store::ProgramName;
 use std::net::SocketAddr;
 
 /// Timeout for closing a session. It can be short, because a session that stays open expires by itself.
-pub const CLOSE_TIMEOUT: Span = Span::millis(200);
+pub const CLOSE_TIMEOUT: Nanos = Nanos::millis(200);
 
 impl From<ConfigError> for CommandError {
     fn from(error: ConfigError) -> Self {
@@ -127,7 +127,7 @@ pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
 }
 
 /// Grants the lease that a following write will use. A failure is reported as "the write was not done".
-pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
+pub fn grant(store: &Store, ttl: Nanos) -> Result<LeaseId, CommandError> {
     store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
 }
 

@@ -4,11 +4,11 @@ use crate::{
     backup::arguments::Identity,
     connection::moment::Moment,
     exit::{CommandError, Exit},
-    options::{span_or_zero, ttl},
+    options::{duration_or_zero, ttl},
 };
 use clap::{Args, Subcommand};
 use iosdb_config::check_address;
-use iosdb_core::{LeaseId, Revision, Span};
+use iosdb_core::{LeaseId, Revision, Nanos};
 use iosdb_store::PutLease;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
@@ -60,7 +60,7 @@ pub enum KvCommand {
         lease: Option<PutLease>,
         /// Delete the key after this time, unless it is written again. The key gets a new lease of its own
         #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "lease")]
-        ttl: Option<Span>,
+        ttl: Option<Nanos>,
         /// Create a new key by appending an increasing number to KEY, and print the new key
         #[arg(long)]
         sequential: bool,
@@ -234,8 +234,8 @@ pub enum LeaseCommand {
     #[command(before_help = "Example:\n  ios put worker/7 busy --lease $(ios lease grant 10s)")]
     Grant {
         /// Time after which the lease ends, unless it is refreshed, such as 30s or 5m. A bare number means seconds
-        #[arg(value_name = "TTL", value_parser = span_or_zero)]
-        ttl: Span,
+        #[arg(value_name = "TTL", value_parser = duration_or_zero)]
+        ttl: Nanos,
     },
     /// Reset the time to live of a lease, and print it
     Refresh {

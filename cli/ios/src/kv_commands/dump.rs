@@ -11,7 +11,7 @@ use crate::{
     process::output::{columns, data, line, notice},
 };
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
-use iosdb_core::{ClusterId, LeaseId, Revision, Span};
+use iosdb_core::{ClusterId, LeaseId, Revision, Nanos};
 use iosdb_store::{
     Codec, Compare, ExecutionError, Keys, Limits, Operation, OperationReply, Pair, Part, Target, Transaction,
     auth::AuthRequest,
@@ -87,7 +87,7 @@ pub fn export_of(cluster: ClusterId, store: &Store, prefix: &[u8], at: Option<Re
 fn export_line(
     store: &Store,
     pair: Pair<'_>,
-    ttls: &mut BTreeMap<LeaseId, Option<Span>>,
+    ttls: &mut BTreeMap<LeaseId, Option<Nanos>>,
 ) -> Result<Option<String>, CommandError> {
     let lease = pair.metadata.lease;
     if lease == LeaseId::NONE {
@@ -101,7 +101,7 @@ fn export_line(
 }
 
 /// The time to live of a lease, or `None` if it has ended.
-pub(super) fn ttl_of(store: &Store, lease: LeaseId) -> Result<Option<Span>, CommandError> {
+pub(super) fn ttl_of(store: &Store, lease: LeaseId) -> Result<Option<Nanos>, CommandError> {
     match store.execute(Operation::ShowLease { lease, keys: false }).map(|executed| executed.result) {
         Ok(OperationResult::Lease(info)) => Ok(Some(info.ttl.into())),
         Ok(_) => Err(StoreError::UnexpectedReply.into()),
@@ -142,7 +142,7 @@ struct ExportHeader {
 struct ExportEntry {
     key: Vec<u8>,
     value: Vec<u8>,
-    lease: Option<(LeaseId, Span)>,
+    lease: Option<(LeaseId, Nanos)>,
 }
 
 /// Decodes bytes that are given either as text or in hexadecimal.
@@ -245,7 +245,7 @@ impl<'f> Reader<'f> {
         let lease = match (fields.lease, fields.ttl_ns) {
             (None, None) => None,
             (Some(lease), Some(ttl)) => {
-                Some((lease.parse().map_err(|_| "the lease is not hexadecimal".to_owned())?, Span(ttl)))
+                Some((lease.parse().map_err(|_| "the lease is not hexadecimal".to_owned())?, Nanos(ttl)))
             }
             _ => return Err("the fields lease and ttl_ns must be given together".to_owned()),
         };
@@ -513,7 +513,7 @@ impl Import<'_> {
     /// Grants or refreshes the leases that these entries need, so that each has its full TTL. The import uses a new
     /// lease in place of each lease in the file.
     fn renew_leases(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
-        let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
+        let needed: BTreeMap<LeaseId, Nanos> = entries.iter().filter_map(|entry| entry.lease).collect();
         let (file_leases, store_leases): (Vec<LeaseId>, Vec<LeaseId>) =
             needed.keys().filter_map(|lease| Some((*lease, *self.leases.get(lease)?))).unzip();
         if !store_leases.is_empty() {
@@ -522,7 +522,7 @@ impl Import<'_> {
                 self.leases.remove(lease);
             }
         }
-        let missing: Vec<(LeaseId, Span)> =
+        let missing: Vec<(LeaseId, Nanos)> =
             needed.into_iter().filter(|(lease, _)| !self.leases.contains_key(lease)).collect();
         let grants = missing.iter().map(|(_, ttl)| Operation::Grant { lease: LeaseId::NONE, ttl: *ttl }.into());
         for ((lease, _), executed) in missing.iter().zip(self.writer.store().execute_all(grants.collect())) {

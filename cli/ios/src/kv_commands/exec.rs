@@ -6,7 +6,7 @@ use crate::{
     options::Global,
     process::{output::notice, signals},
 };
-use iosdb_core::{Revision, Span, Time};
+use iosdb_core::{Revision, Nanos, Time};
 use iosdb_net::clock::Clock;
 use std::{
     ffi::{OsStr, OsString},
@@ -18,8 +18,8 @@ use std::{
 };
 
 /// The backoff after the first failed run. It doubles with each further failure.
-const BACKOFF_MIN: Span = Span::secs(1);
-const BACKOFF_MAX: Span = Span::secs(60);
+const BACKOFF_MIN: Nanos = Nanos::secs(1);
+const BACKOFF_MAX: Nanos = Nanos::secs(60);
 
 enum RunnerEvent {
     Signal(i32),
@@ -36,7 +36,7 @@ pub struct Runner {
     environment: Vec<(&'static str, OsString)>,
     /// When the next run is due, if one is needed.
     next_run_at: Option<Time>,
-    backoff: Span,
+    backoff: Nanos,
     running: Option<GuardedCommand>,
     /// The stop signal that was received, if any. Once the current run has ended, that signal terminates `ios`.
     stop_signal: Option<i32>,
@@ -81,7 +81,7 @@ impl Runner {
     }
 
     /// Handles signals and the end of a run, and starts a run that is due. Returns the time until the next run.
-    pub fn poll(&mut self) -> Result<Option<Span>, CommandError> {
+    pub fn poll(&mut self) -> Result<Option<Nanos>, CommandError> {
         while let Ok(event) = self.events.try_recv() {
             self.handle(event)?;
         }

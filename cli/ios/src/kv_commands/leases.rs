@@ -11,14 +11,14 @@ use crate::{
     },
 };
 use iosdb_client::{Executed, LeaseInfo, OperationResult, Store, StoreError};
-use iosdb_core::{LeaseId, Span, Time};
+use iosdb_core::{LeaseId, Nanos, Time};
 use iosdb_net::clock::{Clock, until};
 use iosdb_store::{ExecutionError, Operation};
 use serde_json::{Value, json};
 
 /// The retry delay after a failed refresh. It is short, because most failures are timeouts, and after a timeout the
 /// lease may be about to expire.
-const RETRY_DELAY: Span = Span::millis(100);
+const RETRY_DELAY: Nanos = Nanos::millis(100);
 
 pub fn run(store: &Store, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
     let (subcommand, lease, operation) = match *command {
@@ -42,13 +42,13 @@ pub fn run(store: &Store, global: &Global, command: &LeaseCommand) -> Result<Exi
 fn print(global: &Global, subcommand: &str, lease: LeaseId, executed: &Executed) -> Result<(), CommandError> {
     let (text, mut object, table) = match &executed.result {
         OperationResult::Granted { lease, ttl } => {
-            let (id, ttl) = (lease.to_string(), Span::from(*ttl));
+            let (id, ttl) = (lease.to_string(), Nanos::from(*ttl));
             let table = columns(&["LEASE", "TTL"], &[vec![id.clone(), ttl.to_string()]]);
             (id.clone().into_bytes(), json!({"lease": id, "ttl_ns": ttl.0}), table)
         }
         OperationResult::Lease(LeaseInfo { ttl, remaining, keys }) => {
-            let (id, ttl, left_ns) = (lease.to_string(), Span::from(*ttl), Span::from(*remaining).0);
-            let left = Span::millis(left_ns / 1_000_000);
+            let (id, ttl, left_ns) = (lease.to_string(), Nanos::from(*ttl), Nanos::from(*remaining).0);
+            let left = Nanos::millis(left_ns / 1_000_000);
             let text = [&[format!("{left} of {ttl} left").into_bytes()], &keys[..]].concat().join(&b'\n');
             let objects: Value = keys.iter().map(|key| bytes_object("key", key)).collect();
             let object = json!({"lease": id, "ttl_ns": ttl.0, "left_ns": left_ns, "keys": objects});
@@ -70,9 +70,9 @@ fn print(global: &Global, subcommand: &str, lease: LeaseId, executed: &Executed)
 }
 
 /// Refreshes a lease, then prints and returns its time to live.
-fn refresh(store: &Store, global: &Global, lease: LeaseId) -> Result<Span, CommandError> {
+fn refresh(store: &Store, global: &Global, lease: LeaseId) -> Result<Nanos, CommandError> {
     let ended = StoreError::Refused(ExecutionError::LeaseNotFound(lease));
-    let ttl = Span::from(store.refresh_all(&[lease])?[0].ok_or(ended)?);
+    let ttl = Nanos::from(store.refresh_all(&[lease])?[0].ok_or(ended)?);
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(ttl)?,
         Format::Json => {
@@ -110,8 +110,8 @@ fn keep(store: &Store, global: &Global, lease: LeaseId) -> Result<Exit, CommandE
 
 /// When to refresh a lease again. The last refresh was sent at `sent_at`; `refreshed_ttl` is `None` if it failed.
 /// The TTL is counted from `sent_at`, the earliest time at which the cluster can have refreshed the lease.
-fn next_refresh(sent_at: Time, refreshed_ttl: Option<Span>, now: Time) -> Time {
-    refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Span(ttl.0 / 3))
+fn next_refresh(sent_at: Time, refreshed_ttl: Option<Nanos>, now: Time) -> Time {
+    refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Nanos(ttl.0 / 3))
 }
 
 fn list(store: &Store, global: &Global) -> Result<Exit, CommandError> {
@@ -133,9 +133,9 @@ mod tests {
 
     #[test]
     fn failed_refresh_is_retried_promptly() {
-        let (ttl, sent_at) = (Span::secs(9), Time::ZERO + Span::secs(100));
-        assert_eq!(next_refresh(sent_at, Some(ttl), sent_at + Span::secs(2)), sent_at + Span::secs(3));
-        let failed_at = sent_at + Span::secs(5);
-        assert_eq!(next_refresh(sent_at, None, failed_at), failed_at + Span::millis(100));
+        let (ttl, sent_at) = (Nanos::secs(9), Time::ZERO + Nanos::secs(100));
+        assert_eq!(next_refresh(sent_at, Some(ttl), sent_at + Nanos::secs(2)), sent_at + Nanos::secs(3));
+        let failed_at = sent_at + Nanos::secs(5);
+        assert_eq!(next_refresh(sent_at, None, failed_at), failed_at + Nanos::millis(100));
     }
 }

@@ -31,7 +31,7 @@ use crate::{
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
-use iosdb_core::{LeaseId, Revision, Span};
+use iosdb_core::{LeaseId, Revision, Nanos};
 use iosdb_store::{
     BriefReply, Keys, Limits, Metadata, Operation, Part, Put, PutLease, Range, Transaction, files::export::insert_bytes,
 };
@@ -176,7 +176,7 @@ fn put_with_ttl(
     global: &Global,
     put: &KvCommand,
     value: &[u8],
-    ttl: Span,
+    ttl: Nanos,
 ) -> Result<Exit, CommandError> {
     let (mut put, granted) = (put.clone(), connection::grant(store, ttl)?);
     if let KvCommand::Put { lease, .. } = &mut put {

@@ -11,13 +11,13 @@ use crate::{
     },
 };
 use iosdb_client::{Change, Range, Store, StoreError, Watch, WhyNotDone};
-use iosdb_core::{Revision, Span, message::Refusal};
+use iosdb_core::{Revision, Nanos, message::Refusal};
 use iosdb_store::{Keys, Operation, Transaction, encode_list};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// How often an idle watch checks that its cluster has not been replaced.
-const CHECK_INTERVAL: Span = Span::millis(500);
+const CHECK_INTERVAL: Nanos = Nanos::millis(500);
 
 /// Runs the watch until an error or a signal ends it.
 pub fn run(store: &Store, global: &Global, arguments: &Arguments) -> Result<Exit, CommandError> {
@@ -92,9 +92,9 @@ fn start_watch(range: Range, from: Revision) -> Result<Watch, StoreError> {
 fn next_changes(
     store: &Store,
     watch: &mut Watch,
-    timeout: Option<Span>,
+    timeout: Option<Nanos>,
 ) -> Result<Result<Vec<Change>, Refusal>, CommandError> {
-    let timeout = timeout.unwrap_or(Span::FOREVER).min(CHECK_INTERVAL);
+    let timeout = timeout.unwrap_or(Nanos::FOREVER).min(CHECK_INTERVAL);
     match watch.next_batch(timeout.into()).expect("a watch is not read after its error") {
         Ok(changes) if changes.is_empty() => check_cluster(store).map(|()| Ok(changes)),
         Err(StoreError::NotDone(WhyNotDone::Refused(refusal))) => Ok(Err(refusal)),

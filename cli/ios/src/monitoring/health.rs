@@ -6,10 +6,10 @@ use crate::{
     process::output::{columns, data, line},
 };
 use iosdb_admin::health::{self, HealthLine, ask_readiness};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use serde_json::{Value, json};
 
-pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
+pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
     let (health, lines) = health::check(&global.cluster(), wait)?;
     super::check_access(&health.members)?;
     super::note_detours(global, &health.members)?;

@@ -3,7 +3,7 @@
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
-    process::output::{columns, data, format_span, line},
+    process::output::{columns, data, format_duration, line},
 };
 use iosdb_admin::{
     diagnosis::{Finding, diagnose, last_resorts_section, merge_shared},
@@ -133,7 +133,7 @@ impl StatusReport<'_> {
             status.revision.to_string(),
             status.sessions.to_string(),
             format!("{:016x}", status.state_hash),
-            format_span(host.sync_p99),
+            format_duration(host.sync_p99),
             host.version.clone(),
         ]
     }

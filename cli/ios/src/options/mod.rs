@@ -10,7 +10,7 @@ pub use help::with_global_options_once;
 use clap::{Arg, Args, ValueEnum};
 use client_tls::{TlsOptions, endpoint};
 use iosdb_core::{
-    NodeId, Span,
+    NodeId, Nanos,
     message::{ReadMode, check_address},
     units,
 };
@@ -43,9 +43,9 @@ pub struct Global {
     #[arg(alias = "write-out", short_alias = 'w')]
     pub output: Option<Format>,
     /// Wait at most this long for an outcome, such as 500ms, 30s or 5m
-    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = span, env = "IOS_TIMEOUT")]
+    #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration, env = "IOS_TIMEOUT")]
     #[arg(alias = "command-timeout")]
-    pub timeout: Span,
+    pub timeout: Nanos,
     /// Choose the members that may answer a read: leader, participant (any member with `participant_read = true`), or
     /// stale (any member, at once, perhaps with old data)
     #[arg(long, global = true, value_name = "MODE", value_parser = read_mode)]
@@ -194,29 +194,29 @@ fn read_mode(text: &str) -> Result<ReadMode, String> {
 }
 
 /// Parses a duration, which may be zero. A bare number means seconds.
-pub fn span_or_zero(text: &str) -> Result<Span, String> {
+pub fn duration_or_zero(text: &str) -> Result<Nanos, String> {
     units::duration_or_seconds(text).map_err(|error| error.to_string())
 }
 
-/// Like [`span_or_zero`], but zero is an error.
-pub fn span(text: &str) -> Result<Span, String> {
-    match span_or_zero(text)? {
-        Span::ZERO => Err("must be longer than zero".to_owned()),
+/// Like [`duration_or_zero`], but zero is an error.
+pub fn duration(text: &str) -> Result<Nanos, String> {
+    match duration_or_zero(text)? {
+        Nanos::ZERO => Err("must be longer than zero".to_owned()),
         span => Ok(span),
     }
 }
 
 /// Parses the time to live of a lease. An out-of-range value is refused here, because the store would silently clamp
 /// it.
-pub fn ttl(text: &str) -> Result<Span, String> {
-    Some(span(text)?)
+pub fn ttl(text: &str) -> Result<Nanos, String> {
+    Some(duration(text)?)
         .filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl))
         .ok_or(format!("must be from {TTL_MIN} to 100 years"))
 }
 
 /// Parses an option that is a whole number of `unit`s, such as `--seconds`. The text may be a bare number, or a
 /// duration such as `2m`.
-pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
+pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Nanos, text: &str) -> Result<u32, String> {
     let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
     let span = span.map_err(|error| error.to_string())?;
     let count = u32::try_from(span.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
@@ -225,7 +225,7 @@ pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Re
 }
 
 pub fn seconds<const MAX: u32>(text: &str) -> Result<u32, String> {
-    whole_units::<1, MAX>(Span::secs(1), text)
+    whole_units::<1, MAX>(Nanos::secs(1), text)
 }
 
 /// Parses a size, such as `4096` or `4KiB`.

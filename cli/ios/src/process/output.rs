@@ -7,7 +7,7 @@
 //! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes, except in tables and
 //! notices: those are for people, and reach a terminal through `head` or `grep`.
 
-pub use iosdb_admin::diagnosis::format_span;
+pub use iosdb_admin::diagnosis::format_duration;
 
 use crate::{
     exit::{CommandError, Exit},

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use clap::CommandFactory;
 use completion::LineHelper;
 use iosdb_client::Store;
-use iosdb_core::{Span, service::Access};
+use iosdb_core::{Nanos, service::Access};
 use iosdb_store::{
     split_rewrites,
     text::{self, VERBS, Verb},
@@ -34,7 +34,7 @@ const HISTORY_FILE_NAME: &str = ".ios_history";
 /// The maximum length of a piped line, in bytes. This is more than a request can hold.
 const LINE_BYTES_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
-const COMPLETION_TIMEOUT: Span = Span::secs(2);
+const COMPLETION_TIMEOUT: Nanos = Nanos::secs(2);
 
 /// Runs until the input ends. With piped input, the exit code is the most severe code of any line. On a terminal,
 /// the exit code does not depend on the answers.

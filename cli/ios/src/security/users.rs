@@ -8,7 +8,7 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use iosdb_client::Store;
-use iosdb_core::{Span, rights::UserLimits, units};
+use iosdb_core::{Nanos, rights::UserLimits, units};
 use iosdb_store::{
     Keys, Operation, OperationReply,
     auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, Permission, Quota, ROOT, Subject},
@@ -130,7 +130,7 @@ pub enum AuthCommand {
     TokenTtl {
         /// From 2s to 24h. An existing token keeps its expiry time until it is renewed
         #[arg(value_name = "DURATION", value_parser = units::duration_or_seconds)]
-        ttl: Option<Span>,
+        ttl: Option<Nanos>,
     },
 }
 
@@ -420,7 +420,7 @@ impl Session<'_> {
             AuthCommand::TokenTtl { ttl: Some(ttl) } => return self.change(AuthRequest::SetTokenTtl(*ttl)),
             AuthCommand::TokenTtl { ttl: None } => {
                 let AuthReply::TokenTtl(ttl) = self.ask(AuthRequest::TokenTtl)? else { return Err(unexpected()) };
-                return Ok((vec![ttl.to_string()], json!({ "ttl_ms": ttl.0 / Span::millis(1).0 })));
+                return Ok((vec![ttl.to_string()], json!({ "ttl_ms": ttl.0 / Nanos::millis(1).0 })));
             }
         };
         Ok((

@@ -12,7 +12,7 @@ use crate::{
 use iosdb_admin::{new_disk::advice, serve_command::describe_etcd};
 use iosdb_config::{ClusterFile, shell_commands::find_listener};
 use iosdb_core::{
-    Addresses, ClusterId, Fault, NodeId, Span,
+    Addresses, ClusterId, Fault, NodeId, Nanos,
     journal::Identity,
     lifecycle::{Contents, Joiner, Metadata, NoPlace, StartRefusal, WhenEmpty},
     service::Machine,
@@ -225,7 +225,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
         tracing::warn!(quota, "memory and disk allow only a quota below --quota-backend-bytes");
     }
     flags.shortfalls(file).iter().for_each(|line| tracing::warn!("{line}"));
-    if file.history_time == Span::ZERO {
+    if file.history_time == Nanos::ZERO {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
     let server = serve::start(member.config(flags, faults)?, &reserved, &stopper, |error| start_error(error, data))?;

@@ -19,7 +19,7 @@ use iosdb_config::{
     shell_commands::{absolute_text, find_listener, move_aside, own_command, program, quoted},
 };
 use iosdb_core::{
-    ClusterId, Fault, NodeId, OpenError, Span,
+    ClusterId, Fault, NodeId, OpenError, Nanos,
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRefusal, WhenEmpty},
     service::Machine,
@@ -132,7 +132,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     };
     let (_, faults) = fault_variable::guard(&data, founds_test_cluster, || lifecycle::prepare(program, &data, intent))?;
     file.options.replace_after =
-        if serve.replace { Some(Span::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
+        if serve.replace { Some(Nanos::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
     warn_if_readable_by_all(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
@@ -156,7 +156,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     exit_code_of(end, &file, &command)
 }
 
-fn log_way_to_vote(NodeId(id): NodeId, replace_after: Option<Span>) {
+fn log_way_to_vote(NodeId(id): NodeId, replace_after: Option<Nanos>) {
     let wait = replace_after.map(|wait| format!(", or once the old disk has been silent for {wait}"));
     tracing::info!(
         "this disk waits to become a voter: by `ios member add {id}` or `ios member replace {id}`{}. With TLS, a new \

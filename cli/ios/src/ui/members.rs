@@ -15,7 +15,7 @@ use iosdb_client::{
     driver::{DirectConnection, Race, connect, find_cluster},
 };
 use iosdb_core::{
-    ClusterId, Credentials, Span, Time,
+    ClusterId, Credentials, Nanos, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Role},
 };
 use iosdb_net::{clock::Clock, tls::client_config};
@@ -26,9 +26,9 @@ use std::{
 };
 
 /// A member is probed again after this time, also while it owes a response.
-const PROBE_INTERVAL: Span = Span::secs(1);
+const PROBE_INTERVAL: Nanos = Nanos::secs(1);
 /// Once a member without a leader has answered, how long to wait for one that has a leader.
-const BETTER_MEMBER_TIMEOUT: Span = Span::millis(300);
+const BETTER_MEMBER_TIMEOUT: Nanos = Nanos::millis(300);
 /// The number of probes after which a response counts as lost, although its member is alive.
 const PROBES_MAX: usize = 300;
 const FORWARDED: [&str; 3] = ["ios-read", "user-agent", "x-user-agent"];
@@ -36,7 +36,7 @@ const NO_MEMBER: &str = "no member can be used; ";
 
 pub struct Members {
     cluster: ClusterId,
-    timeout: Span,
+    timeout: Nanos,
     tls: TlsOptions,
     /// The lines that every request gets.
     headers: String,
@@ -138,7 +138,7 @@ impl Members {
 
 /// Whether a member votes and has a leader, and the addresses that it knows. Like every connection of `ios`, this fails
 /// at another cluster, and where the password would cross a network in plain text.
-fn probe(cluster: ClusterId, address: &str, timeout: Span) -> Result<(bool, Vec<String>), MemberError> {
+fn probe(cluster: ClusterId, address: &str, timeout: Nanos) -> Result<(bool, Vec<String>), MemberError> {
     let mut connection = DirectConnection::to_member(cluster, &at(address), timeout)?;
     let mut ask = |body| connection.ask(&ClientRequest::new(0, body));
     match (ask(Body::Members)?, ask(Admin::Status.into())?) {

@@ -5,7 +5,7 @@ use crate::{
     http::{ask, get},
 };
 use iosdb_client::driver::ask_status;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::{
     client::{CallError, Client},
     messages::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest, RangeResponse},
@@ -42,7 +42,7 @@ fn range(address: SocketAddr) -> Result<RangeResponse, CallError> {
 
 /// Checks that the address serves the native protocol, gRPC and HTTP. The key `a` must have the value `1`.
 fn assert_serves_all_protocols(address: SocketAddr) {
-    assert!(ask_status(address, Span::secs(20)).unwrap().leader.is_some());
+    assert!(ask_status(address, Nanos::secs(20)).unwrap().leader.is_some());
     assert_eq!(range(address).unwrap().kvs[0].value, "1");
     assert_eq!(get(address, "/keys/a"), (200, "1".to_owned()));
     assert!(get(address, "/metrics").1.contains("\nios_has_leader 1\n"));
@@ -84,6 +84,6 @@ fn extra_addresses_serve_all_protocols_but_the_metrics_address_serves_no_keys() 
     eventually("the member is ready", || get(metrics, "/readyz").0 == 200);
     assert_eq!((get(metrics, "/metrics").0, get(metrics, "/keys/a").0), (200, 403));
     assert!(range(metrics).unwrap_err().text.contains("only health checks and metrics"));
-    assert!(ask_status(metrics, Span::secs(20)).unwrap_err().to_string().contains("a `metrics` address"));
+    assert!(ask_status(metrics, Nanos::secs(20)).unwrap_err().to_string().contains("a `metrics` address"));
     call::<()>(metrics, "/grpc.health.v1.Health/Check", &()).unwrap();
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_client::{Edit, Operator, driver::ask};
 use iosdb_core::{
-    Addresses, Epoch, NodeId, Span,
+    Addresses, Epoch, NodeId, Nanos,
     message::{Admin, Body, ClientRequest, ClientResponse},
     wire::{FrameReader, SmallPayloads},
 };
@@ -55,10 +55,10 @@ fn session_ttl_and_history_limit_apply_at_all_members() {
     (0..3).for_each(|id| cluster.kill(id));
     (0..3).for_each(|id| cluster.start_member(id));
     let register =
-        || ask(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Span::secs(5));
+        || ask(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Nanos::secs(5));
     eventually(
         "a session has the new TTL",
-        || matches!(register(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Span::secs(3600)),
+        || matches!(register(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Nanos::secs(3600)),
     );
     ["1", "2", "3"].into_iter().for_each(|value| _ = cluster.ios(&["put", "a", value]));
     let old_read = cluster.command(&["get", "a", "--at", "1"]).output().unwrap();

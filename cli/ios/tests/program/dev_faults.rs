@@ -13,7 +13,7 @@ use client_examples::{jobs, lock_and_watch, lock_and_watch_tokio, tickets};
 use iosdb::EtcdClient;
 use iosdb_checker::history::{Answer, Data, History, LeftOut, Metadata, Outcome, Verb, store::change_count};
 use iosdb_client::{ClientOptions, Credentials, Store, StoreError};
-use iosdb_core::{Revision, Span};
+use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::{
     client::CallError,
     faults::Kind,
@@ -50,7 +50,7 @@ impl Etcd {
     }
 
     fn call<R: Message + Default>(&self, method: &str, request: impl Message) -> Result<R, CallError> {
-        let mut client = EtcdClient::connect(&format!("http://{}", self.0), &None, Span::secs(10))?;
+        let mut client = EtcdClient::connect(&format!("http://{}", self.0), &None, Nanos::secs(10))?;
         if !self.1.is_empty() {
             client.set_token(self.1.clone());
         }
@@ -157,7 +157,7 @@ fn the_rust_examples_pass_with_ten_seeds() {
     for seed in 1..=10 {
         let (dev, mut clock) = (start(&format!("--faults --seed {seed}")), Clock::default());
         // By then a member has failed.
-        let (members, end) = ([0, 1, 2].map(|id| address(&dev, id)), clock.now() + Span::secs(12));
+        let (members, end) = ([0, 1, 2].map(|id| address(&dev, id)), clock.now() + Nanos::secs(12));
         let result = (0..).take_while(|_| clock.now() < end).try_for_each(|_| run_rust_examples(&members));
         let printed = dev.stop();
         assert!(result.is_ok() && !printed.contains("): none"), "{result:?}\n{printed}");
@@ -234,7 +234,7 @@ fn history_of_lease(store: &Store, key: &str, is_over: &AtomicBool) -> History {
         refreshed_at = now;
         thread::sleep(Duration::from_millis(100));
     }
-    history.invoke((refreshed_at + Span::millis(990)).0, 0, vec![Verb::Delete { key: key.into() }]);
+    history.invoke((refreshed_at + Nanos::millis(990)).0, 0, vec![Verb::Delete { key: key.into() }]);
     history
 }
 

@@ -8,7 +8,7 @@ use crate::fixture::{
     unique_loopback_address,
 };
 use iosdb_client::{Operation, Store, Transaction};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use std::{
     sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
@@ -31,7 +31,7 @@ fn import_copies_keys_changes_and_leases() {
         }
     }
     // `store` keeps this lease alive in the source cluster. The import must keep the copied lease alive in the target.
-    let ttl = Span::secs(4);
+    let ttl = Nanos::secs(4);
     let kept_lease = store.grant_with_keep_alive(ttl.into()).unwrap();
     store.put_with_lease("kept", "1", kept_lease.id()).unwrap();
     let mut import = Import::start(&to, &source_of(&from), &[]);

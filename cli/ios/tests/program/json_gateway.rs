@@ -8,7 +8,7 @@ use crate::{
     http::expect,
 };
 use iosdb_client::driver::ask_status;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
@@ -46,7 +46,7 @@ fn the_first_user_causes_no_election() {
         // The long timeout keeps a busy machine from causing an election.
         let cluster = Cluster::start(1, "[timing]\nelection_timeout = \"4s\"\n");
         cluster.leader();
-        let view = || ask_status(cluster.client_address(0), Span::secs(20)).unwrap().view;
+        let view = || ask_status(cluster.client_address(0), Nanos::secs(20)).unwrap().view;
         let before = view();
         add_user(&cluster);
         assert_eq!(view(), before);

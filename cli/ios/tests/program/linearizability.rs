@@ -11,7 +11,7 @@ use iosdb_checker::{
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Credentials, Span,
+    Credentials, Nanos,
     client::{ClientOptions, Outcome},
     service::Access,
 };
@@ -153,7 +153,7 @@ struct Worker {
 
 impl Worker {
     fn new(number: u64, addresses: &[String], credentials: Option<Credentials>) -> Self {
-        let options = ClientOptions { try_timeout: Span::millis(500), credentials, ..Default::default() };
+        let options = ClientOptions { try_timeout: Nanos::millis(500), credentials, ..Default::default() };
         Self {
             number,
             client: Driver::new(addresses, options.into()).unwrap(),
@@ -208,7 +208,7 @@ impl Worker {
         let access = if request.iter().any(Verb::writes) { Access::Write } else { Access::Read };
         let payload = encode_request(&request).unwrap();
         let id = self.history.invoke(self.clock.now().0, self.number, request.clone());
-        let outcome = self.client.call(access, payload, Span::secs(3)).unwrap();
+        let outcome = self.client.call(access, payload, Nanos::secs(3)).unwrap();
         let outcome = match outcome {
             Outcome::Done { revision, reply } => store::decode_outcome(&request, revision, &reply).unwrap(),
             Outcome::NotDone { .. } => history::Outcome::NotDone,

@@ -4,7 +4,7 @@
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually, members::join};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Span,
+    Nanos,
     client::{ClientOptions, Outcome},
     service::Access,
 };
@@ -48,7 +48,7 @@ fn client_survives_a_failover_and_the_loss_of_its_only_endpoint() {
     let mut client = Driver::new(&[address], ClientOptions::default().into()).unwrap();
     let mut put = |stage: &str| {
         let operation = Operation::put(b"A", stage.as_bytes());
-        let outcome = client.call(Access::Write, encode(&[operation]).unwrap(), Span::secs(15)).unwrap();
+        let outcome = client.call(Access::Write, encode(&[operation]).unwrap(), Nanos::secs(15)).unwrap();
         assert!(matches!(outcome, Outcome::Done { .. }), "{stage}: {outcome:?}");
     };
     put("before any failure");

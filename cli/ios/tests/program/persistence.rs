@@ -3,7 +3,7 @@
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Span,
+    Nanos,
     client::{ClientOptions, Outcome},
     service::Access,
 };
@@ -28,7 +28,7 @@ fn killed_member_keeps_its_writes_in_every_mode() {
             for write in 0..WRITES {
                 let (key, value) = (format!("{run}/{write:02}"), format!("{write}").repeat(300));
                 let put = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
-                let outcome = client.call(Access::Write, put, Span::secs(15)).unwrap();
+                let outcome = client.call(Access::Write, put, Nanos::secs(15)).unwrap();
                 assert!(matches!(outcome, Outcome::Done { .. }), "{name}: {outcome:?}");
                 expected += &format!("{key}, {value}\n");
             }

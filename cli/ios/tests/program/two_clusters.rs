@@ -4,7 +4,7 @@
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Span,
+    Nanos,
     client::{ClientOptions, Outcome},
     service::Access,
 };
@@ -63,7 +63,7 @@ impl Drop for StopOnDrop<'_> {
 fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &AtomicBool) {
     let mut client = Driver::new(addresses, ClientOptions::default().into()).unwrap();
     let mut ask = |access, operation: Operation<'_>| {
-        let outcome = client.call(access, encode(&[operation]).unwrap(), Span::secs(20)).unwrap();
+        let outcome = client.call(access, encode(&[operation]).unwrap(), Nanos::secs(20)).unwrap();
         let Outcome::Done { reply, .. } = outcome else { panic!("{outcome:?}") };
         completed.fetch_add(1, Ordering::AcqRel);
         reply

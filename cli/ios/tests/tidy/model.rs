@@ -49,7 +49,7 @@ fn paxos_knows_no_time_and_no_options() {
     let files =
         tree.files.iter().filter(|(path, _)| path.starts_with("core/node/src/paxos/") && !path.contains("tests"));
     for (path, text) in files {
-        let policy = ["Time", "Span", "Options", "Limit"].into_iter().find(|name| text.contains(name));
+        let policy = ["Time", "Nanos", "Options", "Limit"].into_iter().find(|name| text.contains(name));
         assert_eq!(policy, None, "{path}: that belongs into core/node/src/replica/");
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Revision, Span, Time,
+    Caller, Revision, Nanos, Time,
     work::{self, Work},
 };
 use prost::Message;
@@ -32,7 +32,7 @@ const GUARANTEED_SHARE_DIVISOR: usize = 64;
 /// buffers that other messages share.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Poll interval while a call waits for memory.
-const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
+const MEMORY_POLL_INTERVAL: Nanos = Nanos::millis(20);
 /// Maximum number of [elements](json::count_elements) in one JSON body.
 const JSON_ELEMENTS_MAX: usize = 1 << 15;
 /// A call yields after `work_per_turn` divided by this number.
@@ -223,7 +223,7 @@ impl Call {
     }
 
     /// Waits for `span`. Events that arrive meanwhile stay in the inbox.
-    pub async fn sleep(&self, span: Span) {
+    pub async fn sleep(&self, span: Nanos) {
         let end = self.now() + span;
         poll_fn(|_| if self.is_due(end) { Poll::Ready(()) } else { Poll::Pending }).await;
     }

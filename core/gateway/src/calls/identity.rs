@@ -15,7 +15,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use iosdb_core::{
-    Caller, Credentials, Index, Principal, Span, Time,
+    Caller, Credentials, Index, Principal, Nanos, Time,
     client::ExecutionMode,
     fair::Tenant,
     message::ReadMode,
@@ -204,7 +204,7 @@ impl Call {
             self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
         rate_check.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
         let token_ttl = self.limits().token_ttl;
-        if let Some(ttl) = token_ttl.map(|ttl| ttl.span().max(*VALID_TOKEN_TTLS.start()))
+        if let Some(ttl) = token_ttl.map(|ttl| ttl.duration().max(*VALID_TOKEN_TTLS.start()))
             && self.read_as_member(AuthRequest::TokenTtl, false).await? != Ok(AuthReply::TokenTtl(ttl))
         {
             let request = AuthRequest::SetTokenTtl(ttl).to_bytes();
@@ -256,10 +256,10 @@ impl Call {
         let mode = if index > applied { LINEARIZABLE } else { STALE };
         let found = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
         let Ok(AuthReply::Token { user, version, end, ttl }) = found else { return Ok(self.caller.rejected()) };
-        let cache_ttl = Span(ttl.0 / CACHE_TTL_DIVISOR);
+        let cache_ttl = Nanos(ttl.0 / CACHE_TTL_DIVISOR);
         // The cache entry lasts until log time moves, which it may not do for a whole interval between two ticks.
         let left = end.since(now + cache_ttl);
-        if fixed_end.is_none() && left < Span(ttl.0 / 2) + tick_interval(left) {
+        if fixed_end.is_none() && left < Nanos(ttl.0 / 2) + tick_interval(left) {
             let deadline = self.request_deadline();
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }

@@ -43,7 +43,7 @@ use crate::{
 use call::MESSAGE_WORK;
 use inbox::{Completion, Inbox};
 use iosdb_core::{
-    Caller, ConnectionId, Input, Revision, Span, Time, Unavailable,
+    Caller, ConnectionId, Input, Revision, Nanos, Time, Unavailable,
     client::{ExecutionMode, Outcome, WhyNotDone},
     fair::FairQueue,
     message::{ClientResponse, ReadMode, Refusal, RequestKey, Role},
@@ -60,7 +60,7 @@ use std::{
 };
 
 /// How long a member may be without a leader before it ends the streaming calls that require a leader.
-const NO_LEADER_TIMEOUT: Span = Span::secs(3);
+const NO_LEADER_TIMEOUT: Nanos = Nanos::secs(3);
 
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 
@@ -177,8 +177,8 @@ impl Calls {
         self.shared.borrow_mut().passwords.finish(now, result);
     }
 
-    pub fn request_timeout(&self) -> Span {
-        self.shared.borrow().request_timeout(Span::ZERO)
+    pub fn request_timeout(&self) -> Nanos {
+        self.shared.borrow().request_timeout(Nanos::ZERO)
     }
 
     pub fn has_leader(&self) -> bool {
@@ -203,7 +203,7 @@ impl Calls {
         (shared.now, shared.member) = (now, Some(member));
         if let Some(revision) = compaction {
             let (payload, deadline) =
-                (encode_list(&[Operation::Compact { revision }]).into(), now + shared.request_timeout(Span::ZERO));
+                (encode_list(&[Operation::Compact { revision }]).into(), now + shared.request_timeout(Nanos::ZERO));
             let id = shared.new_request(Recipient::Compactor);
             let caller = if is_auth_enabled { Caller::member() } else { Caller::ANONYMOUS };
             let request =

@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span, Time,
+    Revision, Nanos, Time,
     client::{ExecutionMode, Outcome, WhyNotDone},
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode},
 };
@@ -25,9 +25,9 @@ use std::{
 };
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
-pub const REQUEST_TIMEOUT: Span = Span::secs(7);
+pub const REQUEST_TIMEOUT: Nanos = Nanos::secs(7);
 /// The limit for a slow cluster or a patient caller. A request may stay in its session after its caller has gone.
-const REQUEST_TIMEOUT_MAX: Span = Span::secs(60);
+const REQUEST_TIMEOUT_MAX: Nanos = Nanos::secs(60);
 
 fn read_only() -> Error {
     Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale")
@@ -48,9 +48,9 @@ impl Drop for AbandonOnDrop<'_> {
 impl Shared {
     /// How long a request may take whose caller waits for `patience`. That counts only at a member with a leader, so
     /// that the caller of a member that is cut off has time left for another one.
-    pub(super) fn request_timeout(&self, patience: Span) -> Span {
+    pub(super) fn request_timeout(&self, patience: Nanos) -> Nanos {
         let Some(MemberStatus { status, .. }) = &self.member else { return REQUEST_TIMEOUT };
-        let patience = if status.leader.is_some() { patience } else { Span::ZERO };
+        let patience = if status.leader.is_some() { patience } else { Nanos::ZERO };
         status.timeout.times(3).max(patience).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX)
     }
 }

@@ -12,12 +12,12 @@ use crate::{
     transport::ReplyPart,
     version::Version,
 };
-use iosdb_core::{Caller, ConnectionId, Span, Time, client::Outcome, fair::Shares, work::Work};
+use iosdb_core::{Caller, ConnectionId, Nanos, Time, client::Outcome, fair::Shares, work::Work};
 use iosdb_store::auth::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often to check that the member has a leader, while a call requires a leader.
-pub(super) const LEADER_CHECK_INTERVAL: Span = Span::secs(1);
+pub(super) const LEADER_CHECK_INTERVAL: Nanos = Nanos::secs(1);
 
 /// An output that the calls pass to the gateway.
 #[derive(Debug)]

@@ -18,47 +18,47 @@ use crate::{
     ids::RequestId,
     sessions::Submission,
 };
-use iosdb_core::{Span, Time, Unavailability, Unavailable};
+use iosdb_core::{Nanos, Time, Unavailability, Unavailable};
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// Calls of etcd's Go client are rejected once the member has been unavailable for this long. Most elections end
 /// sooner, and the client logs a warning for each retry.
-pub(super) const GO_CLIENT_GRACE: Span = Span::millis(500);
+pub(super) const GO_CLIENT_GRACE: Nanos = Nanos::millis(500);
 /// The same for all other clients. They may have no other endpoint, and many never retry, so their calls wait out even
 /// a slow election.
-pub(super) const OTHER_CLIENT_GRACE: Span = Span::secs(3);
+pub(super) const OTHER_CLIENT_GRACE: Nanos = Nanos::secs(3);
 
 /// The Go client gives up after 100 attempts, with almost no backoff between them. If no member can serve, instant
 /// rejections would make a call fail within two seconds, whatever its deadline. So each rejection is delayed by the
 /// call's remaining time divided by this number, within the bounds below.
 const DELAY_DIVISOR: u64 = 50;
 /// With this delay, 100 attempts last as long as [`REQUEST_TIMEOUT`](super::REQUEST_TIMEOUT).
-const DELAY_MIN: Span = Span::millis(70);
+const DELAY_MIN: Nanos = Nanos::millis(70);
 /// While one member is unavailable, the client's other calls should not become much slower.
-const DELAY_MAX: Span = Span::millis(250);
+const DELAY_MAX: Nanos = Nanos::millis(250);
 /// Without a leader, the whole cluster may be unavailable. This longer bound lets a call outlast an outage of more than
 /// a minute, if its deadline permits. It also applies to a call that has no deadline.
-const LEADERLESS_DELAY_MAX: Span = Span::millis(900);
+const LEADERLESS_DELAY_MAX: Nanos = Nanos::millis(900);
 
 /// How often a new watch stream checks whether the member has caught up.
-const CATCH_UP_POLL_INTERVAL: Span = Span::millis(20);
+const CATCH_UP_POLL_INTERVAL: Nanos = Nanos::millis(20);
 
 impl Call {
     fn unavailability(&self) -> Option<Unavailability> {
         self.with_member(|member| member.unavailability)
     }
 
-    fn grace_period(&self) -> Span {
+    fn grace_period(&self) -> Nanos {
         if self.options.go_client.is_some() { GO_CLIENT_GRACE } else { OTHER_CLIENT_GRACE }
     }
 
     /// How long a call waits before it is rejected, even if the grace period is over.
-    fn rejection_delay(&self, reason: Unavailable) -> Span {
-        let share_of_timeout = Span(self.options.timeout.0 / DELAY_DIVISOR);
+    fn rejection_delay(&self, reason: Unavailable) -> Nanos {
+        let share_of_timeout = Nanos(self.options.timeout.0 / DELAY_DIVISOR);
         let is_leaderless = matches!(reason, Unavailable::Starting | Unavailable::NoLeader);
         if !is_leaderless || self.options.go_client.is_none() {
             share_of_timeout.clamp(DELAY_MIN, DELAY_MAX)
-        } else if self.options.timeout == Span::ZERO {
+        } else if self.options.timeout == Nanos::ZERO {
             LEADERLESS_DELAY_MAX
         } else {
             share_of_timeout.clamp(DELAY_MIN, LEADERLESS_DELAY_MAX)
@@ -133,7 +133,7 @@ impl Call {
     /// executed, so it must be harmless to repeat, as the renewal of a lease is.
     pub async fn give_up_if_unavailable<T>(
         &self,
-        patience: Span,
+        patience: Nanos,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let give_up_at = self.now() + patience;

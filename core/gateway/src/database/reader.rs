@@ -7,7 +7,7 @@ use super::{
 use crate::messages::mvccpb::KeyValue;
 use bytes::Bytes;
 use iosdb_core::{
-    ConfigurationDraft, LeaseId, Revision, Span,
+    ConfigurationDraft, LeaseId, Revision, Nanos,
     service::{Machine, Restorer},
 };
 use iosdb_store::{
@@ -71,7 +71,7 @@ impl<F: Read + Seek> Database<F> {
         self.access()?.load_into(store)?;
         self.0.scan(LEASES, &mut |_, row| {
             let Lease { id, ttl_seconds } = decode(row)?;
-            let ttl = Span::secs(ttl_seconds.clamp(1, u32::MAX.into()).cast_unsigned());
+            let ttl = Nanos::secs(ttl_seconds.clamp(1, u32::MAX.into()).cast_unsigned());
             leases.insert(id);
             store.load_lease(LeaseId(id.cast_unsigned()), ttl).ok_or(INVALID_RECORD)
         })?;

@@ -14,7 +14,7 @@ use crate::messages::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Span,
+    Nanos,
     rights::AuthStatus,
     service::{SnapshotError, SnapshotPart, classify_snapshot_part},
 };
@@ -110,7 +110,7 @@ impl Writer {
                 self.keys += 1;
             }
             Record::Lease { id, ttl } => {
-                let row = Lease { id: id.0.cast_signed(), ttl_seconds: ttl.0.div_ceil(Span::secs(1).0).cast_signed() };
+                let row = Lease { id: id.0.cast_signed(), ttl_seconds: ttl.0.div_ceil(Nanos::secs(1).0).cast_signed() };
                 self.put(LEASES, id.0.to_be_bytes(), row.encode_to_vec());
             }
             Record::Auth(status) => self.auth = status,

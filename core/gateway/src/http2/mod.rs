@@ -33,7 +33,7 @@ use h2::{
 use http::Response;
 use idle::IdleCalls;
 use iosdb_core::{
-    Span, Time,
+    Nanos, Time,
     work::{self, Work},
 };
 use retained::{RESET_STREAMS_MAX, RetainedMemory};
@@ -92,7 +92,7 @@ pub(crate) struct Http2Connection {
     /// Since when a stream is stalled while the connection makes no progress: no call begins, no message arrives, and
     /// no part of a reply is sent.
     stalled_since: Option<Time>,
-    stall_timeout: Span,
+    stall_timeout: Nanos,
     /// Whether the next [`Protocol::advance`] aborts the stalled streams.
     has_timed_out: bool,
 }
@@ -104,7 +104,7 @@ impl Http2Connection {
         body_max: usize,
         message_max: usize,
         streams_max: u32,
-        stall_timeout: Span,
+        stall_timeout: Nanos,
     ) -> Self {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()

@@ -19,7 +19,7 @@ use crate::{
     refusals::Limit,
 };
 use iosdb_core::{
-    Span, Time,
+    Nanos, Time,
     fair::{FairQueue, Tenant, TokenBuckets, has_room},
 };
 use sha2::{Digest, Sha256};
@@ -49,16 +49,16 @@ const WRONG_MAX: usize = 4096;
 /// The weight of a job in its fair queue. It equals the queue's quantum (the weight that is served per turn), so the
 /// next user name gets its turn after each job.
 const JOB_WEIGHT: usize = 4 << 10;
-const WAIT_TIMEOUT: Span = Span::secs(7);
+const WAIT_TIMEOUT: Nanos = Nanos::secs(7);
 /// The time between two guesses of one address. Users who share the address with someone who guesses more slowly than
 /// this find no backlog. Ten guesses per second must stay well below the limit, even if timers are late.
-const GUESS_INTERVAL: Span = Span::millis(60);
+const GUESS_INTERVAL: Nanos = Nanos::millis(60);
 /// The average time between two guesses for one user that are looked up in the cache, for all addresses together.
 /// Further guesses are only hashed, so an attacker gains little speed from having many addresses. A single address
 /// cannot reach this limit.
-const LOOKUP_INTERVAL: Span = Span::millis(30);
+const LOOKUP_INTERVAL: Nanos = Nanos::millis(30);
 /// How far the lookups for one user may run ahead of their average rate.
-const LOOKUP_BURST: Span = Span::millis(500);
+const LOOKUP_BURST: Nanos = Nanos::millis(500);
 const OVERLOADED: Error = error::TOO_MANY_REQUESTS.at(Limit::Overload);
 
 /// A hashing job for the driver. Deliberately not `Debug`, to keep passwords out of logs.

@@ -32,13 +32,13 @@ struct Login {
 
 impl Login {
     fn new(millis: u64, host: u8, user: &str, password: &str) -> Self {
-        Self { at: Time::ZERO + Span::millis(millis), host, user: user.into(), password: password.into() }
+        Self { at: Time::ZERO + Nanos::millis(millis), host, user: user.into(), password: password.into() }
     }
 }
 
 /// Runs `logins` in simulated time, with a driver that needs `hash_time` for each job. Returns the times at which
 /// logins were accepted, by their position in `logins`.
-fn simulate(logins: &[Login], hash_time: Span) -> BTreeMap<usize, Time> {
+fn simulate(logins: &[Login], hash_time: Nanos) -> BTreeMap<usize, Time> {
     let mut passwords = Passwords::default();
     let mut unsent = Vec::from_iter(logins.iter().enumerate());
     unsent.sort_by_key(|(_, login)| login.at);
@@ -73,7 +73,7 @@ fn simulate(logins: &[Login], hash_time: Span) -> BTreeMap<usize, Time> {
 }
 
 /// How long `ada` waits for a login after 20 s in which her address has sent ten guesses per second.
-fn wait_during_guesses(guessed_user: fn(u64) -> String, is_cached: bool, hash_time: Span) -> Option<Span> {
+fn wait_during_guesses(guessed_user: fn(u64) -> String, is_cached: bool, hash_time: Nanos) -> Option<Nanos> {
     let mut logins = vec![Login::new(25_010, 1, "ada", "right")];
     if is_cached {
         logins.push(Login::new(0, 1, "ada", "right"));
@@ -89,15 +89,15 @@ fn ten_guesses_per_second_do_not_delay_a_user_at_the_same_address() {
     for guessed_user in [same_user, other_users] {
         // A first login needs a driver that keeps up with the guesses. A cached password does not.
         for (is_cached, hash_millis) in [(false, 1), (false, 180), (true, 1), (true, 180), (true, 1000)] {
-            let wait = wait_during_guesses(guessed_user, is_cached, Span::millis(hash_millis));
-            assert!(wait.is_some_and(|wait| wait < Span::millis(500)), "{is_cached} {hash_millis}: {wait:?}");
+            let wait = wait_during_guesses(guessed_user, is_cached, Nanos::millis(hash_millis));
+            assert!(wait.is_some_and(|wait| wait < Nanos::millis(500)), "{is_cached} {hash_millis}: {wait:?}");
         }
     }
 }
 
 /// Sends `rounds` guesses for a cached password from each of `hosts` addresses, and then a last round in which
 /// the last address has the correct one. Returns how long the attacker waits until it is confirmed.
-fn time_to_confirm_a_guess(hosts: u8, rounds: u64, hash_time: Span) -> Option<Span> {
+fn time_to_confirm_a_guess(hosts: u8, rounds: u64, hash_time: Nanos) -> Option<Nanos> {
     let mut logins = vec![Login::new(0, 1, "ada", "right")];
     for round in 0..rounds {
         logins.extend((1..=hosts).map(|host| Login::new(2000, host, "ada", &format!("{host} {round}"))));
@@ -111,24 +111,24 @@ fn time_to_confirm_a_guess(hosts: u8, rounds: u64, hash_time: Span) -> Option<Sp
 #[test]
 fn the_cache_does_not_let_one_address_guess_faster() {
     for hash_millis in [1, 1000] {
-        let time = time_to_confirm_a_guess(1, 100, Span::millis(hash_millis));
-        assert_eq!(time, Some(Span::secs(6)), "{hash_millis}");
+        let time = time_to_confirm_a_guess(1, 100, Nanos::millis(hash_millis));
+        assert_eq!(time, Some(Nanos::secs(6)), "{hash_millis}");
     }
 }
 
 #[test]
 fn the_cache_does_not_let_many_addresses_guess_faster() {
     // The rate limit of each address alone would confirm the guess after 0.6 s.
-    let time = time_to_confirm_a_guess(100, 10, Span::millis(100));
-    assert!(time.is_none_or(|time| time > Span::secs(5)), "{time:?}");
+    let time = time_to_confirm_a_guess(100, 10, Nanos::millis(100));
+    assert!(time.is_none_or(|time| time > Nanos::secs(5)), "{time:?}");
 }
 
 #[test]
 fn correct_passwords_do_not_count_toward_the_rate_limit() {
     let logins = Vec::from_iter((0..300).map(|number| Login::new(0, 1, &(number % 100).to_string(), "right")));
-    let accepted = simulate(&logins, Span::millis(10));
+    let accepted = simulate(&logins, Nanos::millis(10));
     assert_eq!(accepted.len(), logins.len());
-    assert!(accepted.values().all(|time| *time <= Time::ZERO + Span::secs(1)));
+    assert!(accepted.values().all(|time| *time <= Time::ZERO + Nanos::secs(1)));
 }
 
 #[test]

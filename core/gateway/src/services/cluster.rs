@@ -11,17 +11,17 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Reservation, Roster, Span, Time,
+    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Reservation, Roster, Nanos, Time,
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
 
 /// How long a refused change is retried. It is shorter than the 5 s timeout of `etcdctl`, so that the reason for a
 /// refusal arrives before the client gives up.
-const CHANGE_TIMEOUT: Span = Span::secs(3);
-const POLL_INTERVAL: Span = Span::millis(20);
+const CHANGE_TIMEOUT: Nanos = Nanos::secs(3);
+const POLL_INTERVAL: Nanos = Nanos::millis(20);
 /// Until a change takes effect, it is proposed again at this interval.
-const PROPOSAL_INTERVAL: Span = Span::millis(250);
+const PROPOSAL_INTERVAL: Nanos = Nanos::millis(250);
 
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
     let revision = match list.linearizable {

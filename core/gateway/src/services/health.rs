@@ -8,13 +8,13 @@ use crate::{
     calls::{Call, CallEvent},
     error::{self, Error},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use prost::Message;
 use std::collections::BTreeMap;
 
 /// The service name for liveness probes. Like `/livez`, it reports `SERVING` as long as the member responds.
 const LIVENESS: &str = "liveness";
-const CHECK_INTERVAL: Span = Span::secs(1);
+const CHECK_INTERVAL: Nanos = Nanos::secs(1);
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;

@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Span, service::Access};
+use iosdb_core::{LeaseId, Nanos, service::Access};
 use iosdb_store::{
     Operation,
     locks::{LeaseCursor, LeaseQuery, LeaseRow, LockListing, Participant},
@@ -81,7 +81,7 @@ pub async fn leases(call: &Call, query: LeasesRequest) -> Result<LeasesResponse,
     let read = request(Operation::DescribeLeases(LeaseQuery { locks: None, from }));
     let (_, reply) = call.execute(Access::Read.into(), read).await?;
     let OperationResult::LeasePage(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
-    let milliseconds = |span: Span| (span.0 / Span::millis(1).0).cast_signed();
+    let milliseconds = |span: Nanos| (span.0 / Nanos::millis(1).0).cast_signed();
     let summary = |row: LeaseRow<'_>| LeaseSummary {
         id: row.lease.0.cast_signed(),
         ttl_ms: milliseconds(row.ttl),

@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode, message::ReadMode};
+use iosdb_core::{LeaseId, Revision, Nanos, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{Keys, List, Operation, encode_list};
 use std::{
     collections::VecDeque,
@@ -32,18 +32,18 @@ use std::{
 /// granted TTL to at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
 /// How long a keep-alive waits for the refresh before it on the same stream.
-const REFRESH_OVERLAP_DELAY: Span = Span::millis(250);
+const REFRESH_OVERLAP_DELAY: Nanos = Nanos::millis(250);
 /// The most refreshes that one stream has in flight.
 const REFRESHES_IN_FLIGHT_MAX: usize = 16;
 /// The TTL that a keep-alive stream assumes until it has seen a shorter one.
-const UNKNOWN_TTL: Span = Span::secs(15);
+const UNKNOWN_TTL: Nanos = Nanos::secs(15);
 
 fn lease(id: i64) -> LeaseId {
     LeaseId(id.cast_unsigned())
 }
 
-fn seconds(span: Span) -> i64 {
-    (span.0 / Span::secs(1).0).cast_signed()
+fn seconds(span: Nanos) -> i64 {
+    (span.0 / Nanos::secs(1).0).cast_signed()
 }
 
 pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
@@ -51,7 +51,7 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
         return Err(error::TTL_TOO_LARGE);
     }
     // Grant at least one second: the protocol counts in whole seconds, and could not report a shorter TTL.
-    let ttl = Span::secs(grant.ttl.max(1).cast_unsigned());
+    let ttl = Nanos::secs(grant.ttl.max(1).cast_unsigned());
     let (revision, reply) =
         call.execute(ExecutionMode::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
     let OperationResult::Granted { lease, ttl } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
@@ -77,7 +77,7 @@ struct Refresh<'c> {
 
 impl<'c> Refresh<'c> {
     /// `patience` is how long the refresh may take while the member is unavailable.
-    fn new(call: &'c Call, ids: Vec<i64>, patience: Span) -> Self {
+    fn new(call: &'c Call, ids: Vec<i64>, patience: Nanos) -> Self {
         let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
         let payload = request(Operation::Refresh { leases: List::new(&leases) });
         let execution = call.give_up_if_unavailable(patience, call.execute_urgently(ExecutionMode::Write, payload));
@@ -118,7 +118,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
         // A client repeats a keep-alive until it gets a response. Those repetitions would only add load.
         let last_sent = in_flight.back().and_then(|refresh| refresh.ids.last());
         if in_flight.len() < REFRESHES_IN_FLIGHT_MAX && waiting.iter().any(|id| Some(id) != last_sent) {
-            in_flight.push_back(Refresh::new(call, std::mem::take(&mut waiting), Span(shortest_ttl.0 / 3)));
+            in_flight.push_back(Refresh::new(call, std::mem::take(&mut waiting), Nanos(shortest_ttl.0 / 3)));
         }
         let mut pause = pin!(call.sleep(REFRESH_OVERLAP_DELAY));
         poll_fn(|context| {
@@ -133,7 +133,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
             let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
             let header = call.header(revision);
             for (id, ttl) in ids.into_iter().zip(ttls.items()) {
-                if ttl > Span::ZERO {
+                if ttl > Nanos::ZERO {
                     shortest_ttl = shortest_ttl.min(ttl);
                 }
                 call.send(&LeaseKeepAliveResponse { header, id, ttl: seconds(ttl) }).await;

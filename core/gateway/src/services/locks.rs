@@ -8,14 +8,14 @@ use crate::{
     messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode};
+use iosdb_core::{LeaseId, Revision, Nanos, client::ExecutionMode};
 use iosdb_store::{
     Compare, Keys, Operation, Relation, Target, Transaction,
     recipes::{Contender, ContenderState, Fence},
 };
 
 /// If the client specifies no lease, one is granted with this TTL.
-const DEFAULT_TTL: Span = Span::secs(60);
+const DEFAULT_TTL: Nanos = Nanos::secs(60);
 
 pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error> {
     let lease = lease_or_grant(call, lock.lease).await?;

@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Index, NodeId, Revision, Span,
+    Index, NodeId, Revision, Nanos,
     client::ExecutionMode,
     journal::SnapshotMeta,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
@@ -25,7 +25,7 @@ use iosdb_store::{
 };
 
 /// Delay before a request to this member is retried.
-const RETRY_DELAY: Span = Span::millis(20);
+const RETRY_DELAY: Nanos = Nanos::millis(20);
 /// Far below the 4 MiB that gRPC clients accept by default.
 const BLOB_BYTES_MAX: usize = 1 << 20;
 

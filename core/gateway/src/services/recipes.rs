@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span,
+    Revision, Nanos,
     client::{ExecutionMode, OperationId, WatchId},
     message::Refusal,
 };
@@ -17,7 +17,7 @@ use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 /// A watch's flow control credit in bytes. It is small, because a recipe uses each watch only until its first event.
 const CREDIT_BYTES: u32 = 1 << 10;
 /// How long to wait after a watch was refused.
-const RETRY_DELAY: Span = Span::millis(100);
+const RETRY_DELAY: Nanos = Nanos::millis(100);
 
 /// The revision and the store's reply, or the etcd error if the request failed.
 type RequestResult = Result<(Revision, Bytes), Error>;

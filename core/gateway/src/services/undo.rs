@@ -7,14 +7,14 @@ use crate::{
     messages::iospb::{RevertRequest, UndoRequest, UndoResponse, UndoStep},
 };
 use bytes::Bytes;
-use iosdb_core::{Revision, Span, Time, service::Access};
+use iosdb_core::{Revision, Nanos, Time, service::Access};
 use iosdb_store::{
     Keys,
     undo::{Applier, BATCH_BYTES_MAX, Counts, Planner, Scope, Step},
 };
 
 /// Once a call has run for this long, it begins no further page.
-const CALL_TIME: Span = Span::millis(300);
+const CALL_TIME: Nanos = Nanos::millis(300);
 /// A response lists at most this many written keys, and at most this many keys that are left alone.
 const LISTED_STEPS_MAX: u64 = 100;
 /// A listed key or value is truncated to this many bytes.

@@ -25,7 +25,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span, Time,
+    Revision, Nanos, Time,
     client::ExecutionMode,
     message::{ReadMode, Refusal},
 };
@@ -37,15 +37,15 @@ use std::collections::{BTreeMap, BTreeSet};
 const NO_WATCH: i64 = -1;
 /// The delay before reopening a watch, or before retrying a read of the current revision. The delay before reopening
 /// doubles with each refusal of the watch, up to [`BACKOFF_MAX`].
-const RETRY_DELAY: Span = Span::millis(100);
-const BACKOFF_MAX: Span = Span::secs(2);
+const RETRY_DELAY: Nanos = Nanos::millis(100);
+const BACKOFF_MAX: Nanos = Nanos::secs(2);
 
 /// One watch of a stream.
 struct StreamWatch {
     /// The id of the watch at the member; `None` while the watch waits to be reopened.
     tag: Option<RequestId>,
     reopen_at: Time,
-    backoff: Span,
+    backoff: Nanos,
     /// The encoded [`Watch`] request, which is sent to the member each time the watch is opened.
     payload: Bytes,
     start_revision: Revision,
@@ -341,7 +341,7 @@ impl WatchStream<'_> {
             Refusal::Invalid(_) | Refusal::TooLarge { .. } => with_reason(refusal.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;
-                watch.backoff = Span((2 * watch.backoff.0).min(BACKOFF_MAX.0));
+                watch.backoff = Nanos((2 * watch.backoff.0).min(BACKOFF_MAX.0));
                 self.closed_watches.insert((watch.reopen_at, id));
                 return;
             }

@@ -290,7 +290,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{Revision, Span, message::Body};
+    use iosdb_core::{Revision, Nanos, message::Body};
 
     fn read(is_urgent: bool) -> StoreRequest {
         let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), Bytes::from_static(b"r"));
@@ -298,7 +298,7 @@ mod tests {
             execution_mode,
             caller: Caller::ANONYMOUS,
             payload,
-            deadline: Time::ZERO + Span::secs(5),
+            deadline: Time::ZERO + Nanos::secs(5),
             is_urgent,
         }
     }
@@ -358,7 +358,7 @@ mod tests {
             sessions.next_outcome(Time(1)).is_some()
         });
         assert_eq!(is_refused, [false, false, true, false]);
-        let now = Time::ZERO + Span::secs(6);
+        let now = Time::ZERO + Nanos::secs(6);
         sessions.wake(now);
         assert_eq!((std::iter::from_fn(|| sessions.next_outcome(now)).count(), sessions.large_bytes.total()), (3, 0));
     }
@@ -373,7 +373,7 @@ mod tests {
         sessions.receive(Time(4), first, response());
         assert_eq!(sessions.next_outcome(Time(4)), None);
 
-        let now = Time::ZERO + Span::secs(1);
+        let now = Time::ZERO + Nanos::secs(1);
         sessions.wake(now);
         let (second, _) = sent_read(&mut sessions);
         assert!(first.is_local() && second.is_local() && second != first);

@@ -2,7 +2,7 @@
 
 use super::{World, limits::put};
 use crate::{CompactionCause, Gateway, Limits, Retention};
-use iosdb_core::{Span, service::Watchable};
+use iosdb_core::{Nanos, service::Watchable};
 
 fn world_with(retention: Retention) -> World {
     let mut world = World::new();
@@ -15,7 +15,7 @@ fn world_with(retention: Retention) -> World {
 fn write_for(world: &mut World, seconds: u64) {
     for _ in 0..seconds {
         put(world, "k", 840);
-        world.wait(Span::secs(1));
+        world.wait(Nanos::secs(1));
     }
 }
 
@@ -26,7 +26,7 @@ fn kept_revisions(world: &World) -> u64 {
 #[test]
 fn old_revisions_are_compacted_unless_the_history_is_small() {
     let mut world =
-        world_with(Retention { time: Span::secs(10), revisions: 0, small_bytes: 50_000, store_bytes: 1 << 30 });
+        world_with(Retention { time: Nanos::secs(10), revisions: 0, small_bytes: 50_000, store_bytes: 1 << 30 });
     write_for(&mut world, 50);
     assert_eq!(world.store.oldest().0, 0);
     write_for(&mut world, 2);
@@ -36,14 +36,14 @@ fn old_revisions_are_compacted_unless_the_history_is_small() {
 
 #[test]
 fn a_number_of_revisions_outlives_the_retention_time() {
-    let mut world = world_with(Retention { time: Span::secs(2), revisions: 9, small_bytes: 0, store_bytes: 1 << 30 });
+    let mut world = world_with(Retention { time: Nanos::secs(2), revisions: 9, small_bytes: 0, store_bytes: 1 << 30 });
     write_for(&mut world, 20);
     assert_eq!(kept_revisions(&world), 9);
 }
 
 #[test]
 fn history_is_limited_to_the_memory_that_the_current_state_leaves_free() {
-    let mut world = world_with(Retention { time: Span::ZERO, revisions: 0, small_bytes: 0, store_bytes: 100_000 });
+    let mut world = world_with(Retention { time: Nanos::ZERO, revisions: 0, small_bytes: 0, store_bytes: 100_000 });
     write_for(&mut world, 300);
     assert!((85..=100).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));
     put(&mut world, "large", 60_000);

@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::Code;
-use iosdb_core::{ConnectionId, Span};
+use iosdb_core::{ConnectionId, Nanos};
 use serde_json::{Value, json};
 
 const CONNECTION: ConnectionId = ConnectionId(9);
@@ -200,18 +200,18 @@ fn requests_have_limits_in_size_and_time() {
     let mut client = JsonClient::new();
     let deadline =
         |client: &JsonClient| client.world.gateway.deadline_of(CONNECTION).map(|at| at.since(client.world.now));
-    assert_eq!(deadline(&client), Some(Span::secs(10)));
-    client.world.wait(Span::secs(1));
+    assert_eq!(deadline(&client), Some(Nanos::secs(10)));
+    client.world.wait(Nanos::secs(1));
     client.send("POST /v3/watch HTTP/1.1\r\n");
-    assert_eq!(deadline(&client), Some(Span::secs(9)), "the first timeout starts when the client connects");
+    assert_eq!(deadline(&client), Some(Nanos::secs(9)), "the first timeout starts when the client connects");
     client.send("Host: h\r\nContent-Length: 2\r\n\r\n{}");
     assert_eq!(deadline(&client), None, "no timeout while the request is being served");
     let mut client = JsonClient::new();
     client.call("/v3/kv/put", &json!({"key": "YQ=="}));
     assert_eq!(deadline(&client), None);
-    client.world.wait(Span::secs(1));
+    client.world.wait(Nanos::secs(1));
     client.send("P");
-    assert_eq!(deadline(&client), Some(Span::secs(10)));
+    assert_eq!(deadline(&client), Some(Nanos::secs(10)));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Span,
+    Nanos,
     message::{ClientResponse, Refusal},
 };
 use iosdb_store::{List, Operation};
@@ -248,7 +248,7 @@ fn write_is_retried_only_while_its_caller_waits() {
         let (connection, lost) = world.stalled_requests.take().unwrap().remove(0);
         let refused = ClientResponse::Refused { request: lost.key(), refusal: Refusal::Deposed { leader: None } };
         world.gateway.node_responded(world.now, connection, refused);
-        world.wait(Span::secs(1));
+        world.wait(Nanos::secs(1));
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     messages::iospb::{LeasesRequest, LeasesResponse, LocksRequest, LocksResponse, UndoRequest, UndoResponse},
 };
 use iosdb_core::{
-    Caller, LeaseId, Span,
+    Caller, LeaseId, Nanos,
     service::{Access, Watchable},
 };
 use iosdb_store::{Keys, Operation, Store, WorkLimits, encode_list};
@@ -198,7 +198,7 @@ fn all_keys_of_a_lease_are_listed_even_if_they_exceed_one_reply() {
     let mut world = world_with(3, 1);
     let (lease, keys) = (LeaseId(7), (1..=40).map(|key| vec![key; 100_000]).collect::<Vec<_>>());
     let mut write = |operation| world.execute(Access::Write, &encode_list(&[operation])).unwrap();
-    write(Operation::Grant { lease, ttl: Span::secs(60) });
+    write(Operation::Grant { lease, ttl: Nanos::secs(60) });
     keys.iter().for_each(|key| _ = write(Operation::put_with_lease(key, b"", lease)));
     let query = LeaseTimeToLiveRequest { id: 7, keys: true };
     let response: LeaseTimeToLiveResponse = world.call("/etcdserverpb.Lease/LeaseTimeToLive", &query).unwrap();
@@ -282,7 +282,7 @@ fn sorted_ranges_wait_for_memory_for_their_keys() {
     assert!(world.gateway.memory() < 14 * MIB, "{}", world.gateway.memory());
     for call in &mut calls {
         assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), 100_000);
-        world.wait(Span::millis(100));
+        world.wait(Nanos::millis(100));
     }
 }
 
@@ -314,7 +314,7 @@ fn a_page_of_locks_is_bounded_for_many_holders_and_for_nested_names() {
     let mut world = World::new();
     let mut write = |operation: Operation<'_>| _ = world.execute(Access::Write, &encode_list(&[operation])).unwrap();
     for lease in (1..=3000).map(LeaseId) {
-        write(Operation::Grant { lease, ttl: Span::secs(60) });
+        write(Operation::Grant { lease, ttl: Nanos::secs(60) });
         let key = format!("s{}{:x}-of-9999", "/".repeat(lease.0.min(100) as usize), lease.0);
         write(Operation::put_with_lease(key.as_bytes(), b"", lease));
     }
@@ -361,7 +361,7 @@ fn a_slow_undo_returns_a_cursor() {
         let mut call = world.open("/iospb.Undo/Undo", &[]);
         call.send(&UndoRequest { revision: 2, ..Default::default() });
         world.run();
-        world.wait(Span::millis(millis));
+        world.wait(Nanos::millis(millis));
         world.resume_requests();
         assert_eq!(call.next::<UndoResponse>(&mut world).unwrap().more, more);
     }
@@ -371,7 +371,7 @@ fn a_slow_undo_returns_a_cursor() {
 fn a_page_of_leases_is_bounded() {
     let mut world = World::new();
     for lease in (1..=1001).map(LeaseId) {
-        world.execute(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Span::secs(60) }])).unwrap();
+        world.execute(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Nanos::secs(60) }])).unwrap();
     }
     let pages = [1, 2].map(|cursor| {
         let query = LeasesRequest { cursor, limit: 5000 };

@@ -9,7 +9,7 @@ use crate::{
         PutRequest, PutResponse, RangeRequest,
     },
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_store::{Store, WorkLimits};
 
 fn grant(world: &mut World, ttl: i64, id: i64) -> Result<LeaseGrantResponse, super::CodeAndText> {
@@ -46,9 +46,9 @@ fn keys_of_a_lease_are_deleted_at_one_revision() {
     world.put("c", "v");
     let lease = time_to_live(&mut world, 7);
     assert_eq!((lease.ttl, lease.granted_ttl, lease.keys), (10, 10, vec![bytes("a"), bytes("b")]));
-    world.wait(Span::secs(4));
+    world.wait(Nanos::secs(4));
     assert_eq!(time_to_live(&mut world, 7).ttl, 6);
-    world.wait(Span::secs(6));
+    world.wait(Nanos::secs(6));
     // This write takes the place of a tick.
     world.execute(iosdb_core::service::Access::Write, &crate::sessions::empty_request()).unwrap();
     let expired = time_to_live(&mut world, 7);
@@ -67,7 +67,7 @@ fn keep_alive_of_an_expired_lease_returns_ttl_zero() {
     let mut world = World::new();
     grant(&mut world, 10, 7).unwrap();
     let mut stream = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
-    world.wait(Span::secs(9));
+    world.wait(Nanos::secs(9));
     [7, 8, 7].iter().for_each(|id| stream.send(&LeaseKeepAliveRequest { id: *id }));
     let answers: Vec<(i64, i64)> = std::iter::from_fn(|| stream.next::<LeaseKeepAliveResponse>(&mut world))
         .map(|answer| (answer.id, answer.ttl))
@@ -93,7 +93,7 @@ fn keep_alive_does_not_wait_for_the_slow_refresh_of_another_lease() {
     for id in &ids {
         stream.send(&LeaseKeepAliveRequest { id: *id });
         assert_eq!(stream.next::<LeaseKeepAliveResponse>(&mut world), None);
-        world.wait(Span::millis(300));
+        world.wait(Nanos::millis(300));
         in_flight.push(world.stalled_requests.as_ref().unwrap().len());
     }
     assert_eq!(in_flight[..4], [1, 1, 2, 3], "only a repeated keep-alive waits");

@@ -12,7 +12,7 @@ use crate::{
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
     },
 };
-use iosdb_core::{Span, message::Refusal, service::Access};
+use iosdb_core::{Nanos, message::Refusal, service::Access};
 use iosdb_store::{Operation, encode_list};
 
 fn world() -> World {
@@ -57,7 +57,7 @@ fn cancelled_lock_call_does_not_delete_the_key_of_its_retry() {
         world.stalled_requests = Some(Vec::new());
         let mut cancelled = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
         if times_out {
-            world.wait(Span::secs(7));
+            world.wait(Nanos::secs(7));
         }
         cancelled.sender.send_reset(h2::Reason::CANCEL);
         world.run();
@@ -74,7 +74,7 @@ fn lock_without_a_lease_gets_an_expiring_lease() {
     let mut world = World::new();
     let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock(0)).unwrap();
     assert!(held.key.starts_with(b"m/"));
-    world.wait(Span::secs(61));
+    world.wait(Nanos::secs(61));
     world.put("other", "v");
     assert_eq!(world.range(&RangeRequest { key: held.key, ..Default::default() }).unwrap().count, 0);
 }
@@ -179,7 +179,7 @@ fn waiter_keeps_its_position_through_an_outage() {
     let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
     world.stalled_requests = Some(Vec::new());
     world.execute(Access::Write, &encode_list(&[Operation::delete(b"m/a")])).unwrap();
-    world.wait(Span::secs(10));
+    world.wait(Nanos::secs(10));
     assert_eq!((waiting.next::<LockResponse>(&mut world), waiting.failure()), (None, None));
     world.resume_requests();
     assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/b");
@@ -193,7 +193,7 @@ fn waiter_reopens_a_refused_watch_unless_the_member_is_overloaded() {
     for (refusal, code) in [(Refusal::NotReady, None), (Refusal::OVERLOADED, Some(Code::ResourceExhausted))] {
         assert_eq!(world.refuse_watches(&refusal), 1);
         world.run();
-        world.wait(Span::secs(1));
+        world.wait(Nanos::secs(1));
         assert_eq!(waiting.next::<LockResponse>(&mut world), None);
         assert_eq!(waiting.failure().map(|(code, _)| code), code);
     }
@@ -224,7 +224,7 @@ fn delayed_release_deletes_a_newer_key_only_while_its_caller_waits() {
         if is_cancelled && !is_late {
             release.sender.send_reset(h2::Reason::CANCEL);
         }
-        world.wait(Span::secs(is_late.into()));
+        world.wait(Nanos::secs(is_late.into()));
         let delayed = world.stalled_requests.take();
         world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
         world.stalled_requests = delayed;
@@ -234,7 +234,7 @@ fn delayed_release_deletes_a_newer_key_only_while_its_caller_waits() {
             release.sender.send_reset(h2::Reason::CANCEL);
             world.run();
         }
-        world.wait(Span::secs(1));
+        world.wait(Nanos::secs(1));
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
     }
 }
@@ -248,9 +248,9 @@ fn a_cancelled_lock_call_tries_to_delete_its_key_for_ten_minutes() {
     waiting.sender.send_reset(h2::Reason::CANCEL);
     world.run();
     let asks_the_node = [570, 10].map(|seconds| {
-        world.wait(Span::secs(seconds));
+        world.wait(Nanos::secs(seconds));
         world.requests.clear();
-        world.wait(Span::secs(25));
+        world.wait(Nanos::secs(25));
         !world.requests.is_empty()
     });
     assert_eq!(asks_the_node, [true, false]);

@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, Span, message::InForce,
+    Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, Nanos, message::InForce,
 };
 
 /// A roster (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
@@ -170,7 +170,7 @@ fn a_change_that_is_lost_in_a_failover_is_repeated() {
     let mut call = world.open("/etcdserverpb.Cluster/MemberRemove", &[]);
     call.send(&MemberRemoveRequest { id: 2 });
     assert_eq!(call.next::<MemberRemoveResponse>(&mut world), None);
-    world.wait(Span::millis(300));
+    world.wait(Nanos::millis(300));
     assert_eq!(ids(&call.next::<MemberRemoveResponse>(&mut world).unwrap().members), "134?");
 }
 
@@ -181,9 +181,9 @@ fn a_refused_change_is_retried_for_three_seconds() {
         let mut call = world.open("/etcdserverpb.Cluster/MemberRemove", &[]);
         call.send(&MemberRemoveRequest { id: 2 });
         world.run();
-        world.wait(Span::millis(millis));
+        world.wait(Nanos::millis(millis));
         world.refuses_changes = false;
-        world.wait(Span::millis(100));
+        world.wait(Nanos::millis(100));
         assert_eq!(call.next::<MemberRemoveResponse>(&mut world).is_some(), failure.is_none());
         assert_eq!(call.failure().map(|(code, _)| code), failure);
     }

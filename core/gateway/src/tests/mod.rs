@@ -28,7 +28,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Span, Time, Unavailability,
+    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Nanos, Time, Unavailability,
     Unavailable, View,
     journal::SnapshotMeta,
     message::{
@@ -101,7 +101,7 @@ impl World {
             gateway,
             store: Store::new(StoreLimits::default()),
             store_of_leader: None,
-            now: Time::ZERO + Span::secs(1),
+            now: Time::ZERO + Nanos::secs(1),
             leader: Some(NodeId(1)),
             role: Role::Follower,
             unavailability: None,
@@ -142,7 +142,7 @@ impl World {
             time_of_day: Default::default(),
             unknown: 0,
             log_incomplete: false,
-            timeout: Span::millis(500),
+            timeout: Nanos::millis(500),
         };
         MemberStatus {
             status,
@@ -177,10 +177,10 @@ impl World {
         }
     }
 
-    fn wait(&mut self, span: Span) {
+    fn wait(&mut self, span: Nanos) {
         // While requests are stalled, time advances in small steps, so that the node answers in time when a session
         // asks whether its requests are still pending. Otherwise the session would reconnect.
-        let (end, step) = (self.now + span, if self.stalled_requests.is_some() { Span::millis(100) } else { span });
+        let (end, step) = (self.now + span, if self.stalled_requests.is_some() { Nanos::millis(100) } else { span });
         while self.now < end {
             self.now = end.min(self.now + step);
             self.run();
@@ -220,7 +220,7 @@ impl World {
             ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => ClientResponse::Registered {
                 tag,
                 session: SessionId { index: Index(self.applied), position: 0 },
-                ttl: Span::secs(1 << 20),
+                ttl: Nanos::secs(1 << 20),
             },
             ClientRequest { body: Body::Inquire { request }, .. } => {
                 ClientResponse::Progress { request, is_pending: true }

@@ -12,7 +12,7 @@ use crate::{
     },
     services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
-use iosdb_core::{ConnectionId, Span, message::Role};
+use iosdb_core::{ConnectionId, Nanos, message::Role};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::io::{Cursor, Write};
@@ -72,7 +72,7 @@ fn an_unknown_outcome_is_reported_as_a_timeout() {
     let mut call = world.open("/etcdserverpb.KV/Put", &[]);
     call.send(&PutRequest { key: bytes("a"), ..Default::default() });
     assert_eq!(call.next::<PutResponse>(&mut world), None);
-    world.wait(Span::secs(7));
+    world.wait(Nanos::secs(7));
     assert_eq!(call.next::<PutResponse>(&mut world), None);
     assert_eq!(call.failure(), Some((Code::Unavailable, "etcdserver: request timed out".to_owned())));
 }
@@ -90,9 +90,9 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
     assert_eq!(refused.next::<StatusResponse>(&mut world), None);
     let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
     assert_eq!(refused.failure(), no_leader);
-    world.wait(Span::secs(2));
+    world.wait(Nanos::secs(2));
     assert_eq!((requires_leader.next::<StatusResponse>(&mut world), requires_leader.failure()), (None, None));
-    world.wait(Span::secs(2));
+    world.wait(Nanos::secs(2));
     assert_eq!((requires_leader.next::<StatusResponse>(&mut world), requires_leader.failure()), (None, no_leader));
     assert_eq!((tolerant.next::<StatusResponse>(&mut world), tolerant.failure()), (None, None));
 }
@@ -106,7 +106,7 @@ fn write_that_was_sent_never_gets_the_no_leader_error() {
     world.run();
     world.leader = None;
     world.run();
-    world.wait(Span::secs(4));
+    world.wait(Nanos::secs(4));
     assert_eq!((call.next::<PutResponse>(&mut world), call.failure()), (None, None));
     world.resume_requests();
     assert_eq!(call.next::<PutResponse>(&mut world).unwrap().header.unwrap().revision, 2);
@@ -121,7 +121,7 @@ fn request_waits_as_long_as_its_caller_up_to_a_minute() {
         call.send(&PutRequest { key: bytes("a"), ..Default::default() });
         world.run();
         for (wait, has_failed) in [(seconds - 1, false), (2, true)] {
-            world.wait(Span::secs(wait));
+            world.wait(Nanos::secs(wait));
             assert_eq!(
                 (call.next::<PutResponse>(&mut world), call.failure().is_some()),
                 (None, has_failed),
@@ -210,7 +210,7 @@ fn a_snapshot_call_times_out_only_if_the_member_makes_no_progress() {
     call.send(&SnapshotRequest {});
     let failures = [1, 2, 3, 3, 3].map(|written| {
         world.snapshot_written = Some(written);
-        world.wait(Span::secs(20));
+        world.wait(Nanos::secs(20));
         assert_eq!(call.next::<SnapshotResponse>(&mut world), None);
         call.failure().map(|(code, _)| code)
     });
@@ -227,12 +227,12 @@ fn only_a_stalled_stream_times_out() {
     let mut refreshes = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
     world.run();
     assert_eq!(deadline(&world), None, "a stream may be silent");
-    world.wait(Span::secs(600));
+    world.wait(Nanos::secs(600));
     let stall = |world: &mut World| {
         world.run();
-        assert_eq!(deadline(world), Some(world.now + Span::secs(300)));
+        assert_eq!(deadline(world), Some(world.now + Nanos::secs(300)));
         assert!(!world.gateway.abort_stalled(world.now, CONNECTION));
-        world.wait(Span::secs(300));
+        world.wait(Nanos::secs(300));
         assert!(world.gateway.abort_stalled(world.now, CONNECTION));
         world.run();
         assert_eq!(deadline(world), None);
@@ -258,7 +258,7 @@ fn the_health_service_follows_readiness() {
     watch.send(&HealthCheckRequest::default());
     watch.close();
     let mut next = |world: &mut World| {
-        world.wait(Span::secs(1));
+        world.wait(Nanos::secs(1));
         watch.next::<HealthCheckResponse>(world).map(|response| response.status)
     };
     assert_eq!((next(&mut world), next(&mut world)), (Some(1), None));

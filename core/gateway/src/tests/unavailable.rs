@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Span, Unavailability, Unavailable,
+    Nanos, Unavailability, Unavailable,
     message::{ClientResponse, Refusal, Role},
 };
 use prost::Message;
@@ -59,7 +59,7 @@ impl World {
     /// Advances the time in small steps, so that every timer fires on time.
     fn wait_millis(&mut self, millis: u64) {
         for _ in 0..millis / 10 {
-            self.wait(Span::millis(10));
+            self.wait(Nanos::millis(10));
         }
     }
 

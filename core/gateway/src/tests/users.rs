@@ -10,7 +10,7 @@ use crate::{
     services::health::HealthCheckRequest,
 };
 use iosdb_core::{
-    Caller, Principal, Span,
+    Caller, Principal, Nanos,
     message::{Body, ReadMode},
     rights::Right,
     service::{Access, Rights, Watchable},
@@ -73,11 +73,11 @@ fn a_token_stays_valid_while_it_is_used() {
     for ttl in [10, 600, 3000] {
         let world = &mut world();
         let renewal = AuthRequest::RenewToken { hash: Sha256::digest("secret").into() };
-        for request in [AuthRequest::SetTokenTtl(Span::secs(ttl)), renewal] {
+        for request in [AuthRequest::SetTokenTtl(Nanos::secs(ttl)), renewal] {
             world.execute(Access::Write, &request.to_bytes()).unwrap();
         }
         for (pause, user) in [(ttl / 2 - 1, Some("root")); 6].into_iter().chain([(ttl + 1, None)]) {
-            world.wait(Span::secs(pause));
+            world.wait(Nanos::secs(pause));
             world.execute(Access::Write, &AuthRequest::Status.to_bytes()).unwrap();
             assert_eq!(read_with(world, "secret.4").0.borrowed().user(), user, "{pause} of {ttl} s");
         }
@@ -98,7 +98,7 @@ fn automatic_compaction_works_with_authentication_enabled() {
     let retention = Retention { store_bytes: 10_000, ..Retention::default() };
     let world = &mut world_with(Gateway::new("http", Limits::default(), 1).with_retention(retention));
     (0..20).for_each(|_| put(world, "k", 840));
-    world.wait(Span::secs(1));
+    world.wait(Nanos::secs(1));
     let is_allowed_write = |(_, request): &&(_, iosdb_core::message::ClientRequest)| {
         let Body::Write { payload, .. } = &request.body else { return false };
         world.store.authorize(request.caller.borrowed(), iosdb_core::rights::Action::Request(payload)).is_ok()
@@ -113,7 +113,7 @@ fn idle_unauthenticated_calls_are_capped_and_do_not_lock_out_users() {
         world.gateway.set_caller(CONNECTION, Caller::from_address(([10, 0, 0, 7], 1).into()));
         world.gateway.set_scope(CONNECTION, scope);
         let _calls: Vec<_> = (0..calls_max + 5).map(|_| world.open("/grpc.health.v1.Health/Check", &[])).collect();
-        world.wait(Span::millis(1));
+        world.wait(Nanos::millis(1));
         assert_eq!(world.gateway.refusals()[Limit::CallsMax as usize], 5);
         if scope == Scope::Full {
             assert_eq!(read_with(world, "secret.4").0.borrowed().user(), Some("root"));

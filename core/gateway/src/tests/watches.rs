@@ -10,7 +10,7 @@ use crate::messages::{
     mvccpb::event::EventType,
 };
 use iosdb_core::{
-    Revision, Span,
+    Revision, Nanos,
     message::{ClientResponse, Refusal, Role},
 };
 use iosdb_store::{Store, WorkLimits};
@@ -94,7 +94,7 @@ fn delayed_creation_of_a_watch_does_not_end_other_watches() {
     let refusal = Refusal::TooLarge { limit: 0, actual: 1 };
     world.gateway.node_responded(world.now, connection, ClientResponse::Refused { request: read.key(), refusal });
     assert_eq!((responses(&mut stream, &mut world), stream.failure()), (vec![], None));
-    world.wait(Span::secs(1));
+    world.wait(Nanos::secs(1));
     assert_eq!(responses(&mut stream, &mut world), ["1 created r1"]);
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2", "1 +a@2 r2"]);
@@ -109,14 +109,14 @@ fn refused_watch_is_reopened_with_backoff() {
     let refusals: usize = (0..100)
         .map(|_| {
             let refused = world.refuse_watches(&Refusal::NotReady);
-            world.now = world.now + Span::millis(100);
+            world.now = world.now + Nanos::millis(100);
             world.gateway.turn(world.now, world.member());
             world.serve_requests();
             refused
         })
         .sum();
     assert!((5..12).contains(&refusals), "{refusals} in ten seconds");
-    world.wait(Span::secs(2));
+    world.wait(Nanos::secs(2));
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
     // A watch that is refused because of overload is not reopened, but canceled.
@@ -178,7 +178,7 @@ fn watch_from_a_future_revision_gets_no_older_events_and_no_progress() {
     create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("a", 4) });
     ask_for_progress(&mut stream);
     world.put("a", "1");
-    world.wait(Span::secs(20));
+    world.wait(Nanos::secs(20));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     world.put("a", "2");
     world.put("a", "3");
@@ -200,7 +200,7 @@ fn progress_is_sent_on_request_and_with_progress_notify() {
     ask_for_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["-1 r2"]);
     world.put("c", "2");
-    world.wait(Span::secs(5));
+    world.wait(Nanos::secs(5));
     assert_eq!(responses(&mut stream, &mut world), ["1 r3"]);
 }
 
@@ -346,6 +346,6 @@ fn watch_that_is_reopened_inside_a_revision_repeats_no_event() {
     assert!(world.watches.values().all(|watch| watch.next.offset == 1), "the node has sent one of two events");
     world.refuse_watches(&Refusal::NotReady);
     world.run();
-    world.wait(Span::secs(1));
+    world.wait(Nanos::secs(1));
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 +b@2 r2"]);
 }

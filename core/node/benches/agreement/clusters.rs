@@ -4,7 +4,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, DiskResult,
     EpochConfiguration, Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk, Replica,
-    Request, Sequence, SessionId, Span, StepObserver, Time, Turn, Waiter,
+    Request, Sequence, SessionId, Nanos, StepObserver, Time, Turn, Waiter,
     journal::{self, Journal},
     message::{Body, ClientRequest, PeerMessage, RequestKey, Role},
 };
@@ -19,7 +19,7 @@ const CONNECTION: ConnectionId = ConnectionId(1);
 fn config(node: u8, batch_size: usize) -> NodeConfig {
     let members = (0..NODES).map(NodeId).collect();
     let draft =
-        ConfigurationDraft { members, window: IN_FLIGHT_MAX, session_ttl: Span::secs(3600), ..Default::default() };
+        ConfigurationDraft { members, window: IN_FLIGHT_MAX, session_ttl: Nanos::secs(3600), ..Default::default() };
     let options = Options { max_batch: batch_size, ..Options::default() };
     NodeConfig { node: NodeId(node), configuration: Configuration::new(draft).expect("the draft is valid"), options }
 }
@@ -184,7 +184,7 @@ impl ReplicaCluster {
                     member.turn(now, |replica, turn| replica.submit(turn, request));
                 }
                 member.turn(now, |replica, turn| {
-                    replica.end_turn(turn, &Default::default(), &|_, _| false, &|_, _| Span::ZERO, &())
+                    replica.end_turn(turn, &Default::default(), &|_, _| false, &|_, _| Nanos::ZERO, &())
                 });
             }
             self.deliver_all();
@@ -248,7 +248,7 @@ impl NodeCluster {
                     let payload = iosdb_store::encode(&[put]).expect("within the limits");
                     let request = ClientRequest::new(
                         0,
-                        Body::Write { session, sequence: Sequence(sequence), acked, timeout: Span::FOREVER, payload },
+                        Body::Write { session, sequence: Sequence(sequence), acked, timeout: Nanos::FOREVER, payload },
                     );
                     cluster.feed(LEADER, Input::Client { connection: CONNECTION, request });
                 }

@@ -2,7 +2,7 @@
 
 use crate::{
     audit::{self, AuditResult},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::{BTreeMap, VecDeque, btree_map::Entry};
 use core::net::IpAddr;
@@ -99,7 +99,7 @@ impl TokenBuckets {
     /// Takes tokens from the tenant's bucket. Tokens are measured in time: `cost` is how long the bucket needs to
     /// regain them. `burst` is the bucket's capacity: the call fails if the bucket already needs longer than `burst` to
     /// become full. The error says how long the tenant has to wait.
-    pub fn take(&mut self, now: Time, tenant: Tenant, cost: Span, burst: Span) -> Result<(), Span> {
+    pub fn take(&mut self, now: Time, tenant: Tenant, cost: Nanos, burst: Nanos) -> Result<(), Nanos> {
         if !self.0.contains_key(&tenant) {
             // A full bucket needs no entry, so the map does not grow with tenants that have left.
             self.0.retain(|_, full_at| *full_at > now);
@@ -113,7 +113,7 @@ impl TokenBuckets {
     }
 
     /// Returns tokens that the tenant has just taken.
-    pub fn refund(&mut self, tenant: Tenant, cost: Span) {
+    pub fn refund(&mut self, tenant: Tenant, cost: Nanos) {
         self.0.entry(tenant).and_modify(|full_at| *full_at = *full_at - cost);
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     ids::{NodeId, SessionId},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey, is_address},
     quorum::MEMBERS_MAX,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
@@ -25,7 +25,7 @@ pub(super) type AnswerSource = (EndpointId, Tag);
 const OVERLOAD_REFUSALS_BEFORE_SWITCH: u32 = 4;
 
 /// The longest retry delay that an overloaded node may request.
-const RETRY_AFTER_MAX: Span = Span::secs(5);
+const RETRY_AFTER_MAX: Nanos = Nanos::secs(5);
 
 /// The backoff stops doubling after this many "no leader" refusals, because an election usually ends quickly.
 const NO_LEADER_DOUBLINGS: u32 = 3;
@@ -298,7 +298,7 @@ impl Client {
         }
     }
 
-    fn handle_registered(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, id: SessionId, ttl: Span) {
+    fn handle_registered(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, id: SessionId, ttl: Nanos) {
         if self.pending_operation(RequestKey::Tag(tag.0)).is_none()
             || !matches!(self.session_request_of(tag), Some(SessionRequest::Register | SessionRequest::AskOffer))
         {
@@ -423,7 +423,7 @@ impl Client {
         let retry_after = refusal.retry_after();
         // A nonzero `retry_after` comes from measuring the node's queue, so the node is making progress. The client
         // stays with that node, because any other node would only redirect the client back to it.
-        let has_measured_delay = retry_after.is_some_and(|retry_after| retry_after > Span::ZERO);
+        let has_measured_delay = retry_after.is_some_and(|retry_after| retry_after > Nanos::ZERO);
         let keeps_endpoint = retry_after.is_some()
             && !operation.attempts.is_multiple_of(OVERLOAD_REFUSALS_BEFORE_SWITCH)
             || has_measured_delay;
@@ -436,7 +436,7 @@ impl Client {
         // Two nodes might each report the other as the leader, so the client backs off at every second redirect in a
         // row.
         operation.was_redirected = is_redirect && !operation.was_redirected;
-        let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
+        let wait = if operation.was_redirected { Nanos::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if let Some(retry_after) = retry_after.filter(|_| has_measured_delay) {
             self.delay_for_overload(turn, tag, retry_after.min(RETRY_AFTER_MAX), wait);
@@ -447,7 +447,7 @@ impl Client {
     /// `retry_after`, plus `backoff`. If the time until the operation's deadline is at most twice that delay, the
     /// operation ends instead. A write without a lost attempt gives up its sequence number, so that it does not hold up
     /// other writes while it waits.
-    fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Span, backoff: Span) {
+    fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Nanos, backoff: Nanos) {
         if let Some(session) = &mut self.session {
             session.mark_throttled();
             if let OperationKind::Write { sequence, has_lost_attempt: false, .. } =
@@ -456,7 +456,7 @@ impl Client {
                 sequence.take().into_iter().for_each(|sequence| session.finish(sequence));
             }
         }
-        let wait = retry_after + Span(random_below(&mut self.rng, retry_after.0)) + backoff;
+        let wait = retry_after + Nanos(random_below(&mut self.rng, retry_after.0)) + backoff;
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if turn.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
             self.handle_deadline(turn, tag);
@@ -499,7 +499,7 @@ impl Client {
         if let Some(chosen_address) = self.cluster.take_chosen_address() {
             self.links.switch_to(&chosen_address);
             self.links.connect_not_before(turn.now);
-        } else if self.cluster.has_unasked_endpoints() && self.options.race_after != Span::FOREVER {
+        } else if self.cluster.has_unasked_endpoints() && self.options.race_after != Nanos::FOREVER {
             // A backoff protects endpoints from repeated attempts, and the next one has had none.
             self.links.connect_not_before(turn.now);
         }
@@ -580,7 +580,7 @@ impl Client {
                 matches!(self.operations.get_mut(tag).kind, OperationKind::Write { sequence: Some(_), .. });
             self.operations.set_phase(tag, if has_sequence { Phase::Ready } else { Phase::Queued });
         } else {
-            self.delay_for_overload(turn, tag, Span(interval.0.div_ceil(2)), Span::ZERO);
+            self.delay_for_overload(turn, tag, Nanos(interval.0.div_ceil(2)), Nanos::ZERO);
         }
     }
 

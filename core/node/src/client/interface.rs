@@ -6,7 +6,7 @@ use crate::{
     message::{ClientRequest, ClientResponse, ReadMode, Refusal},
     options::OptionError,
     service::Access,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::string::String;
 use bytes::Bytes;
@@ -281,16 +281,16 @@ pub struct ClientOptions {
     /// How long the client waits for a connection or an answer before it tries another endpoint. It waits longer if the
     /// node reports progress. For an endpoint that does not answer in time, the timeout grows to at most 8 times this
     /// value.
-    pub try_timeout: Span,
+    pub try_timeout: Nanos,
     /// How long the client waits for a connection before it tries the other endpoints as well, and takes the first that
-    /// answers. Once connected, a member gets five times as long to identify itself. With [`Span::FOREVER`], the client
+    /// answers. Once connected, a member gets five times as long to identify itself. With [`Nanos::FOREVER`], the client
     /// tries one endpoint at a time, and backs off after each failure.
-    pub race_after: Span,
+    pub race_after: Nanos,
     /// The backoff before the second attempt. It doubles with each further attempt, but more slowly while a leader is
     /// being elected.
-    pub backoff_min: Span,
+    pub backoff_min: Nanos,
     /// The longest backoff between two attempts.
-    pub backoff_max: Span,
+    pub backoff_max: Nanos,
     /// Maximum number of writes in flight, apart from refreshes of leases. At most 64, because the cluster keeps that
     /// many replies for each session.
     pub in_flight_max: usize,
@@ -317,10 +317,10 @@ pub struct ClientOptions {
 impl Default for ClientOptions {
     fn default() -> Self {
         Self {
-            try_timeout: Span::secs(1),
-            race_after: Span::millis(50),
-            backoff_min: Span::millis(10),
-            backoff_max: Span::millis(500),
+            try_timeout: Nanos::secs(1),
+            race_after: Nanos::millis(50),
+            backoff_min: Nanos::millis(10),
+            backoff_max: Nanos::millis(500),
             in_flight_max: 64,
             operations_max: 4096,
             payload_max: 21 << 19,
@@ -341,9 +341,9 @@ impl ClientOptions {
     /// Checks every value against its bounds.
     pub fn check(&self) -> Result<(), OptionError> {
         let rules = [
-            ("try_timeout", self.try_timeout > Span::ZERO, "must be longer than zero"),
-            ("race_after", self.race_after > Span::ZERO, "must be longer than zero"),
-            ("backoff_min", self.backoff_min > Span::ZERO, "must be longer than zero"),
+            ("try_timeout", self.try_timeout > Nanos::ZERO, "must be longer than zero"),
+            ("race_after", self.race_after > Nanos::ZERO, "must be longer than zero"),
+            ("backoff_min", self.backoff_min > Nanos::ZERO, "must be longer than zero"),
             ("backoff_max", self.backoff_max >= self.backoff_min, "must be at least backoff_min"),
             ("in_flight_max", (1..=IN_FLIGHT_LIMIT).contains(&self.in_flight_max), "must be from 1 to 64"),
             ("operations_max", self.operations_max >= 1, "must be at least 1"),

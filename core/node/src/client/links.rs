@@ -4,7 +4,7 @@ use super::{EndpointId, operations::Tag};
 use crate::{
     ids::NodeId,
     quorum::MEMBERS_MAX,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
@@ -51,7 +51,7 @@ pub(super) struct Links {
     /// No connection is made before this time.
     connect_at: Time,
     /// The initial and minimum timeout of an attempt.
-    try_timeout: Span,
+    try_timeout: Nanos,
 }
 
 #[derive(Clone, Debug)]
@@ -83,7 +83,7 @@ struct Link {
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
-    timeout: Span,
+    timeout: Nanos,
     /// When `timeout` was last increased because an attempt timed out.
     timed_out_at: Time,
 }
@@ -133,7 +133,7 @@ pub(super) enum LearnResult {
 }
 
 impl Link {
-    fn new(address: String, learned_node: Option<NodeId>, timeout: Span) -> Self {
+    fn new(address: String, learned_node: Option<NodeId>, timeout: Nanos) -> Self {
         let (state, node) = (LinkState::Down, learned_node);
         Self {
             state,
@@ -163,7 +163,7 @@ impl Link {
 }
 
 impl Links {
-    pub fn new(addresses: Vec<String>, current: EndpointId, try_timeout: Span, now: Time) -> Self {
+    pub fn new(addresses: Vec<String>, current: EndpointId, try_timeout: Nanos, now: Time) -> Self {
         Self {
             given_count: addresses.len(),
             links: addresses.into_iter().map(|address| Link::new(address, None, try_timeout)).collect(),
@@ -408,7 +408,7 @@ impl Links {
         self.connect_at = time;
     }
 
-    pub fn timeout(&self, endpoint: EndpointId) -> Span {
+    pub fn timeout(&self, endpoint: EndpointId) -> Nanos {
         self.links[endpoint.0].timeout
     }
 
@@ -430,12 +430,12 @@ impl Links {
 
     /// Records a success, which resets the count of redirects. The `latency` of the answer adjusts the endpoint's
     /// timeout.
-    pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Span>) {
+    pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Nanos>) {
         self.redirects = 0;
         self.links.iter_mut().for_each(|link| _ = link.wanted.take_if(|wanted| *wanted == Wanted::UntilSuccess));
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
-            *timeout = Span(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);
+            *timeout = Nanos(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);
         }
     }
 
@@ -515,7 +515,7 @@ mod tests {
 
     fn links(given_count: usize) -> Links {
         let addresses = (0..given_count).map(|position| format!("a{position}")).collect();
-        Links::new(addresses, EndpointId(0), Span::secs(1), Time::ZERO)
+        Links::new(addresses, EndpointId(0), Nanos::secs(1), Time::ZERO)
     }
 
     /// Advances `steps` times in the ring, and returns the visited endpoints.

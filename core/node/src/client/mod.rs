@@ -102,7 +102,7 @@ use crate::{
     caller::Caller,
     ids::ClusterId,
     message::{Refusal, SessionOffer},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
@@ -366,10 +366,10 @@ impl Client {
 
     /// Exponential backoff with jitter: the delay doubles with each attempt up to the maximum. Up to half of the delay
     /// is subtracted at random, so that clients that failed together do not retry together.
-    fn backoff(&mut self, attempt: u32) -> Span {
+    fn backoff(&mut self, attempt: u32) -> Nanos {
         let doubled = self.options.backoff_min.times(1 << attempt.saturating_sub(1).min(32));
         let capped = doubled.min(self.options.backoff_max).0;
-        Span(capped - random_below(&mut self.rng, capped / 2 + 1))
+        Nanos(capped - random_below(&mut self.rng, capped / 2 + 1))
     }
 }
 

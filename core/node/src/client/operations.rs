@@ -5,7 +5,7 @@ use crate::{
     caller::Caller,
     ids::Sequence,
     message::{ReadMode, Refusal},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
@@ -116,8 +116,8 @@ pub(super) enum Inquiry {
 
 impl Attempt {
     /// The same attempt, but it times out `timeout` after `now`. The next inquiry is due after half of `timeout`.
-    pub fn extended(self, now: Time, timeout: Span) -> Self {
-        Self { until: now + timeout, inquiry: Inquiry::Due(now + Span(timeout.0 / 2)), ..self }
+    pub fn extended(self, now: Time, timeout: Nanos) -> Self {
+        Self { until: now + timeout, inquiry: Inquiry::Due(now + Nanos(timeout.0 / 2)), ..self }
     }
 }
 

@@ -4,7 +4,7 @@
 //! at most about as many retries as successful requests, and a cluster that serves nothing gets only a few retries.
 //! The budget only delays retries: a write waits for a token as long as its deadline allows.
 
-use crate::time::{Span, Time};
+use crate::time::{Nanos, Time};
 
 /// The capacity of the bucket, in retries.
 const TOKENS_MAX: u64 = 16;
@@ -23,7 +23,7 @@ impl RetryBudget {
     }
 
     /// Takes a token, if there is one. The bucket gains one token per `interval`.
-    pub fn try_take_token(&mut self, now: Time, interval: Span) -> bool {
+    pub fn try_take_token(&mut self, now: Time, interval: Nanos) -> bool {
         let earned = now.since(self.refilled_at).0 / interval.0;
         self.refilled_at = self.refilled_at + interval.times(earned);
         self.missing_tokens = self.missing_tokens.saturating_sub(earned);

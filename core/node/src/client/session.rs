@@ -5,7 +5,7 @@ use super::{interface::IN_FLIGHT_LIMIT, operations::Tag};
 use crate::{
     configuration::SESSION_TTL_MIN,
     ids::{Sequence, SessionId},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -17,7 +17,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     id: SessionId,
-    ttl: Span,
+    ttl: Nanos,
     /// A lower bound on the time at which the cluster last saw the session.
     last_active: Time,
     /// Whether an overloaded node has refused or queued a write since the session was last idle.
@@ -35,9 +35,9 @@ impl Session {
     /// without a request. The last activity is taken to be `sent_at` or `now - ttl / 2`, whichever is later. So the
     /// client can use the session for a while even if the answer was slow. Otherwise a client with a slow connection
     /// could never write.
-    pub fn new(id: SessionId, ttl: Span, sent_at: Time, now: Time) -> Self {
+    pub fn new(id: SessionId, ttl: Nanos, sent_at: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
-        let last_active = sent_at.max(now - Span(ttl.0 / 2));
+        let last_active = sent_at.max(now - Nanos(ttl.0 / 2));
         Self {
             id,
             ttl,
@@ -133,12 +133,12 @@ impl Session {
 
     /// The time at which `percent` percent of the TTL will have passed since the last activity.
     pub fn keep_alive_at(&self, percent: u8) -> Time {
-        self.last_active + Span(self.ttl.0 / 100 * u64::from(percent))
+        self.last_active + Nanos(self.ttl.0 / 100 * u64::from(percent))
     }
 
     /// From this time on, the session might expire before a newly sent request is executed.
     pub fn may_expire_at(&self) -> Time {
-        self.last_active + Span(self.ttl.0 / 4 * 3)
+        self.last_active + Nanos(self.ttl.0 / 4 * 3)
     }
 
     pub fn may_have_expired(&self, now: Time) -> bool {
@@ -152,7 +152,7 @@ mod tests {
     use crate::ids::Index;
 
     fn session() -> Session {
-        Session::new(SessionId { index: Index(1), position: 0 }, Span::secs(10), Time::ZERO, Time::ZERO)
+        Session::new(SessionId { index: Index(1), position: 0 }, Nanos::secs(10), Time::ZERO, Time::ZERO)
     }
 
     #[test]
@@ -190,14 +190,14 @@ mod tests {
 
     #[test]
     fn session_whose_registration_is_answered_late_is_usable_for_a_quarter_of_ttl() {
-        let late = Time::ZERO + Span::secs(60);
-        let session = Session::new(session().id(), Span::secs(10), Time::ZERO, late);
-        assert_eq!(session.may_expire_at(), late + Span::millis(2500));
+        let late = Time::ZERO + Nanos::secs(60);
+        let session = Session::new(session().id(), Nanos::secs(10), Time::ZERO, late);
+        assert_eq!(session.may_expire_at(), late + Nanos::millis(2500));
     }
 
     #[test]
     fn too_short_ttl_is_raised_to_the_minimum() {
-        let session = Session::new(session().id(), Span::ZERO, Time::ZERO, Time::ZERO);
+        let session = Session::new(session().id(), Nanos::ZERO, Time::ZERO, Time::ZERO);
         assert!(!session.may_have_expired(Time::ZERO) && session.may_have_expired(Time::ZERO + SESSION_TTL_MIN));
     }
 }

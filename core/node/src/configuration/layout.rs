@@ -8,7 +8,7 @@
 use super::Configuration;
 use crate::{
     ids::{NodeId, NodeSet},
-    time::Span,
+    time::Nanos,
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use core::{cmp::Reverse, fmt};
@@ -52,8 +52,8 @@ pub struct Survival {
 #[derive(Clone, Debug, Default)]
 pub struct Delays {
     /// Between two members. One direction is enough.
-    pub round_trips: BTreeMap<(NodeId, NodeId), Span>,
-    pub syncs: BTreeMap<NodeId, Span>,
+    pub round_trips: BTreeMap<(NodeId, NodeId), Nanos>,
+    pub syncs: BTreeMap<NodeId, Nanos>,
 }
 
 impl Fate {
@@ -87,9 +87,9 @@ impl Survival {
 }
 
 impl Delays {
-    pub fn round_trip(&self, one: NodeId, other: NodeId) -> Option<Span> {
+    pub fn round_trip(&self, one: NodeId, other: NodeId) -> Option<Nanos> {
         let measured = self.round_trips.get(&(one, other)).or_else(|| self.round_trips.get(&(other, one)));
-        if one == other { Some(Span::ZERO) } else { measured.copied() }
+        if one == other { Some(Nanos::ZERO) } else { measured.copied() }
     }
 }
 
@@ -173,7 +173,7 @@ impl Layout {
     /// How long a write takes that arrives at the member `at`: the way to the leader and back, and the quickest phase 2
     /// quorum from there. It makes no difference whether `at` forwards the write, or its client moves to the leader.
     /// `None` if the members with known delays cannot commit.
-    pub fn write_time(&self, delays: &Delays, leader: NodeId, at: NodeId) -> Option<Span> {
+    pub fn write_time(&self, delays: &Delays, leader: NodeId, at: NodeId) -> Option<Nanos> {
         // The leader syncs while its proposal travels.
         let acceptance = |id| Some((delays.round_trip(leader, id)? + *delays.syncs.get(&id)?, id));
         let mut acceptances: Vec<_> = self.members().iter().filter_map(acceptance).collect();
@@ -245,15 +245,15 @@ mod tests {
 
     #[test]
     fn a_write_waits_for_the_quickest_of_all_quorums() {
-        let round_trip = |one: NodeId, other: NodeId| Span::millis(u64::from((one.0 + 2) * (other.0 + 2) % 7 * 10));
+        let round_trip = |one: NodeId, other: NodeId| Nanos::millis(u64::from((one.0 + 2) * (other.0 + 2) % 7 * 10));
         for layout in layouts() {
             let members = layout.members();
             let pairs = || members.iter().flat_map(|one| members.iter().map(move |other| (one, other)));
             let round_trips = pairs().filter(|(one, other)| one < other).map(|it| (it, round_trip(it.0, it.1)));
-            let syncs = members.iter().map(|id| (id, Span::millis(u64::from(id.0) * 6)));
+            let syncs = members.iter().map(|id| (id, Nanos::millis(u64::from(id.0) * 6)));
             let delays = Delays { round_trips: round_trips.collect(), syncs: syncs.collect() };
             for (leader, at) in pairs() {
-                let way = |id| if id == leader { Span::ZERO } else { round_trip(leader, id) };
+                let way = |id| if id == leader { Nanos::ZERO } else { round_trip(leader, id) };
                 let quorums = members.subsets().filter(|set| layout.configuration.quorums().has_phase2_quorum(*set));
                 let quickest = quorums.filter_map(|set| set.iter().map(|id| way(id) + delays.syncs[&id]).max()).min();
                 assert_eq!(layout.write_time(&delays, leader, at), Some(way(at) + quickest.unwrap()));

@@ -14,7 +14,7 @@ use crate::{
     configuration::{address::Addresses, role::Role},
     ids::{ClusterId, DiskNonce, Epoch, NodeId, NodeSet},
     quorum::{QuorumError, QuorumSpec, QuorumSystem},
-    time::Span,
+    time::Nanos,
 };
 use alloc::{
     collections::BTreeMap,
@@ -41,7 +41,7 @@ pub struct ConfigurationDraft {
     /// Leader leases: for a bounded time, the leader answers reads without asking a quorum. This relies on clocks.
     pub lease: Option<Lease>,
     /// A session expires after this much log time without a request.
-    pub session_ttl: Span,
+    pub session_ttl: Nanos,
     /// The store compacts its oldest revisions when its history exceeds this many bytes. Old revisions can be read and
     /// watched until they are compacted.
     pub history_bytes: u64,
@@ -55,7 +55,7 @@ pub struct ConfigurationDraft {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lease {
     /// How long the lease lasts, measured by the clock of the member that grants it.
-    pub duration: Span,
+    pub duration: Nanos,
     /// The largest clock drift of any member: how much faster or slower than real time its clock may run, in parts per
     /// million. The correctness of reads relies on this bound.
     pub clock_error_ppm: u32,
@@ -63,7 +63,7 @@ pub struct Lease {
 
 impl Lease {
     /// The shortest and the longest duration.
-    pub const DURATION_RANGE: (Span, Span) = (Span::millis(1), Span::secs(3600));
+    pub const DURATION_RANGE: (Nanos, Nanos) = (Nanos::millis(1), Nanos::secs(3600));
     /// The largest clock drift that can be configured: 10%.
     pub const CLOCK_ERROR_PPM_MAX: u32 = 100_000;
 
@@ -75,10 +75,10 @@ impl Lease {
     /// How long a leader may rely on the lease by its own clock, counted from when it sent the heartbeat. That period
     /// ends no later than the lease at the granting member, even in the worst case of the configured error: the
     /// leader's clock is slow and the member's is fast.
-    pub fn safe_duration(&self) -> Span {
+    pub fn safe_duration(&self) -> Nanos {
         let (million, error) = (1_000_000, u128::from(self.clock_error_ppm));
         let safe_duration = u128::from(self.duration.0) * (million - error) / (million + error);
-        Span(u64::try_from(safe_duration).expect("no longer than the duration"))
+        Nanos(u64::try_from(safe_duration).expect("no longer than the duration"))
     }
 }
 
@@ -131,7 +131,7 @@ pub enum ConfigurationError {
     Window(u64),
     /// The session lifetime is below [`SESSION_TTL_MIN`].
     #[error("session_ttl {0} is below the shortest, {SESSION_TTL_MIN}")]
-    SessionTtl(Span),
+    SessionTtl(Nanos),
     /// The lease's duration or clock error is out of bounds.
     #[error(
         "lease {0} is not within {min} to {max} and 0 to {ppm}ppm",
@@ -151,7 +151,7 @@ pub enum ConfigurationError {
     OtherApplication,
     /// A change shortens the session lifetime. The value is the current lifetime.
     #[error("session_ttl may only grow, because clients rely on its present value, {0}")]
-    ShorterTtl(Span),
+    ShorterTtl(Nanos),
     /// A change does not list exactly one disk for each member, or lists a disk twice.
     #[error("each member needs a disk of its own")]
     Disks,
@@ -161,7 +161,7 @@ pub enum ConfigurationError {
 }
 
 /// The shortest session lifetime. With a shorter one, a session would expire between two keep-alives.
-pub const SESSION_TTL_MIN: Span = Span::millis(100);
+pub const SESSION_TTL_MIN: Nanos = Nanos::millis(100);
 
 /// The default of [`ConfigurationDraft::history_bytes`]. Effectively unlimited: servers compact by age and memory use
 /// instead.
@@ -179,7 +179,7 @@ impl Default for ConfigurationDraft {
             quorum: QuorumSpec::Majority,
             window: 64,
             lease: None,
-            session_ttl: Span::secs(60),
+            session_ttl: Nanos::secs(60),
             history_bytes: DEFAULT_HISTORY_BYTES,
             application: "kv-store".to_string(),
         }
@@ -314,7 +314,7 @@ impl Configuration {
     }
 
     /// How much log time may pass without a request before a session expires.
-    pub fn session_ttl(&self) -> Span {
+    pub fn session_ttl(&self) -> Nanos {
         self.draft.session_ttl
     }
 
@@ -415,7 +415,7 @@ mod tests {
             "every member is a reader",
         );
         assert_invalid(|draft| draft.window = 0, "window 0");
-        assert_invalid(|draft| draft.session_ttl = Span::ZERO, "session_ttl 0s");
+        assert_invalid(|draft| draft.session_ttl = Nanos::ZERO, "session_ttl 0s");
         let lease = |text: &str| text.parse().ok();
         assert_invalid(|draft| draft.lease = lease("999us/0ppm"), "lease 999us/0ppm is not within 1ms to 3600s");
         assert_invalid(|draft| draft.lease = lease("1s/100001ppm"), "0 to 100000ppm");
@@ -430,14 +430,14 @@ mod tests {
             let error = i128::from(lease.clock_error_ppm);
             let million = 1_000_000;
             // The real time that passes while a clock with the drift `error` advances by `span`.
-            let real_time = |span: Span, error: i128| i128::from(span.0) * million * million / (million + error);
+            let real_time = |span: Nanos, error: i128| i128::from(span.0) * million * million / (million + error);
             for (leader, member) in [(-error, error), (error, -error), (0, error), (-error, 0), (-error, -error)] {
                 assert!(
                     real_time(lease.safe_duration(), leader) <= real_time(lease.duration, member),
                     "{text}: {leader} {member}"
                 );
             }
-            let longer = Span(lease.safe_duration().0 + 2);
+            let longer = Nanos(lease.safe_duration().0 + 2);
             assert!(real_time(longer, -error) > real_time(lease.duration, error), "{text}: safe_duration is too short");
         }
         for text in ["300ms", "300ms/500", "300/5ppm", "/5ppm", "1s/-1ppm", "off"] {

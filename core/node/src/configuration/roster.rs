@@ -13,7 +13,7 @@ use crate::{
     },
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
-    time::Span,
+    time::Nanos,
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ pub struct RosterDisk {
     pub nonce: DiskNonce,
     pub addresses: Addresses,
     /// The time since the last message from this disk. `None` if none has arrived since the node started.
-    pub silent: Option<Span>,
+    pub silent: Option<Nanos>,
     /// The commit index that a learner has reported. Voters report none.
     pub commit_index: Option<Index>,
 }
@@ -85,7 +85,7 @@ pub enum Setting {
     Lease(Option<Lease>),
     /// The session lifetime may only grow, because clients keep their sessions alive according to the value that they
     /// got at registration.
-    SessionTtl(Span),
+    SessionTtl(Nanos),
     HistoryBytes(u64),
 }
 
@@ -448,6 +448,6 @@ mod tests {
         assert!(error("majority", Edit { moves, ..Edit::default() }).contains("n0 and n2 would both have"));
         assert!(error("grid:1x3", Edit { add: only(4), ..Edit::default() }).contains("add --quorum"));
         assert!(error("fixed:3", Edit { remove: only(2), ..Edit::default() }).contains("impossible"));
-        assert!(error("majority", edit_with(Setting::SessionTtl(Span::secs(1)))).contains("may only grow"));
+        assert!(error("majority", edit_with(Setting::SessionTtl(Nanos::secs(1)))).contains("may only grow"));
     }
 }

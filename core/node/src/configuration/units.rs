@@ -1,10 +1,10 @@
 //! Durations and sizes in human-readable form: in options, environment variables, `ios.toml` and text commands.
 //!
 //! The parser is in the core because the store's text commands need it too. It uses no library because the core has no
-//! floats. Scenario files do not use this parser. They keep the stricter text form of [`Span`], which has one spelling
+//! floats. Scenario files do not use this parser. They keep the stricter text form of [`Nanos`], which has one spelling
 //! for each unit.
 
-use crate::time::Span;
+use crate::time::Nanos;
 
 /// The names of a unit, and its size in nanoseconds or bytes.
 type Unit = (&'static [&'static str], u64);
@@ -49,10 +49,10 @@ pub enum UnitError {
 }
 
 /// Parses a duration, such as `90s`, `1.5h` or `1h30m`. Larger units come first. Only `0` may omit the unit.
-pub fn duration(text: &str) -> Result<Span, UnitError> {
+pub fn duration(text: &str) -> Result<Nanos, UnitError> {
     let mut rest = text.trim();
     if rest == "0" {
-        return Ok(Span::ZERO);
+        return Ok(Nanos::ZERO);
     }
     let (mut units, mut sum) = (TIME_UNITS.iter(), 0_u64);
     loop {
@@ -62,7 +62,7 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
         sum = number.times(*unit).and_then(|part| sum.checked_add(part)).ok_or(UnitError::TooLarge)?;
         rest = after.trim_start();
         if rest.is_empty() {
-            return Ok(Span(sum));
+            return Ok(Nanos(sum));
         }
     }
 }
@@ -70,9 +70,9 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
 /// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. Commands are
 /// parsed with this function. Settings are not: they require a unit, because in etcd's settings a number without a unit
 /// means milliseconds.
-pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
+pub fn duration_or_seconds(text: &str) -> Result<Nanos, UnitError> {
     match Decimal::parse_prefix(text.trim()) {
-        Some((number, "")) => number.times(SECOND).map(Span).ok_or(UnitError::TooLarge),
+        Some((number, "")) => number.times(SECOND).map(Nanos).ok_or(UnitError::TooLarge),
         _ => duration(text),
     }
 }
@@ -127,18 +127,18 @@ mod tests {
     #[test]
     fn durations_have_units_from_nanoseconds_to_weeks() {
         for (text, span) in [
-            ("0", Span::ZERO),
-            ("500ms", Span::millis(500)),
-            ("90s", Span::secs(90)),
-            ("5m", Span::secs(300)),
-            ("5 min", Span::secs(300)),
-            ("1h30m", Span::secs(5400)),
-            ("1h 0m 1s", Span::secs(3601)),
-            ("1d", Span::secs(86_400)),
-            ("2w", Span::secs(1_209_600)),
-            ("98.9ms", Span::micros(98_900)),
-            ("0.1ns", Span::nanos(1)),
-            ("18446744073709551615ns", Span(u64::MAX)),
+            ("0", Nanos::ZERO),
+            ("500ms", Nanos::millis(500)),
+            ("90s", Nanos::secs(90)),
+            ("5m", Nanos::secs(300)),
+            ("5 min", Nanos::secs(300)),
+            ("1h30m", Nanos::secs(5400)),
+            ("1h 0m 1s", Nanos::secs(3601)),
+            ("1d", Nanos::secs(86_400)),
+            ("2w", Nanos::secs(1_209_600)),
+            ("98.9ms", Nanos::micros(98_900)),
+            ("0.1ns", Nanos::nanos(1)),
+            ("18446744073709551615ns", Nanos(u64::MAX)),
         ] {
             assert_eq!((duration(text), duration_or_seconds(text)), (Ok(span), Ok(span)), "{text}");
             assert_eq!(duration(&span.to_string()), Ok(span));
@@ -153,8 +153,8 @@ mod tests {
 
     #[test]
     fn a_number_without_a_unit_means_seconds_only_in_commands() {
-        assert_eq!((duration_or_seconds("60"), duration("60")), (Ok(Span::secs(60)), Err(UnitError::NotDuration)));
-        assert_eq!(duration_or_seconds("0.25"), Ok(Span::millis(250)));
+        assert_eq!((duration_or_seconds("60"), duration("60")), (Ok(Nanos::secs(60)), Err(UnitError::NotDuration)));
+        assert_eq!(duration_or_seconds("0.25"), Ok(Nanos::millis(250)));
     }
 
     #[test]
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_fraction_has_at_most_eighteen_digits() {
-        assert_eq!(duration("0.500000000000000000s"), Ok(Span::millis(500)));
+        assert_eq!(duration("0.500000000000000000s"), Ok(Nanos::millis(500)));
         assert_eq!(duration("0.5000000000000000000s"), Err(UnitError::NotDuration));
     }
 }

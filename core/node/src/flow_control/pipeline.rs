@@ -4,7 +4,7 @@
 //! wait behind those pieces, so a thin link or a slow disk needs a shallow one. The depth is therefore what moves in
 //! twice the time of a single piece. It at most doubles with each sample.
 
-use crate::time::Span;
+use crate::time::Nanos;
 
 /// The largest depth. An answer to `Fetch` of this size still fits into a frame.
 pub(crate) const PIECES_MAX: usize = 128;
@@ -13,7 +13,7 @@ pub(crate) const PIECES_MAX: usize = 128;
 pub(crate) struct Pipeline {
     pieces: usize,
     /// The shortest delay since a piece last moved alone.
-    base_delay: Option<Span>,
+    base_delay: Option<Nanos>,
 }
 
 impl Default for Pipeline {
@@ -27,19 +27,19 @@ impl Pipeline {
         self.pieces
     }
 
-    pub fn base_delay(&self) -> Option<Span> {
+    pub fn base_delay(&self) -> Option<Nanos> {
         self.base_delay
     }
 
     /// Records that `pieces` have moved within `delay`. The next pieces may take `slack` longer than the rule says.
-    pub fn observe(&mut self, pieces: usize, delay: Span, slack: Span) {
-        let delay = delay.max(Span::nanos(1));
+    pub fn observe(&mut self, pieces: usize, delay: Nanos, slack: Nanos) {
+        let delay = delay.max(Nanos::nanos(1));
         let base_delay = self.base_delay.filter(|_| pieces > 1).map_or(delay, |base| base.min(delay));
         (self.pieces, self.base_delay) = (next_depth(pieces, delay, base_delay, slack), Some(base_delay));
     }
 }
 
-pub(crate) fn next_depth(pieces: usize, delay: Span, base_delay: Span, slack: Span) -> usize {
+pub(crate) fn next_depth(pieces: usize, delay: Nanos, base_delay: Nanos, slack: Nanos) -> usize {
     let fitting = (base_delay.times(2) + slack).times(pieces as u64).0 / delay.0.max(1);
     (fitting.min(2 * pieces as u64) as usize).clamp(1, PIECES_MAX)
 }
@@ -54,7 +54,7 @@ mod tests {
         let mut settle = |latency: u64, per_piece: u64| {
             for _ in 0..20 {
                 let pieces = pipeline.pieces();
-                pipeline.observe(pieces, Span::millis(latency + per_piece * pieces as u64), Span::ZERO);
+                pipeline.observe(pieces, Nanos::millis(latency + per_piece * pieces as u64), Nanos::ZERO);
             }
             pipeline.pieces()
         };

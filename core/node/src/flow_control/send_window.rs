@@ -21,7 +21,7 @@
 
 use crate::{
     audit::{self, AuditResult},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::VecDeque;
 
@@ -44,7 +44,7 @@ const SHORT_DELAY_DIVISOR: u64 = 32;
 /// A send window is not shortened below this many bytes. The jitter of a disk may exceed the delay that a short send
 /// window permits, and would otherwise shrink the send window to nothing.
 const SHORT_WINDOW_MIN: u64 = 64 << 10;
-const NANOS_PER_SECOND: u64 = Span::secs(1).0;
+const NANOS_PER_SECOND: u64 = Nanos::secs(1).0;
 
 /// What the flights of a send window pass through.
 #[derive(Clone, Copy, Debug)]
@@ -63,8 +63,8 @@ pub(crate) enum Path {
 pub(crate) struct SendWindow {
     path: Path,
     /// The target queueing delay.
-    target: Span,
-    election_timeout: Span,
+    target: Nanos,
+    election_timeout: Nanos,
     /// The largest send window in bytes.
     limit_max: u64,
     /// The current send window in bytes.
@@ -81,14 +81,14 @@ pub(crate) struct SendWindow {
     /// the two clocks.
     transit_min: i64,
     /// The shortest round trip since then.
-    delay_min: Span,
+    delay_min: Nanos,
     measured_at: Time,
     /// The base delay of the last acknowledged flight.
-    base: Span,
+    base: Nanos,
     /// Whether that flight has queued for more than two thirds of the permitted time.
     has_queue: bool,
     /// Its delay, if that exceeds a period and the next drain has yet to show whether a queue is the cause. Else zero.
-    unexplained_delay: Span,
+    unexplained_delay: Nanos,
     /// The send window is short until this time.
     short_until: Time,
     flights: VecDeque<Flight>,
@@ -105,7 +105,7 @@ struct Flight {
 }
 
 impl SendWindow {
-    pub fn new(path: Path, target: Span, election_timeout: Span, limit_max: u64) -> Self {
+    pub fn new(path: Path, target: Nanos, election_timeout: Nanos, limit_max: u64) -> Self {
         let initial = match path {
             Path::Link => scale(SLOW_LINK_RATE, election_timeout.times(2).0, NANOS_PER_SECOND)
                 .clamp(SEND_WINDOW_MIN, INITIAL_WINDOW),
@@ -113,29 +113,29 @@ impl SendWindow {
         };
         Self {
             path,
-            target: target.max(Span::nanos(1)),
+            target: target.max(Nanos::nanos(1)),
             election_timeout,
             limit_max,
             limit: initial,
             capacity: initial,
             bottleneck_rate: None,
             transit_min: i64::MAX,
-            delay_min: Span(u64::MAX),
+            delay_min: Nanos(u64::MAX),
             measured_at: Time::ZERO,
-            base: Span::ZERO,
+            base: Nanos::ZERO,
             has_queue: false,
-            unexplained_delay: Span::ZERO,
+            unexplained_delay: Nanos::ZERO,
             short_until: Time::ZERO,
             flights: VecDeque::new(),
             in_flight: 0,
         }
     }
 
-    pub fn target(&self) -> Span {
+    pub fn target(&self) -> Nanos {
         self.target
     }
 
-    pub fn base(&self) -> Span {
+    pub fn base(&self) -> Nanos {
         self.base
     }
 
@@ -149,15 +149,15 @@ impl SendWindow {
     }
 
     /// How long that flight has been under way.
-    pub fn oldest_age(&self, now: Time) -> Span {
-        self.flights.front().map_or(Span::ZERO, |flight| now.since(flight.at))
+    pub fn oldest_age(&self, now: Time) -> Nanos {
+        self.flights.front().map_or(Nanos::ZERO, |flight| now.since(flight.at))
     }
 
     /// The time that the path takes without a queue. If it has just become slow, only the latest flights show that.
-    pub fn latency(&self, now: Time) -> Span {
+    pub fn latency(&self, now: Time) -> Nanos {
         // Behind a known bottleneck, an old flight means a queue.
         let newest = self.flights.back().filter(|_| self.bottleneck_rate.is_none());
-        let newest_age = newest.map_or(Span::ZERO, |flight| now.since(flight.at));
+        let newest_age = newest.map_or(Nanos::ZERO, |flight| now.since(flight.at));
         self.base.max(newest_age).max(self.unexplained_delay)
     }
 
@@ -181,8 +181,8 @@ impl SendWindow {
     }
 
     /// The time that the bottleneck needs for `bytes`; `None` until the sender first saturates the bottleneck.
-    pub fn time_for(&self, bytes: u64) -> Option<Span> {
-        self.bottleneck_rate.map(|rate| Span(scale(bytes, NANOS_PER_SECOND, rate)))
+    pub fn time_for(&self, bytes: u64) -> Option<Nanos> {
+        self.bottleneck_rate.map(|rate| Nanos(scale(bytes, NANOS_PER_SECOND, rate)))
     }
 
     /// Keeps the send window short for one period.
@@ -211,8 +211,8 @@ impl SendWindow {
             (self.transit_min, self.delay_min) = (self.transit_min.min(transit), self.delay_min.min(delay));
             // Acknowledgements leave a queue in bursts. Without a bound, each burst would cause a larger one.
             let base_max = self.delay_min.times(2) + self.target;
-            self.base = Span(delay.0.saturating_sub(transit.abs_diff(self.transit_min))).min(base_max);
-            self.resize(now, flight.bytes_ahead + flight.bytes, delay.max(Span::nanos(1)));
+            self.base = Nanos(delay.0.saturating_sub(transit.abs_diff(self.transit_min))).min(base_max);
+            self.resize(now, flight.bytes_ahead + flight.bytes, delay.max(Nanos::nanos(1)));
         }
     }
 
@@ -225,7 +225,7 @@ impl SendWindow {
         self.has_queue && self.is_base_outdated(now)
     }
 
-    fn period(&self) -> Span {
+    fn period(&self) -> Nanos {
         self.election_timeout.times(PERIOD_TIMEOUTS)
     }
 
@@ -234,19 +234,19 @@ impl SendWindow {
     }
 
     /// Records that `total` bytes were in flight, and that the last of them was acknowledged after `delay`.
-    fn resize(&mut self, now: Time, total: u64, delay: Span) {
+    fn resize(&mut self, now: Time, total: u64, delay: Nanos) {
         let (slack, floor) = match self.path {
-            Path::Link => (Span(self.base.0 / 2), 0),
+            Path::Link => (Nanos(self.base.0 / 2), 0),
             Path::Commit => (
-                self.base + Span(self.base.0.saturating_sub(2 * self.target.0)),
+                self.base + Nanos(self.base.0.saturating_sub(2 * self.target.0)),
                 scale(SEND_WINDOW_MIN, self.base.0, self.target.0),
             ),
         };
-        let bytes_in = |permitted: Span| scale(total, permitted.0, delay.0).saturating_add(SEND_WINDOW_MIN);
+        let bytes_in = |permitted: Nanos| scale(total, permitted.0, delay.0).saturating_add(SEND_WINDOW_MIN);
         let mut permitted = self.base + slack + self.target;
         let mut capacity = bytes_in(permitted);
         if now < self.short_until {
-            permitted = self.base + slack + Span(self.target.0 / SHORT_DELAY_DIVISOR);
+            permitted = self.base + slack + Nanos(self.target.0 / SHORT_DELAY_DIVISOR);
             capacity = capacity.min(bytes_in(permitted).max(SHORT_WINDOW_MIN));
         }
         // A sender that uses little of the window learns nothing about the bottleneck, unless its flight is late.
@@ -257,10 +257,10 @@ impl SendWindow {
         self.capacity = capacity.max(floor).min(self.limit_max);
         self.limit = self.limit.max(2 * total).max(floor).min(self.capacity);
         self.has_queue = delay.times(3) > self.base + permitted.times(2);
-        self.unexplained_delay = if delay > self.period() && self.is_draining(now) { delay } else { Span::ZERO };
+        self.unexplained_delay = if delay > self.period() && self.is_draining(now) { delay } else { Nanos::ZERO };
         // A large flight may fill the bottleneck alone. But if it takes very long, the path may be merely slow.
         let is_saturated = loads_bottleneck
-            && self.unexplained_delay == Span::ZERO
+            && self.unexplained_delay == Nanos::ZERO
             && (self.has_queue || (self.target..self.election_timeout.times(2)).contains(&delay));
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         self.bottleneck_rate = match self.bottleneck_rate {
@@ -283,7 +283,7 @@ fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
 mod tests {
     use super::*;
 
-    const TARGET: Span = Span::millis(25);
+    const TARGET: Nanos = Nanos::millis(25);
 
     /// A sender that always has data, and a bottleneck with a queue.
     struct Sender {
@@ -299,19 +299,19 @@ mod tests {
 
     impl Sender {
         fn new() -> Self {
-            let window = SendWindow::new(Path::Commit, TARGET, Span::millis(500), 4 << 20);
+            let window = SendWindow::new(Path::Commit, TARGET, Nanos::millis(500), 4 << 20);
             Self { window, now: Time::ZERO, idle_at: Time::ZERO, flights: VecDeque::new(), sent: 0 }
         }
 
         /// Runs for four seconds. Returns the bottleneck's utilization in percent, and the longest delay.
-        fn run(&mut self, rate: u64, base: Span) -> (u64, Span) {
+        fn run(&mut self, rate: u64, base: Nanos) -> (u64, Nanos) {
             const BYTES: u64 = 2 << 10;
-            let (end, mut moved, mut longest) = (self.now + Span::secs(4), 0, Span::ZERO);
+            let (end, mut moved, mut longest) = (self.now + Nanos::secs(4), 0, Nanos::ZERO);
             while self.now < end {
                 while self.window.in_flight() + BYTES <= self.window.limit(self.now) {
                     self.sent += 1;
                     self.window.send(self.now, self.sent, BYTES);
-                    self.idle_at = self.idle_at.max(self.now) + Span(BYTES * NANOS_PER_SECOND / rate);
+                    self.idle_at = self.idle_at.max(self.now) + Nanos(BYTES * NANOS_PER_SECOND / rate);
                     self.flights.push_back((self.now, self.idle_at + base));
                 }
                 let (sent_at, acknowledged_at) = self.flights.pop_front().unwrap();
@@ -327,7 +327,7 @@ mod tests {
     fn the_bottleneck_stays_busy_and_its_queue_short_when_rate_and_delay_change() {
         let mut sender = Sender::new();
         for (rate, base) in [(2_500_000, 1), (100_000_000, 1), (200_000, 1), (10_000_000, 100), (2_500_000, 10)] {
-            let base = Span::millis(base);
+            let base = Nanos::millis(base);
             // The old send window drains first, at the new rate.
             sender.run(rate, base);
             let drained_at = sender.idle_at;
@@ -338,14 +338,14 @@ mod tests {
             assert!(used >= 85, "{used} % of {rate} bytes per second");
             assert!(longest <= base.times(3) + TARGET.times(4), "{longest} at {rate} bytes per second");
             let estimate = sender.window.time_for(rate).unwrap();
-            assert!((Span::millis(800)..Span::millis(1250)).contains(&estimate), "{estimate} at {rate}");
+            assert!((Nanos::millis(800)..Nanos::millis(1250)).contains(&estimate), "{estimate} at {rate}");
         }
     }
 
     #[test]
     fn a_short_send_window_keeps_the_bottleneck_busy_with_a_fraction_of_the_delay() {
-        let (mut sender, rate, base) = (Sender::new(), 50_000_000, Span::millis(2));
-        sender.window.shorten(Time::ZERO + Span::secs(3));
+        let (mut sender, rate, base) = (Sender::new(), 50_000_000, Nanos::millis(2));
+        sender.window.shorten(Time::ZERO + Nanos::secs(3));
         let (used, longest) = sender.run(rate, base);
         assert!(used >= 95 && longest.times(3) < TARGET, "{used} % with {longest}");
         assert!(sender.run(rate, base).1 > TARGET, "the send window grows again");
@@ -356,7 +356,7 @@ mod tests {
         let Sender { mut window, mut now, .. } = Sender::new();
         for (number, (bytes, millis)) in (1..).zip(flights) {
             window.send(now, number, *bytes);
-            now = now + Span::millis(*millis);
+            now = now + Nanos::millis(*millis);
             window.acknowledge(now, number, now);
         }
         window
@@ -366,36 +366,36 @@ mod tests {
     fn small_slow_flight_shrinks_the_send_window_but_keeps_the_bottleneck_rate() {
         let window = after_flights(&[(100, 1), (INITIAL_WINDOW, 50), (100, 200)]);
         assert!(window.capacity() < 2 * SEND_WINDOW_MIN);
-        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(50)));
+        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Nanos::millis(50)));
     }
 
     #[test]
     fn one_fast_flight_raises_the_bottleneck_rate_by_a_quarter() {
         let window = after_flights(&[(100, 1), (INITIAL_WINDOW, 50), (INITIAL_WINDOW, 5)]);
-        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(40)));
+        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Nanos::millis(40)));
     }
 
     #[test]
     fn a_slow_commit_widens_the_send_window_at_once() {
         let mut window = after_flights(&[(100, 1), (100, 5000)]);
-        let now = Time::ZERO + Span::millis(5001);
+        let now = Time::ZERO + Nanos::millis(5001);
         assert_eq!((window.limit(now), window.time_for(1)), (200 * SEND_WINDOW_MIN, None));
         window.send(now, 3, 100);
-        assert_eq!([1, 7].map(|secs| window.latency(now + Span::secs(secs))), [5, 7].map(Span::secs));
+        assert_eq!([1, 7].map(|secs| window.latency(now + Nanos::secs(secs))), [5, 7].map(Nanos::secs));
     }
 
     #[test]
     fn flights_that_meet_a_suddenly_slow_path_show_no_bottleneck() {
-        let (mut window, sent) = (after_flights(&[(100, 1)]), Time::ZERO + Span::secs(1));
+        let (mut window, sent) = (after_flights(&[(100, 1)]), Time::ZERO + Nanos::secs(1));
         (2..=5).for_each(|number| window.send(sent, number, INITIAL_WINDOW / 4));
-        let now = sent + Span::secs(5);
+        let now = sent + Nanos::secs(5);
         window.acknowledge(now, 5, now);
-        assert_eq!((window.latency(now), window.time_for(1)), (Span::secs(5), None));
+        assert_eq!((window.latency(now), window.time_for(1)), (Nanos::secs(5), None));
     }
 
     #[test]
     fn application_limited_sender_keeps_its_send_window() {
         let window = after_flights(&[(INITIAL_WINDOW, 1), (100, 1)]);
-        assert_eq!((window.limit(Time::ZERO + Span::secs(60)), window.time_for(1)), (2 * INITIAL_WINDOW, None));
+        assert_eq!((window.limit(Time::ZERO + Nanos::secs(60)), window.time_for(1)), (2 * INITIAL_WINDOW, None));
     }
 }

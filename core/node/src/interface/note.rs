@@ -7,7 +7,7 @@ use crate::{
     ids::{ClusterId, ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, Sequence, SessionId, View},
     limits::Limit,
     message::{Admin, LinkRefusal},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -224,11 +224,11 @@ pub enum Note {
         /// The caller and the payload of the first request. A request that only manages a session has no payload.
         first: Box<(Caller, Vec<u8>)>,
         /// Time until the batch was proposed, or the heartbeat for the reads started.
-        queue: Span,
+        queue: Nanos,
         /// Time from then until the batch was durable on this disk. Zero for reads.
-        sync: Span,
+        sync: Nanos,
         /// Time from then until the batch was committed and executed, or the reads were confirmed.
-        consensus: Span,
+        consensus: Nanos,
     },
     /// A command was refused because of overload: its expected wait in the queue was too long, or it timed out in the
     /// queue.

@@ -131,7 +131,7 @@ use crate::{
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, Note, Output, ReadDisk},
     message::{BootstrapInfo, Unknown, lineage::Lineage},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
 use fold::Fold;
@@ -144,11 +144,11 @@ use snapshot::Snapshots;
 use writer::{Creation, Cursor, Round, WriterStage};
 
 /// The interval between attempts to create a file on a full disk.
-pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
+pub const DISK_FULL_RETRY_INTERVAL: Nanos = Nanos::millis(500);
 
 /// A disk that needs longer than this to write one KiB counts as stalled rather than slow. The limit corresponds to a
 /// rate of 50 KiB per second.
-const TIME_PER_KIB: Span = Span::millis(20);
+const TIME_PER_KIB: Nanos = Nanos::millis(20);
 
 /// Version of every file format in this module.
 const FORMAT_VERSION: u32 = 14;
@@ -370,11 +370,11 @@ pub struct Journal {
     /// Whether the driver has reported that nothing can be written.
     is_disk_blocked: bool,
     /// How long the last write to the log or to the identity took.
-    last_sync: Span,
+    last_sync: Nanos,
     /// The same for the identity alone. That write is small, so it shows the latency, not the throughput.
-    last_identity_sync: Span,
+    last_identity_sync: Nanos,
     /// The least time that a write of records or blocks has needed for each KiB. At most [`TIME_PER_KIB`].
-    best_time_per_kib: Span,
+    best_time_per_kib: Nanos,
 
     /// Records that wait for a round. Callers limit their total size by checking [`Journal::backlog`].
     staged: Vec<Record>,
@@ -471,8 +471,8 @@ impl Journal {
             next_segment: None,
             disk_full: None,
             is_disk_blocked: false,
-            last_sync: Span::ZERO,
-            last_identity_sync: Span::ZERO,
+            last_sync: Nanos::ZERO,
+            last_identity_sync: Nanos::ZERO,
             best_time_per_kib: TIME_PER_KIB,
             staged: Vec::new(),
             staged_bytes: 0,
@@ -740,7 +740,7 @@ impl Journal {
 
     fn seal_due(&self) -> Option<Time> {
         // On a slow disk, a batch that just misses this wait would lose a whole sync to the seal.
-        let idle = self.options.seal_idle.max(Span(self.last_sync.0 / 16));
+        let idle = self.options.seal_idle.max(Nanos(self.last_sync.0 / 16));
         self.deferred_since.filter(|_| self.has_deferred_writes()).map(|since| since + idle)
     }
 
@@ -779,16 +779,16 @@ impl Journal {
 
     /// The duration of the last sync, or of the one in progress if that is longer. `None` if the disk takes no writes,
     /// or has not answered for more than `limit`. Such an outage says nothing about the syncs after it.
-    pub fn sync_time(&self, now: Time, limit: Span) -> Option<Span> {
+    pub fn sync_time(&self, now: Time, limit: Nanos) -> Option<Nanos> {
         let lacks_space = self.disk_full.is_some() && matches!(self.stage, WriterStage::Rolling { .. });
         let waited = now.since(self.waiting_since().unwrap_or(now));
-        let last = if self.last_sync <= limit { self.last_sync } else { Span::ZERO };
+        let last = if self.last_sync <= limit { self.last_sync } else { Nanos::ZERO };
         (!self.is_blocked() && !lacks_space && waited <= limit).then(|| waited.max(last))
     }
 
     /// The time that a slow but working disk may need to write both the current group commit and the snapshot's
     /// blocks that may be queued ahead of the group commit.
-    pub fn transfer_time(&self) -> Span {
+    pub fn transfer_time(&self) -> Nanos {
         let blocks =
             self.snapshots.draft.as_ref().map_or(0, |it| it.blocks_in_write().max(1) * it.meta().block as usize);
         TIME_PER_KIB.times((self.round_bytes() + blocks) as u64 >> 10)
@@ -796,14 +796,14 @@ impl Journal {
 
     /// If the current group commit began behind blocks of a snapshot: the time that this disk needs for both at its
     /// best rate. Zero otherwise.
-    pub fn time_behind_snapshot(&self) -> Span {
+    pub fn time_behind_snapshot(&self) -> Nanos {
         let round = self.round.as_ref().filter(|round| round.snapshot_bytes_ahead > 0);
         self.best_time_per_kib.times(round.map_or(0, |round| round.snapshot_bytes_ahead + round.bytes as u64) >> 10)
     }
 
-    fn measure_write(&mut self, bytes: u64, time: Span) {
+    fn measure_write(&mut self, bytes: u64, time: Nanos) {
         if let Some(time_per_kib) = time.0.saturating_mul(1 << 10).checked_div(bytes) {
-            self.best_time_per_kib = self.best_time_per_kib.min(Span(time_per_kib));
+            self.best_time_per_kib = self.best_time_per_kib.min(Nanos(time_per_kib));
         }
     }
 

@@ -3,7 +3,7 @@
 //! Each segment file has an *id table* with one *id slot* per record. The slot is a second copy of the record's header,
 //! and identifies the record if the record is corrupted. To *seal* a record means to make its id slot durable.
 
-use crate::time::Span;
+use crate::time::Nanos;
 use serde::{Deserialize, Serialize};
 
 /// Layout and timing of the journal.
@@ -19,7 +19,7 @@ pub struct JournalOptions {
     pub seal: Seal,
     /// How long the journal must be idle before it writes pending id slots in a separate write. While group commits
     /// continue, the slots wait four times as long, and are then written with the next group commit.
-    pub seal_idle: Span,
+    pub seal_idle: Nanos,
 }
 
 /// When a record counts as durable.
@@ -37,7 +37,7 @@ impl JournalOptions {
     /// How long id slots wait while group commits continue. They wait longer than on an idle journal, for two reasons.
     /// A later group commit already proves that the earlier ones were durable. And writing at two offsets slows a disk
     /// down.
-    pub(crate) fn seal_delay_under_load(&self) -> Span {
+    pub(crate) fn seal_delay_under_load(&self) -> Nanos {
         self.seal_idle.times(4)
     }
 }
@@ -49,7 +49,7 @@ impl Default for JournalOptions {
             segment_records: 32 * 1024,
             log_bytes: None,
             seal: Seal::Lazy,
-            seal_idle: Span::millis(50),
+            seal_idle: Nanos::millis(50),
         }
     }
 }

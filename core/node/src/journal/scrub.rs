@@ -29,7 +29,7 @@ use super::{
 use crate::{
     ids::{Index, OpId},
     interface::{DiskAction, DiskResult, FileId, Note, Output, ReadDisk},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
@@ -42,7 +42,7 @@ const SLOTS_PER_READ: u32 = 1024;
 const NEXT_SLOTS: u32 = 32;
 const ATTEMPTS: u8 = 3;
 /// After a snapshot could not be read back, the next one waits at least this long.
-const SNAPSHOT_RETRY_INTERVAL: Span = Span::secs(1);
+const SNAPSHOT_RETRY_INTERVAL: Nanos = Nanos::secs(1);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Scrub {

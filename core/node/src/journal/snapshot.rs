@@ -40,7 +40,7 @@ use crate::{
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     limits::Limit,
     message::{SNAPSHOT_BLOCK_MAX, SnapshotMeta},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -361,7 +361,7 @@ impl Journal {
     }
 
     /// Whether the next write has room for another block, and a single block takes longer than `quick`.
-    pub fn should_gather_blocks(&self, quick: Span) -> bool {
+    pub fn should_gather_blocks(&self, quick: Nanos) -> bool {
         // If blocks are slow only because they wait behind the log, larger writes would take its throughput away.
         let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync <= quick;
         let draft = self.snapshots.draft.as_ref().filter(|_| !is_disk_saturated);
@@ -431,7 +431,7 @@ impl Journal {
             && let Some((blocks, since)) = draft.writing.take()
         {
             let extent = extent_of_all(&draft.meta, &blocks);
-            draft.pipeline.observe(blocks.count(), now.since(since), Span::ZERO);
+            draft.pipeline.observe(blocks.count(), now.since(since), Nanos::ZERO);
             self.measure_write(extent.end - extent.start, now.since(since));
         }
         let meta_change = self.snapshots.draft.as_ref().and_then(|draft| draft.meta_change);

@@ -13,13 +13,13 @@ use crate::{
     message::{Ancestry, Hello, Introduction, MemberState, Quarantine, Relation, Report, Role},
     node::Node,
     service::Service,
-    time::{Span, unix_time::UnixTime},
+    time::{Nanos, unix_time::UnixTime},
 };
 use alloc::{boxed::Box, vec::Vec};
 
 const FOREIGNERS_MAX: usize = 8;
 /// A foreign member is reported for this long after its last connection.
-const FOREIGNER_MEMORY: Span = Span::secs(60);
+const FOREIGNER_MEMORY: Nanos = Nanos::secs(60);
 
 /// What becomes of a `Hello` on an accepted connection that is no link.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,13 +5,13 @@ use crate::{
     ids::{ClusterId, NodeId},
     journal::Identity,
     message::{Ancestry, Introduction, Quarantine},
-    time::{Span, unix_time::UnixTime},
+    time::{Nanos, unix_time::UnixTime},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// For how long after its bootstrap a founder gives way to an older cluster.
-const PROBATION: Span = Span::secs(24 * 3600);
+const PROBATION: Nanos = Nanos::secs(24 * 3600);
 
 /// A driver keeps two copies, and replaces each atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

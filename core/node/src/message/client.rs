@@ -8,7 +8,7 @@ use crate::{
     },
     configuration::{Change, Configuration, roster::Roster},
     ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
-    time::Span,
+    time::Nanos,
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String};
 use bytes::Bytes;
@@ -77,7 +77,7 @@ pub enum Body<P = Bytes> {
         /// The client has received, or no longer needs, all replies up to this sequence number.
         acked: Sequence,
         /// The client's remaining timeout. A node refuses a write that it cannot execute in that time.
-        timeout: Span,
+        timeout: Nanos,
         payload: P,
     },
     Read {
@@ -253,7 +253,7 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         session: SessionId,
         /// The session expires after this much time without a request.
-        ttl: Span,
+        ttl: Nanos,
     },
     /// A write was executed, by this attempt or an earlier one.
     Written {
@@ -398,7 +398,7 @@ impl<P> ClientResponse<P> {
 pub struct SessionOffer {
     pub session: SessionId,
     /// Once open, the session lasts at least this long without a request.
-    pub ttl: Span,
+    pub ttl: Nanos,
 }
 
 /// A snapshot that a client can copy.
@@ -446,7 +446,7 @@ pub enum Refusal {
     /// Not queued: too many requests are waiting.
     Overloaded {
         /// A retry sooner than this would probably be refused too. Zero if the node has no estimate.
-        retry_after: Span,
+        retry_after: Nanos,
     },
     /// Not queued: the service rejects the request. The text says why.
     Invalid(String),
@@ -487,7 +487,7 @@ pub enum Refusal {
     /// This attempt was not executed, because its caller is not authorized.
     Denied(Denial),
     /// Not queued: the user has sent more than `limit` requests a second to this member.
-    RateLimited { limit: u32, retry_after: Span },
+    RateLimited { limit: u32, retry_after: Nanos },
     /// The user has `limit` watches at this member already.
     TooManyWatches { limit: u32 },
     /// Not queued: the member's data directory is empty, so it has no node yet. Only a driver sends this.
@@ -496,10 +496,10 @@ pub enum Refusal {
 
 impl Refusal {
     /// A refusal because a fixed limit was reached. The node has no estimate of when to retry.
-    pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Span::ZERO };
+    pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Nanos::ZERO };
 
     /// How long the client should back off, if the refusal is due to overload or a rate limit.
-    pub fn retry_after(&self) -> Option<Span> {
+    pub fn retry_after(&self) -> Option<Nanos> {
         match *self {
             Refusal::Overloaded { retry_after } | Refusal::RateLimited { retry_after, .. } => Some(retry_after),
             _ => None,

@@ -9,7 +9,7 @@ use crate::{
         Launch, SnapshotMeta,
         lineage::{Lineage, RecoveredVotes, Sighting, Start},
     },
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
@@ -266,9 +266,9 @@ pub enum PeerMessage<P = Batch> {
     Pong {
         ping: Ping,
         /// The longest recent time in which the sender's process did not run.
-        pause: Span,
+        pause: Nanos,
         /// The sender's longest recent sync; `None` if its disk has failed.
-        sync: Option<Span>,
+        sync: Option<Nanos>,
     },
 }
 
@@ -285,7 +285,7 @@ pub struct Ping {
 pub struct ClockReading {
     pub unix_ns: u64,
     /// How long the sender has seen its clock run without a step.
-    pub steady_for: Span,
+    pub steady_for: Nanos,
     /// The sender's monotonic time, if it wants an answer.
     pub sent: Option<Time>,
     /// `sent` of the message that this one answers.
@@ -393,7 +393,7 @@ pub enum ForwardOutcome {
     /// that they will not be executed.
     Refused { first: u32, count: u32 },
     /// Some of the commands were refused because of overload, and will never be executed.
-    Overloaded { first: u32, count: u32, retry_after: Span },
+    Overloaded { first: u32, count: u32, retry_after: Nanos },
     /// A large `Forward` has arrived, so the follower's send window has room again.
     Received,
     /// The service has not [admitted](crate::service::Service::admit) some of the commands. They are never executed.

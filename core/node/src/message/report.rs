@@ -4,7 +4,7 @@ use super::{Introduction, LinkRefusal, Quarantine, Relation, tagged::tagged};
 use crate::{
     configuration::{Configuration, ConfigurationDraft, address::Addresses, layout::Layout, role::Place},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
-    time::{Span, Time, unix_time::UnixTime},
+    time::{Nanos, Time, unix_time::UnixTime},
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use core::fmt;
@@ -97,7 +97,7 @@ pub struct Status {
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
     pub log_incomplete: bool,
     /// How long the node waits for a peer or a disk: `election_timeout`, or longer while they are slow.
-    pub timeout: Span,
+    pub timeout: Nanos,
 }
 
 tagged!(Status {
@@ -122,7 +122,7 @@ pub struct Report {
     /// log.
     pub lag: Option<u64>,
     /// For how long the node has lagged by more than [`Status::timeout`], after which it refuses a linearizable read.
-    pub behind_for: Span,
+    pub behind_for: Nanos,
     /// Whether the node has a leader, but has not caught up with it since it started or was cut off.
     pub is_catching_up: bool,
     pub usage: Usage,
@@ -150,8 +150,8 @@ pub struct Report {
     /// behind.
     pub lagging: Vec<NodeId>,
     /// This setting and the next are the member's own.
-    pub heartbeat: Span,
-    pub election_timeout: Span,
+    pub heartbeat: Nanos,
+    pub election_timeout: Nanos,
     /// For an embedded member: the newest version that its program knows, and the version of the cluster.
     pub program: Option<(u32, u32)>,
     /// Filled in by the driver.
@@ -184,7 +184,7 @@ pub struct ScrubStatus {
     /// Complete passes over files and memory.
     pub passes: u64,
     /// The time since the last complete pass, or since the start. `None` if the scrubber is off.
-    pub age: Option<Span>,
+    pub age: Option<Nanos>,
     /// The number of files that were found damaged or missing.
     pub found: u64,
     /// The name of such a file that is not replaced yet.
@@ -309,7 +309,7 @@ pub struct Host {
     /// The version of Ios.
     pub version: String,
     /// How long the process has been running.
-    pub uptime: Span,
+    pub uptime: Nanos,
     /// The wall-clock time, in nanoseconds since 1970.
     pub unix_ns: u64,
     /// Number of unplanned elections within the last [`Host::ELECTIONS_PERIOD`]. Transfers of leadership do not count.
@@ -319,11 +319,11 @@ pub struct Host {
     /// Whether acknowledged data survives a power failure.
     pub durable: bool,
     /// The 99th percentile of the durations of the last few thousand group commits; zero if there were none.
-    pub sync_p99: Span,
+    pub sync_p99: Nanos,
     /// The median of the last few group commits.
-    pub sync_median: Span,
+    pub sync_median: Nanos,
     /// The median of the last five seconds, for each peer that answers.
-    pub round_trips: BTreeMap<NodeId, Span>,
+    pub round_trips: BTreeMap<NodeId, Nanos>,
     /// Used and total bytes of the file system that holds the data directory.
     pub disk: Utilization,
     /// Used and total bytes of the machine's memory, or of the part that the process may use.
@@ -337,7 +337,7 @@ pub struct Host {
     /// The node's peer address, if it is a loopback address although other members are on other machines.
     pub loopback: Option<String>,
     /// How long writes have been pending while the applied index has not advanced.
-    pub commit_wait: Span,
+    pub commit_wait: Nanos,
     /// Bytes of incomplete requests and unsent answers, in all protocols.
     pub client_memory: Utilization,
     /// The refusals of the last minute.
@@ -517,7 +517,7 @@ impl fmt::Display for Storage {
 
 impl Host {
     /// The period for [`Host::recent_elections`].
-    pub const ELECTIONS_PERIOD: Span = Span::secs(600);
+    pub const ELECTIONS_PERIOD: Nanos = Nanos::secs(600);
 }
 
 #[cfg(test)]

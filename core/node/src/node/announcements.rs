@@ -14,21 +14,21 @@ use crate::{
     message::{ANNOUNCEMENT, ClientResponse, ClusterInfo, SessionOffer},
     options::Participant,
     service::Service,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 
 /// A client is referred after this many forwarded requests. For fewer, a new connection costs more than it saves.
 const REFERRAL_REQUESTS: u32 = 4;
 /// The pause between two referrals of a client to one leader doubles from the first value to the second.
-const REFERRAL_PAUSES: (Span, Span) = (Span::secs(1), Span::secs(60));
+const REFERRAL_PAUSES: (Nanos, Nanos) = (Nanos::secs(1), Nanos::secs(60));
 
 /// When a connection gets its next referral.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Subscriber {
     leader: Option<NodeId>,
     forwarded: u32,
-    pause: Span,
+    pause: Nanos,
     not_before: Time,
 }
 

@@ -21,7 +21,7 @@ use crate::{
     message::Refusal,
     replica::flow::admission::Request,
     service::Service,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::vec::Vec;
 
@@ -101,7 +101,7 @@ impl Availability {
     }
 
     #[inline]
-    fn update(&mut self, now: Time, position: Position, timeout: impl FnOnce() -> Span) {
+    fn update(&mut self, now: Time, position: Position, timeout: impl FnOnce() -> Nanos) {
         if let Some(Unavailability { reason: Unavailable::NoLeader, since, .. }) = self.current
             && now.since(since) > timeout()
         {
@@ -186,7 +186,7 @@ impl<S: Service> Node<S> {
 mod tests {
     use super::*;
 
-    const TIMEOUT: Span = Span(10);
+    const TIMEOUT: Nanos = Nanos(10);
     const LEADERLESS: Position = Position::Leaderless { progress: Progress::InTime };
     const IN_TIME: Position = Position::Follower { progress: Progress::InTime, needs_snapshot: false };
     const PENDING: Position = Position::Follower { progress: Progress::Pending, needs_snapshot: false };

@@ -15,22 +15,22 @@ use crate::{
     interface::Output,
     message::{ClockReading, PeerMessage},
     time::{
-        Span, Time,
+        Nanos, Time,
         unix_time::{ClusterTime, UnixTime},
     },
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
 /// The error of a quick reading, which is half of its longest round trip.
-const ACCURACY: Span = Span::millis(250);
+const ACCURACY: Nanos = Nanos::millis(250);
 /// A member compares its clock again once the clock has moved by this much.
-const MOVEMENT: Span = Span::millis(100);
+const MOVEMENT: Nanos = Nanos::millis(100);
 /// An older reading may not show the present state of the clock.
-const ROUND_TRIP_MAX: Span = Span::secs(5);
-const RETRY_INTERVAL: Span = Span::secs(1);
+const ROUND_TRIP_MAX: Nanos = Nanos::secs(5);
+const RETRY_INTERVAL: Nanos = Nanos::secs(1);
 /// A longer time between two readings of the own clock may be a jump of the monotonic clock, which falsifies the
 /// offsets of all peers. The own offset does not show that if the time of day has jumped too.
-const GAP: Span = Span::secs(2);
+const GAP: Nanos = Nanos::secs(2);
 
 /// In nanoseconds of this member's monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,7 +42,7 @@ struct Clock {
     asked_at: i128,
 }
 
-fn differ(one: i128, other: i128, by: Span) -> bool {
+fn differ(one: i128, other: i128, by: Nanos) -> bool {
     one.abs_diff(other) > by.0.into()
 }
 
@@ -82,7 +82,7 @@ impl Clocks {
     }
 
     /// The next comparison follows `interval` after a quick one.
-    pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, interval: Span, out: &mut Vec<Output>) {
+    pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, interval: Nanos, out: &mut Vec<Output>) {
         let mut pause = RETRY_INTERVAL;
         if let Some(sent) = reading.echo.filter(|sent| *sent <= now && now.since(*sent) <= ROUND_TRIP_MAX) {
             let (unix_ns, asked_at, answered_at) = (i128::from(reading.unix_ns), i128::from(sent.0), i128::from(now.0));
@@ -137,15 +137,15 @@ mod tests {
     #[test]
     fn a_jump_of_both_own_clocks_is_outvoted_after_one_round_trip() {
         let (mut clocks, voters) = (Clocks::default(), (0..3).map(NodeId).collect::<NodeSet>());
-        let unix_ns = Span::secs(1_800_000_000).0;
-        for jump in [Span::ZERO, Span::secs(21)] {
+        let unix_ns = Nanos::secs(1_800_000_000).0;
+        for jump in [Nanos::ZERO, Nanos::secs(21)] {
             let (now, mut out) = (Time::ZERO + jump, Vec::new());
             clocks.set(now, unix_ns + jump.0);
             clocks.compare(now, voters.without(NodeId(0)), &mut out);
-            let answer = ClockReading { unix_ns, steady_for: Span::ZERO, sent: None, echo: Some(now) };
+            let answer = ClockReading { unix_ns, steady_for: Nanos::ZERO, sent: None, echo: Some(now) };
             for output in out {
                 let Output::Send { to, .. } = output else { continue };
-                to.iter().for_each(|peer| clocks.receive(now, peer, &answer, Span::secs(30), &mut Vec::new()));
+                to.iter().for_each(|peer| clocks.receive(now, peer, &answer, Nanos::secs(30), &mut Vec::new()));
             }
             assert_eq!(clocks.median(NodeId(0), voters).time, UnixTime::from_nanos(unix_ns));
         }
@@ -153,13 +153,13 @@ mod tests {
 
     #[test]
     fn distant_members_outvote_a_wrong_clock_and_leave_a_right_one() {
-        let (now, unix_ns) = (Time::ZERO + Span::secs(2), Span::secs(1_800_000_000).0);
-        for (error, remaining_error) in [(0, 0), (Span::secs(3600).0, Span::secs(1).0)] {
+        let (now, unix_ns) = (Time::ZERO + Nanos::secs(2), Nanos::secs(1_800_000_000).0);
+        for (error, remaining_error) in [(0, 0), (Nanos::secs(3600).0, Nanos::secs(1).0)] {
             let mut clocks = Clocks::default();
             clocks.set(now, unix_ns + error);
-            let read = unix_ns - Span::secs(1).0;
-            let answer = ClockReading { unix_ns: read, steady_for: Span::ZERO, sent: None, echo: Some(Time::ZERO) };
-            (1..3).for_each(|peer| clocks.receive(now, NodeId(peer), &answer, Span::secs(30), &mut Vec::new()));
+            let read = unix_ns - Nanos::secs(1).0;
+            let answer = ClockReading { unix_ns: read, steady_for: Nanos::ZERO, sent: None, echo: Some(Time::ZERO) };
+            (1..3).for_each(|peer| clocks.receive(now, NodeId(peer), &answer, Nanos::secs(30), &mut Vec::new()));
             let median = clocks.median(NodeId(0), (0..3).map(NodeId).collect());
             assert_eq!(median.time, UnixTime::from_nanos(unix_ns + remaining_error));
         }
@@ -167,31 +167,31 @@ mod tests {
 
     #[test]
     fn a_very_late_reading_is_ignored() {
-        for (delay, readings) in [(ROUND_TRIP_MAX, 1), (ROUND_TRIP_MAX + Span::nanos(1), 0)] {
-            let answer = ClockReading { unix_ns: 1, steady_for: Span::ZERO, sent: None, echo: Some(Time::ZERO) };
+        for (delay, readings) in [(ROUND_TRIP_MAX, 1), (ROUND_TRIP_MAX + Nanos::nanos(1), 0)] {
+            let answer = ClockReading { unix_ns: 1, steady_for: Nanos::ZERO, sent: None, echo: Some(Time::ZERO) };
             let mut clocks = Clocks::default();
-            clocks.receive(Time::ZERO + delay, NodeId(1), &answer, Span::secs(30), &mut Vec::new());
+            clocks.receive(Time::ZERO + delay, NodeId(1), &answer, Nanos::secs(30), &mut Vec::new());
             assert_eq!(clocks.peers.len(), readings);
         }
     }
 
     #[test]
     fn a_comparison_is_due_after_its_interval_or_after_a_step_of_the_clock() {
-        let is_due = |(elapsed, step): (Span, Span)| {
+        let is_due = |(elapsed, step): (Nanos, Nanos)| {
             let (mut clocks, mut out) = (Clocks::default(), Vec::new());
-            let answer = ClockReading { unix_ns: 0, steady_for: Span::ZERO, sent: None, echo: Some(Time::ZERO) };
-            clocks.receive(Time::ZERO, NodeId(1), &answer, Span::secs(1), &mut out);
+            let answer = ClockReading { unix_ns: 0, steady_for: Nanos::ZERO, sent: None, echo: Some(Time::ZERO) };
+            clocks.receive(Time::ZERO, NodeId(1), &answer, Nanos::secs(1), &mut out);
             clocks.set(Time::ZERO + elapsed, elapsed.0 + step.0);
             clocks.compare(Time::ZERO + elapsed, NodeSet::only(NodeId(1)), &mut out);
             !out.is_empty()
         };
-        let cases = [(999, 0), (1000, 0), (0, 99), (0, 101)].map(|(a, b)| (Span::millis(a), Span::millis(b)));
+        let cases = [(999, 0), (1000, 0), (0, 99), (0, 101)].map(|(a, b)| (Nanos::millis(a), Nanos::millis(b)));
         assert_eq!(cases.map(is_due), [false, true, false, true]);
     }
 
     #[test]
     fn a_clock_has_stepped_if_it_moves_by_more_than_the_tolerance() {
-        let now = Time::ZERO + Span::secs(5);
+        let now = Time::ZERO + Nanos::secs(5);
         for (step, steady_since) in [(UnixTime::TOLERANCE.0, 0), (UnixTime::TOLERANCE.0 + 1, now.0)] {
             let mut clocks = Clocks::default();
             clocks.set(now, now.0 + step);

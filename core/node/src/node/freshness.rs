@@ -16,7 +16,7 @@ use crate::{
     },
     ids::Index,
     service::Service,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -53,8 +53,8 @@ impl Lag {
         now: Time,
         applied: Index,
         committed: Index,
-        election_timeout: Span,
-        timeout: impl Fn() -> Span,
+        election_timeout: Nanos,
+        timeout: impl Fn() -> Nanos,
     ) -> Progress {
         if applied >= committed {
             *self = Self::default();
@@ -69,7 +69,7 @@ impl Lag {
         let (_, due) = *self.awaited.get_or_insert_with(|| (committed, now + timeout()));
         if self.was_very_late || is_very_late(due) {
             Progress::VeryLate
-        } else if self.behind_for(now) > Span::ZERO {
+        } else if self.behind_for(now) > Nanos::ZERO {
             Progress::Late
         } else if reached.is_some() {
             Progress::InTime
@@ -78,8 +78,8 @@ impl Lag {
         }
     }
 
-    pub fn behind_for(&self, now: Time) -> Span {
-        self.late_since.or(self.awaited.map(|(_, due)| due)).map_or(Span::ZERO, |since| now.since(since))
+    pub fn behind_for(&self, now: Time) -> Nanos {
+        self.late_since.or(self.awaited.map(|(_, due)| due)).map_or(Nanos::ZERO, |since| now.since(since))
     }
 }
 
@@ -135,9 +135,9 @@ mod tests {
         // One entry is committed in each unit of time.
         for (times, delay, expected) in [(100..200, 9, 0), (200..300, 12, 91), (300..400, 9, 0)] {
             for now in times.clone() {
-                lag.record(Time(now), Index(now - delay), Index(now), Span(10), || Span(10));
+                lag.record(Time(now), Index(now - delay), Index(now), Nanos(10), || Nanos(10));
             }
-            assert_eq!(lag.behind_for(Time(times.end)), Span(expected));
+            assert_eq!(lag.behind_for(Time(times.end)), Nanos(expected));
         }
     }
 
@@ -147,7 +147,7 @@ mod tests {
         let periods = [(1000, 39, Progress::Late), (2000, 45, Progress::VeryLate), (3000, 20, Progress::Late)];
         for (start, delay, expected) in periods {
             for now in start..start + 1000 {
-                let progress = lag.record(Time(now), Index(now - delay), Index(now), Span(10), || Span(10));
+                let progress = lag.record(Time(now), Index(now - delay), Index(now), Nanos(10), || Nanos(10));
                 if now > start + 100 {
                     assert_eq!(progress, expected, "at time {now}");
                 }
@@ -160,7 +160,7 @@ mod tests {
         let mut lag = Lag::default();
         let steps = [(0, Progress::Pending), (51, Progress::Late), (80, Progress::Late), (81, Progress::VeryLate)];
         for (now, expected) in steps {
-            assert_eq!(lag.record(Time(now), Index(1), Index(2), Span(10), || Span(50)), expected, "at time {now}");
+            assert_eq!(lag.record(Time(now), Index(1), Index(2), Nanos(10), || Nanos(50)), expected, "at time {now}");
         }
     }
 }

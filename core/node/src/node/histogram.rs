@@ -1,24 +1,24 @@
 //! Latency histograms with fixed buckets, for metrics.
 
-use crate::time::Span;
+use crate::time::Nanos;
 
 /// Upper bounds of the buckets. Longer durations are counted in an overflow bucket.
-pub const BUCKET_BOUNDS: [Span; 15] = [
-    Span::micros(100),
-    Span::micros(250),
-    Span::micros(500),
-    Span::millis(1),
-    Span::micros(2_500),
-    Span::millis(5),
-    Span::millis(10),
-    Span::millis(25),
-    Span::millis(50),
-    Span::millis(100),
-    Span::millis(250),
-    Span::millis(500),
-    Span::secs(1),
-    Span::millis(2_500),
-    Span::secs(5),
+pub const BUCKET_BOUNDS: [Nanos; 15] = [
+    Nanos::micros(100),
+    Nanos::micros(250),
+    Nanos::micros(500),
+    Nanos::millis(1),
+    Nanos::micros(2_500),
+    Nanos::millis(5),
+    Nanos::millis(10),
+    Nanos::millis(25),
+    Nanos::millis(50),
+    Nanos::millis(100),
+    Nanos::millis(250),
+    Nanos::millis(500),
+    Nanos::secs(1),
+    Nanos::millis(2_500),
+    Nanos::secs(5),
 ];
 
 /// The number of measured durations in each bucket, and their sum.
@@ -32,7 +32,7 @@ pub struct Histogram {
 impl Histogram {
     /// Adds a measured duration.
     #[inline]
-    pub fn record(&mut self, duration: Span) {
+    pub fn record(&mut self, duration: Nanos) {
         self.counts[BUCKET_BOUNDS.partition_point(|bound| *bound < duration)] += 1;
         self.sum_ns += u128::from(duration.0);
     }
@@ -44,7 +44,7 @@ impl Histogram {
     }
 
     /// Each upper bound, with the count of its bucket. The counts are not cumulative.
-    pub fn buckets(&self) -> impl Iterator<Item = (Span, u64)> {
+    pub fn buckets(&self) -> impl Iterator<Item = (Nanos, u64)> {
         BUCKET_BOUNDS.into_iter().zip(self.counts)
     }
 
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn duration_counts_in_the_first_bucket_that_fits() {
         let mut histogram = Histogram::default();
-        let durations = [Span::ZERO, Span::micros(100), Span::nanos(100_001), Span::secs(9)];
+        let durations = [Nanos::ZERO, Nanos::micros(100), Nanos::nanos(100_001), Nanos::secs(9)];
         durations.into_iter().for_each(|duration| histogram.record(duration));
         let counts: alloc::vec::Vec<u64> = histogram.buckets().map(|(_, count)| count).collect();
         assert_eq!((counts[0], counts[1], counts[14]), (2, 1, 0));

@@ -6,7 +6,7 @@ use super::Node;
 use crate::{
     ids::Index,
     service::{Service, work::Work},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::VecDeque;
 
@@ -19,7 +19,7 @@ pub(super) struct LongBatches {
     /// The last index whose execution time has been estimated.
     estimated_through: Index,
     /// Long batches that were still unexecuted at the last check, with their estimated execution times.
-    pending: VecDeque<(Index, Span)>,
+    pending: VecDeque<(Index, Nanos)>,
     /// Until this time, other members may still be executing the batches that this node has finished.
     grace_until: Time,
 }
@@ -72,6 +72,6 @@ impl<S: Service> Node<S> {
     fn update_pause(&mut self, now: Time) {
         let LongBatches { pending, grace_until, .. } = &self.long_batches;
         let estimate = pending.iter().fold(0_u64, |sum, (_, time)| sum.saturating_add(time.0));
-        self.replica.expect_pause(now, Span(estimate).max(grace_until.since(now)));
+        self.replica.expect_pause(now, Nanos(estimate).max(grace_until.since(now)));
     }
 }

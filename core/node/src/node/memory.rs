@@ -104,7 +104,7 @@ fn has_corrupt_batch(message: &PeerMessage) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Input, NodeId, NodeSet, RamCluster, Span, batch::Batch};
+    use crate::{Input, NodeId, NodeSet, RamCluster, Nanos, batch::Batch};
     use alloc::vec;
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
                 cluster.step(follower, Input::Peer { from, message });
             }
             assert_eq!(cluster.node(follower).is_none(), is_committed);
-            cluster.run_for(Span::secs(6));
+            cluster.run_for(Nanos::secs(6));
             assert!(cluster.node(follower).is_none());
         }
     }

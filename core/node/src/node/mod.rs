@@ -56,7 +56,7 @@ use crate::{
         snapshot::{Restorer, Snapshotter},
         work::{Debts, Work},
     },
-    time::{Span, Time, unix_time::UnixTime},
+    time::{Nanos, Time, unix_time::UnixTime},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;
@@ -503,12 +503,12 @@ impl<S: Service> Node<S> {
     }
 
     /// How long this member waits for its peers: `election_timeout`, or more while links or disks are slow.
-    pub fn timeout(&self) -> Span {
+    pub fn timeout(&self) -> Nanos {
         self.replica.member.timeout()
     }
 
     /// The heartbeat interval in effect, if the lease duration forces it below the configured interval.
-    pub fn shortened_heartbeat(&self) -> Option<Span> {
+    pub fn shortened_heartbeat(&self) -> Option<Nanos> {
         let options = &self.config.options;
         Some(options.heartbeat_for(self.configuration())).filter(|heartbeat| *heartbeat != options.heartbeat)
     }

@@ -3,15 +3,15 @@
 use crate::{
     caller::fair::{Tenant, TokenBuckets},
     message::Refusal,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use core::num::NonZeroU32;
 
 /// The burst size, as a time. A user who was idle may send a burst of as many requests as the rate allows in this time.
-const BURST: Span = Span::secs(1);
+const BURST: Nanos = Nanos::secs(1);
 /// Some commands, such as renewals of leases and sessions, are exempt from their user's rate limit and use a separate
 /// token bucket. Each costs this much of the bucket's refill time, plus the same again for each full KiB of its size.
-const EXEMPT_COST: Span = Span::millis(1);
+const EXEMPT_COST: Nanos = Nanos::millis(1);
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct RateLimits {
@@ -23,7 +23,7 @@ impl RateLimits {
     pub fn admit(&mut self, now: Time, tenant: Tenant, limit: NonZeroU32) -> Result<(), Refusal> {
         let cost = request_cost(limit);
         let refusal = |retry_after| Refusal::RateLimited { limit: limit.get(), retry_after };
-        self.requests.take(now, tenant, cost, Span(BURST.0 - cost.0)).map_err(refusal)
+        self.requests.take(now, tenant, cost, Nanos(BURST.0 - cost.0)).map_err(refusal)
     }
 
     /// Undoes the latest [`Self::admit`] of this tenant.
@@ -39,8 +39,8 @@ impl RateLimits {
     }
 }
 
-fn request_cost(limit: NonZeroU32) -> Span {
-    Span(Span::secs(1).0 / u64::from(limit.get()))
+fn request_cost(limit: NonZeroU32) -> Nanos {
+    Nanos(Nanos::secs(1).0 / u64::from(limit.get()))
 }
 
 #[cfg(test)]
@@ -51,7 +51,7 @@ mod tests {
     fn rate_limit_allows_a_burst_and_then_throttles() {
         let (mut limits, limit) = (RateLimits::default(), NonZeroU32::new(10).unwrap());
         let mut admitted = |millis, tenant| {
-            (0..).take_while(|_| limits.admit(Time::ZERO + Span::millis(millis), Tenant(tenant), limit).is_ok()).count()
+            (0..).take_while(|_| limits.admit(Time::ZERO + Nanos::millis(millis), Tenant(tenant), limit).is_ok()).count()
         };
         assert_eq!(
             [(0, 1), (99, 1), (99, 2), (300, 1), (9000, 1)].map(|(at, user)| admitted(at, user)),

@@ -23,7 +23,7 @@ use crate::{
         Access, CommandResult, Service,
         work::{self, Debts, Work},
     },
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ const URGENT_BYTES_MAX: usize = 128 << 10;
 /// The read of an unknown user waits for the state that answers it, which may know the user. A read of more bytes than
 /// this is denied at once, and is neither parsed nor kept.
 const STRANGER_READ_BYTES_MAX: usize = 1 << 10;
-const CHECK_INTERVAL: Span = Span::millis(200);
+const CHECK_INTERVAL: Nanos = Nanos::millis(200);
 
 /// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
 pub(super) type RequestOutcome = Result<Option<ClientResponse>, Refusal>;

@@ -10,7 +10,7 @@ use crate::{
     journal::SCRUB_BYTES,
     message::ScrubStatus,
     service::{Service, work::Work},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{string::ToString, vec::Vec};
 
@@ -39,8 +39,8 @@ pub(super) struct Scrubber {
 
 impl Scrubber {
     /// `None` if the scrubber is turned off.
-    pub fn new(now: Time, pause: Span) -> Option<Self> {
-        (pause > Span::ZERO).then(|| Self {
+    pub fn new(now: Time, pause: Nanos) -> Option<Self> {
+        (pause > Nanos::ZERO).then(|| Self {
             next_step_at: now + pause.times(PAUSES_BETWEEN_PASSES),
             steps: 0,
             is_memory_checked: false,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 /// Three idle members. The first one leads.
 pub(crate) fn cluster() -> RamCluster<Tape> {
     let mut cluster = RamCluster::new(3, Tape::default());
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     cluster
 }
 
@@ -74,7 +74,7 @@ fn clients_read_at_most_four_blocks_at_once() {
     cluster.stop(NodeId(1));
     cluster.start(NodeId(1)).unwrap();
     (0..3).for_each(|_| _ = cluster.register(NodeId(0)));
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     let mut node = cluster.take(1);
     let meta = node.durable_snapshot().unwrap().meta;
     let responses = [1, 2, 3, 4, 5].map(|tag| node.ask(tag, Admin::SnapshotBlock { meta, number: 0 }));

@@ -9,7 +9,7 @@ use crate::{
     limits::{Durations, Limits},
     message::Launch,
     quorum::MEMBERS_MAX,
-    time::Span,
+    time::Nanos,
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, string::String};
 use core::{fmt, str::FromStr};
@@ -34,11 +34,11 @@ pub struct NodeConfig {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Options {
     /// Interval between a leader's heartbeats.
-    pub heartbeat: Span,
+    pub heartbeat: Nanos,
     /// How long a follower waits for a silent leader before it starts an election. A random delay of up to the same
     /// length is added. If the link to the leader broke, the follower waits only for a quarter of this timeout or two
     /// heartbeats, whichever is longer. Members wait longer by themselves while links or disks are slow.
-    pub election_timeout: Span,
+    pub election_timeout: Nanos,
     /// Whether the first member of a new cluster campaigns as soon as the bootstrap is complete. Only simulations turn
     /// it off, so that any member may be the first leader.
     pub elect_at_bootstrap: bool,
@@ -48,7 +48,7 @@ pub struct Options {
     pub max_batch_bytes: usize,
     /// The minimum time for which a leader holds a batch open for more requests. With zero, only the adaptive batching
     /// delay applies: the leader waits only for clients that were recently active, and for at most 4 ms.
-    pub batch_interval: Span,
+    pub batch_interval: Nanos,
     /// Whether the leader announces each commit at once, unless a proposal that carries it leaves in the same turn.
     /// Without it, the clients of a follower wait for the next proposal or heartbeat.
     pub explicit_commit: bool,
@@ -67,7 +67,7 @@ pub struct Options {
     pub queue_max: usize,
     /// Requests that take at least this long are reported, with the time spent in each phase. Zero turns the reports
     /// off.
-    pub slow_request: Span,
+    pub slow_request: Nanos,
     /// Maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads that
     /// are ready to be answered. A read counts as waiting until it is confirmed and enough of the log is applied.
     pub reads_max: usize,
@@ -97,7 +97,7 @@ pub struct Options {
     pub snapshot_block: u32,
     /// The pause between two steps of the scrubber, which checks files and memory. Zero turns it off, and new snapshots
     /// are then not read back.
-    pub scrub_pause: Span,
+    pub scrub_pause: Nanos,
     /// The highest cluster level (feature version) that this node supports. Only simulations of upgrades change it.
     pub level: u32,
     /// The layout of the journal's files.
@@ -124,7 +124,7 @@ pub struct Options {
     pub check_replay: bool,
     /// A learner with the id of a member asks for the vote once that member's disk has been silent for this long. With
     /// `None`, it waits for an operator.
-    pub replace_after: Option<Span>,
+    pub replace_after: Option<Nanos>,
     /// Whether the cluster comes from a takeover. While it has one member, that member tells clients all `addresses`.
     /// Otherwise a client with the old endpoints would take it for a stray cluster.
     pub is_successor: bool,
@@ -213,19 +213,19 @@ impl FromStr for Participant {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            heartbeat: Span::millis(50),
-            election_timeout: Span::millis(500),
+            heartbeat: Nanos::millis(50),
+            election_timeout: Nanos::millis(500),
             elect_at_bootstrap: true,
             max_batch: 1024,
             max_batch_bytes: 1 << 20,
-            batch_interval: Span::ZERO,
+            batch_interval: Nanos::ZERO,
             explicit_commit: true,
             thrifty: false,
             delegate: Delegate::None,
             participant: Participant::Refer,
             participant_read: false,
             queue_max: 64 * 1024,
-            slow_request: Span::millis(100),
+            slow_request: Nanos::millis(100),
             reads_max: 64 * 1024,
             watch_memory: 256 << 20,
             link_bytes: 64 << 20,
@@ -234,7 +234,7 @@ impl Default for Options {
             length: 4_000_000,
             length_bytes: 1 << 40,
             snapshot_block: 256 << 10,
-            scrub_pause: Span::millis(100),
+            scrub_pause: Nanos::millis(100),
             level: level::NEWEST_LEVEL,
             journal: JournalOptions::default(),
             limits: Limits::DEFAULT,
@@ -271,20 +271,20 @@ impl Options {
 
     /// Whether a request that took this long is reported as slow.
     #[inline]
-    pub fn is_slow(&self, took: Span) -> bool {
-        took >= self.slow_request && self.slow_request > Span::ZERO
+    pub fn is_slow(&self, took: Nanos) -> bool {
+        took >= self.slow_request && self.slow_request > Nanos::ZERO
     }
 
     /// Checks every value against its bounds.
     pub fn check(&self) -> Result<(), OptionError> {
         let rules = [
-            ("heartbeat", self.heartbeat > Span::ZERO, "must be longer than zero"),
+            ("heartbeat", self.heartbeat > Nanos::ZERO, "must be longer than zero"),
             (
                 "election_timeout",
                 self.election_timeout >= self.heartbeat.times(2),
                 "must be at least two heartbeats, or healthy leaders are deposed",
             ),
-            ("election_timeout", self.election_timeout <= Span::secs(3600), "must be at most an hour"),
+            ("election_timeout", self.election_timeout <= Nanos::secs(3600), "must be at most an hour"),
             ("max_batch", (1..=1 << 20).contains(&self.max_batch), "must be from 1 to 1048576"),
             ("max_batch_bytes", (1..=16 << 20).contains(&self.max_batch_bytes), "must be from 1 byte to 16 MiB"),
             ("batch_interval", self.batch_interval < self.election_timeout, "must be below the election timeout"),
@@ -299,7 +299,7 @@ impl Options {
                 (64..=SNAPSHOT_BLOCK_MAX).contains(&self.snapshot_block),
                 "must be from 64 bytes to 512 KiB",
             ),
-            ("scrub_pause", self.scrub_pause <= Span::secs(3600), "must be at most an hour"),
+            ("scrub_pause", self.scrub_pause <= Nanos::secs(3600), "must be at most an hour"),
             ("level", (level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(&self.level), "must be a known level"),
             ("limits", self.limits.are_valid(), "each limit must be from 1 to its default value"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
@@ -331,10 +331,10 @@ impl Options {
     /// would lapse between two such heartbeats, the time is half the lease instead. [`Options::check_for`] rejects such
     /// a `heartbeat`, but a later configuration change can still introduce a lease that is too short for the
     /// `heartbeat` of some members.
-    pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
+    pub fn heartbeat_for(&self, configuration: &Configuration) -> Nanos {
         let short_lease =
             configuration.lease().map(|lease| lease.safe_duration()).filter(|lease| *lease <= self.heartbeat);
-        short_lease.map_or(self.heartbeat, |lease| Span(lease.0 / 2))
+        short_lease.map_or(self.heartbeat, |lease| Nanos(lease.0 / 2))
     }
 
     /// Checks the values against the cluster-wide configuration.

@@ -17,7 +17,7 @@ use crate::{
     options::Options,
     ram::disk::{InstantDisk, RamDisk},
     service::Service,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{
     collections::{BTreeSet, VecDeque},
@@ -162,7 +162,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
     /// answered.
     pub fn write(&mut self, id: NodeId, payload: Bytes) -> Bytes {
         let (session, sequence, acked) = (self.register(id), Sequence(1), Sequence(0));
-        let write = Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload };
+        let write = Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload };
         match self.request(id, ClientRequest::new(0, write)) {
             Some(ClientResponse::Written { payload, .. }) => payload,
             other => panic!("{id} answers a write with {other:?}"),
@@ -247,7 +247,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
     }
 
     /// Lets time pass. Timers fire, and messages arrive instantly.
-    pub fn run_for(&mut self, span: Span) {
+    pub fn run_for(&mut self, span: Nanos) {
         self.run_while(self.now + span, self.ids(), |cluster| {
             cluster.settle();
             true

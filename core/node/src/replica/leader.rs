@@ -6,7 +6,7 @@ use crate::{
     configuration::capacity::Capacities,
     ids::{Incarnation, Index, NodeId, View},
     time::{
-        Span, Time,
+        Nanos, Time,
         unix_time::{ClusterTime, UnixTime},
     },
 };
@@ -82,7 +82,7 @@ impl Leader {
     }
 
     /// Samples the commit index, unless the last sample is more recent than `interval`.
-    pub(super) fn sample(&mut self, commit_index: Index, now: Time, interval: Span) {
+    pub(super) fn sample(&mut self, commit_index: Index, now: Time, interval: Nanos) {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= interval) {
             self.samples = [last, Some((commit_index, now))];
@@ -135,7 +135,7 @@ mod tests {
         let mut leader = Leader::new(View::ZERO, true, Time::ZERO);
         // Each sample uses the time as its commit index, so `expected` shows when the sample was taken.
         for (now, expected) in [(5, None), (14, None), (15, Some(5)), (24, Some(5)), (25, Some(15))] {
-            leader.sample(Index(now), Time(now), Span(10));
+            leader.sample(Index(now), Time(now), Nanos(10));
             assert_eq!(
                 (leader.earlier_commit_index(), leader.has_samples()),
                 (expected.map(Index), expected.is_some())

@@ -17,7 +17,7 @@ use crate::{
     options::Options,
     paxos::Paxos,
     quorum::QuorumSystem,
-    time::Span,
+    time::Nanos,
 };
 use alloc::{boxed::Box, collections::BTreeMap};
 
@@ -165,7 +165,7 @@ impl Member {
         self.members().without(self.id)
     }
 
-    pub(super) fn retry_interval(&self) -> Span {
+    pub(super) fn retry_interval(&self) -> Nanos {
         retry_interval(&self.options)
     }
 

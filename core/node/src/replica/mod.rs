@@ -50,7 +50,7 @@ use crate::{
     options::{NodeConfig, Options},
     paxos::{Paxos, Proposal},
     service::Lifetimes,
-    time::{Expiries, Span, Time},
+    time::{Expiries, Nanos, Time},
 };
 use catch_up::CatchUp;
 use election::{Election, pace::Paces, timer::Evidence};
@@ -536,7 +536,7 @@ impl Replica {
 }
 
 /// How long a request to a peer may stay unanswered before it is retried.
-fn retry_interval(options: &Options) -> Span {
+fn retry_interval(options: &Options) -> Nanos {
     options.heartbeat.times(2)
 }
 

@@ -3,24 +3,24 @@
 //! A longer sample counts at once, and is remembered for one to two periods. So whatever was slow a moment ago is not
 //! trusted after one good answer, and neither a timeout nor the choice of members flaps.
 
-use crate::time::{Span, Time};
+use crate::time::{Nanos, Time};
 
 /// The longest sample of the current period and of the period before.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RecentMax {
-    spans: [Span; 2],
+    spans: [Nanos; 2],
     period_end: Time,
 }
 
 impl RecentMax {
-    pub(super) fn record(&mut self, now: Time, period: Span, sample: Span) {
+    pub(super) fn record(&mut self, now: Time, period: Nanos, sample: Nanos) {
         if now >= self.period_end {
-            (self.spans, self.period_end) = ([Span::ZERO, self.spans[0]], now + period);
+            (self.spans, self.period_end) = ([Nanos::ZERO, self.spans[0]], now + period);
         }
         self.spans[0] = self.spans[0].max(sample);
     }
 
-    pub(super) fn get(&self) -> Span {
+    pub(super) fn get(&self) -> Nanos {
         self.spans[0].max(self.spans[1])
     }
 }

@@ -4,10 +4,10 @@
 //! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
 use super::{Replica, member::Role, membership::learners::report_on_learner_links, turn::Turn};
-use crate::time::{Expiries, Span, Time};
+use crate::time::{Expiries, Nanos, Time};
 
 /// The log is quiet after this long without a write, or after the member's timeout if that is longer.
-const QUIET_MIN: Span = Span::secs(1);
+const QUIET_MIN: Nanos = Nanos::secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timer {

@@ -13,7 +13,7 @@ use crate::{
     ids::Revision,
     message::{Usage, Utilization},
     service::work::Work,
-    time::{Span, Time, unix_time::UnixTime},
+    time::{Nanos, Time, unix_time::UnixTime},
 };
 use alloc::{
     string::{String, ToString},
@@ -142,8 +142,8 @@ pub trait Costs {
     /// An upper bound on how long it takes to execute a batch with this log time and these requests, or zero if the
     /// execution is quick. A member sends nothing while it executes a batch, so its peers do not count silence of
     /// this length as a failure.
-    fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
-        Span::ZERO
+    fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Nanos {
+        Nanos::ZERO
     }
 
     /// The reading of the service's [meter](crate::service::work): all work of its methods so far. For a write,
@@ -213,7 +213,7 @@ pub trait Timed {
 
     /// Called before [`Timed::advance`] if the batch has a time of day. The time may be wrong, and may go back.
     /// If the clocks may have stepped, `stepped_after` is the log time since the previous batch.
-    fn set_time_of_day(&mut self, _time: UnixTime, _stepped_after: Option<Span>) {}
+    fn set_time_of_day(&mut self, _time: UnixTime, _stepped_after: Option<Nanos>) {}
 
     /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
     /// `at.position` is 0, and `at.caller` is anonymous.
@@ -228,7 +228,7 @@ pub trait Timed {
     /// The shortest time to live that a write may start or renew; `None` if it sets no expiry. The leader asks when it
     /// proposes the write, and makes sure that this time counts from the commit. A service that cannot tell before the
     /// execution returns `assumed`. The request's bytes may be malformed.
-    fn shortest_ttl(&self, _request: &[u8], _assumed: Span) -> Option<Span> {
+    fn shortest_ttl(&self, _request: &[u8], _assumed: Nanos) -> Option<Nanos> {
         None
     }
 

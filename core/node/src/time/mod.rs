@@ -17,7 +17,7 @@ pub struct Time(pub u64);
 
 /// A duration in nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-pub struct Span(pub u64);
+pub struct Nanos(pub u64);
 
 /// The log time of the applied state, and the earliest log times at which something in it could expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -53,85 +53,85 @@ impl Time {
     /// The time since `earlier`, or zero if `earlier` is later.
     #[must_use]
     #[inline]
-    pub fn since(self, earlier: Time) -> Span {
-        Span(self.0.saturating_sub(earlier.0))
+    pub fn since(self, earlier: Time) -> Nanos {
+        Nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-impl Span {
-    pub const ZERO: Span = Span(0);
+impl Nanos {
+    pub const ZERO: Nanos = Nanos(0);
     /// Longer than any run. It is the timeout of requests that never time out.
-    pub const FOREVER: Span = Span(u64::MAX);
+    pub const FOREVER: Nanos = Nanos(u64::MAX);
 
     #[inline]
-    pub const fn nanos(nanos: u64) -> Span {
-        Span(nanos)
+    pub const fn nanos(nanos: u64) -> Nanos {
+        Nanos(nanos)
     }
 
     #[inline]
-    pub const fn micros(micros: u64) -> Span {
-        Span(micros * 1_000)
+    pub const fn micros(micros: u64) -> Nanos {
+        Nanos(micros * 1_000)
     }
 
     #[inline]
-    pub const fn millis(millis: u64) -> Span {
-        Span(millis * 1_000_000)
+    pub const fn millis(millis: u64) -> Nanos {
+        Nanos(millis * 1_000_000)
     }
 
     #[inline]
-    pub const fn secs(secs: u64) -> Span {
-        Span(secs * 1_000_000_000)
+    pub const fn secs(secs: u64) -> Nanos {
+        Nanos(secs * 1_000_000_000)
     }
 
     /// This span multiplied by `factor`, saturating.
     #[must_use]
     #[inline]
-    pub const fn times(self, factor: u64) -> Span {
-        Span(self.0.saturating_mul(factor))
+    pub const fn times(self, factor: u64) -> Nanos {
+        Nanos(self.0.saturating_mul(factor))
     }
 }
 
-/// A duration of more than 584 years becomes [`Span::FOREVER`].
-impl From<Duration> for Span {
-    fn from(duration: Duration) -> Span {
-        u64::try_from(duration.as_nanos()).map_or(Span::FOREVER, Span)
+/// A duration of more than 584 years becomes [`Nanos::FOREVER`].
+impl From<Duration> for Nanos {
+    fn from(duration: Duration) -> Nanos {
+        u64::try_from(duration.as_nanos()).map_or(Nanos::FOREVER, Nanos)
     }
 }
 
-impl From<Span> for Duration {
-    fn from(span: Span) -> Duration {
+impl From<Nanos> for Duration {
+    fn from(span: Nanos) -> Duration {
         Duration::from_nanos(span.0)
     }
 }
 
-impl Add<Span> for Time {
+impl Add<Nanos> for Time {
     type Output = Time;
     #[inline]
-    fn add(self, span: Span) -> Time {
+    fn add(self, span: Nanos) -> Time {
         Time(self.0.saturating_add(span.0))
     }
 }
 
-impl Sub<Span> for Time {
+impl Sub<Nanos> for Time {
     type Output = Time;
     #[inline]
-    fn sub(self, span: Span) -> Time {
+    fn sub(self, span: Nanos) -> Time {
         Time(self.0.saturating_sub(span.0))
     }
 }
 
-impl Add for Span {
-    type Output = Span;
+impl Add for Nanos {
+    type Output = Nanos;
     #[inline]
-    fn add(self, other: Span) -> Span {
-        Span(self.0.saturating_add(other.0))
+    fn add(self, other: Nanos) -> Nanos {
+        Nanos(self.0.saturating_add(other.0))
     }
 }
 
 /// Units, the largest first.
 const UNITS: [(&str, u64); 4] = [("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000), ("ns", 1)];
 
-impl fmt::Display for Span {
+impl fmt::Display for Nanos {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, unit) =
             UNITS.into_iter().find(|(_, unit)| self.0.is_multiple_of(*unit)).expect("every span is a multiple of 1 ns");
@@ -141,11 +141,11 @@ impl fmt::Display for Span {
 
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&Span(self.0), f)
+        fmt::Display::fmt(&Nanos(self.0), f)
     }
 }
 
-impl fmt::Debug for Span {
+impl fmt::Debug for Nanos {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -160,16 +160,16 @@ impl fmt::Debug for Time {
 /// The error for text that is not a duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns")]
-pub struct ParseSpanError;
+pub struct ParseNanosError;
 
-impl FromStr for Span {
-    type Err = ParseSpanError;
-    fn from_str(text: &str) -> Result<Span, ParseSpanError> {
+impl FromStr for Nanos {
+    type Err = ParseNanosError;
+    fn from_str(text: &str) -> Result<Nanos, ParseNanosError> {
         let digit_count = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
         let (number, name) = text.split_at(digit_count);
-        let number: u64 = number.parse().map_err(|_| ParseSpanError)?;
-        let (_, unit) = UNITS.into_iter().find(|(unit_name, _)| *unit_name == name).ok_or(ParseSpanError)?;
-        number.checked_mul(unit).map(Span).ok_or(ParseSpanError)
+        let number: u64 = number.parse().map_err(|_| ParseNanosError)?;
+        let (_, unit) = UNITS.into_iter().find(|(unit_name, _)| *unit_name == name).ok_or(ParseNanosError)?;
+        number.checked_mul(unit).map(Nanos).ok_or(ParseNanosError)
     }
 }
 
@@ -179,19 +179,19 @@ mod tests {
     use alloc::string::ToString;
 
     #[test]
-    fn a_span_prints_in_the_largest_whole_unit_and_parses_back() {
+    fn a_duration_prints_in_the_largest_whole_unit_and_parses_back() {
         for (span, text) in [
-            (Span::ZERO, "0s"),
-            (Span::millis(50), "50ms"),
-            (Span::millis(2000), "2s"),
-            (Span::nanos(1_500), "1500ns"),
-            (Span::micros(7), "7us"),
+            (Nanos::ZERO, "0s"),
+            (Nanos::millis(50), "50ms"),
+            (Nanos::millis(2000), "2s"),
+            (Nanos::nanos(1_500), "1500ns"),
+            (Nanos::micros(7), "7us"),
         ] {
             assert_eq!(span.to_string(), text);
             assert_eq!(text.parse(), Ok(span));
         }
         for bad in ["", "5", "ms", "-1ms", "1.5s", "5m", "99999999999999999999s", "18446744073709551615s"] {
-            assert_eq!(bad.parse::<Span>(), Err(ParseSpanError), "{bad}");
+            assert_eq!(bad.parse::<Nanos>(), Err(ParseNanosError), "{bad}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The time of day. It is shown to users in the history of keys; no rule of the protocol depends on it.
 
-use crate::time::Span;
+use crate::time::Nanos;
 use core::{
     fmt,
     ops::{Add, Sub},
@@ -18,7 +18,7 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 impl UnixTime {
     pub const UNKNOWN: UnixTime = UnixTime(0);
     /// A clock that moves by more than this has *stepped*. Smaller errors go unnoticed.
-    pub const TOLERANCE: Span = Span::secs(1);
+    pub const TOLERANCE: Nanos = Nanos::secs(1);
 
     pub const fn from_nanos(unix_ns: u64) -> Self {
         Self(unix_ns / NANOS_PER_MILLI)
@@ -35,8 +35,8 @@ impl UnixTime {
     }
 
     /// The time from `earlier` to `self`, or zero if that would be negative.
-    pub fn since(self, earlier: UnixTime) -> Span {
-        Span(NANOS_PER_MILLI).times(self.0.saturating_sub(earlier.0))
+    pub fn since(self, earlier: UnixTime) -> Nanos {
+        Nanos(NANOS_PER_MILLI).times(self.0.saturating_sub(earlier.0))
     }
 }
 
@@ -50,18 +50,18 @@ pub(crate) struct ClusterTime {
     pub is_disputed: bool,
 }
 
-impl Add<Span> for UnixTime {
+impl Add<Nanos> for UnixTime {
     type Output = UnixTime;
 
-    fn add(self, span: Span) -> UnixTime {
+    fn add(self, span: Nanos) -> UnixTime {
         UnixTime(self.0.saturating_add(Self::from_nanos(span.0).0))
     }
 }
 
-impl Sub<Span> for UnixTime {
+impl Sub<Nanos> for UnixTime {
     type Output = UnixTime;
 
-    fn sub(self, span: Span) -> UnixTime {
+    fn sub(self, span: Nanos) -> UnixTime {
         UnixTime(self.0.saturating_sub(Self::from_nanos(span.0).0))
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     flow_control::send_window::{Path, SendWindow},
     message::PeerMessage,
     options::Options,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::VecDeque;
 use core::ops::Range;
@@ -45,7 +45,7 @@ pub struct PieceAck {
 
 impl PieceAck {
     pub fn new(arrived: Time) -> Self {
-        Self { micros: (arrived.0 / Span::micros(1).0) as u32 }
+        Self { micros: (arrived.0 / Nanos::micros(1).0) as u32 }
     }
 
     pub fn bytes(self) -> [u8; PIECE_HEAD_LEN] {
@@ -100,7 +100,7 @@ impl<T: Clone> Outbox<T> {
     /// The outbox of a new connection.
     pub fn new(options: &Options) -> Self {
         let window_max = WINDOW_MAX.min(options.link_bytes as u64 / 4);
-        let window = SendWindow::new(Path::Link, Span(options.heartbeat.0 / 2), options.election_timeout, window_max);
+        let window = SendWindow::new(Path::Link, Nanos(options.heartbeat.0 / 2), options.election_timeout, window_max);
         Self {
             frames: VecDeque::new(),
             offset: 0,
@@ -166,7 +166,7 @@ impl<T: Clone> Outbox<T> {
         let elapsed = ack.micros.wrapping_sub(self.peer_micros as u32).cast_signed();
         self.peer_micros = self.peer_micros.wrapping_add_signed(elapsed.into());
         if let Some(oldest_flight) = self.window.oldest() {
-            self.window.acknowledge(now, oldest_flight, Time(self.peer_micros.wrapping_mul(Span::micros(1).0)));
+            self.window.acknowledge(now, oldest_flight, Time(self.peer_micros.wrapping_mul(Nanos::micros(1).0)));
         }
         self.queued_bytes > 0 || self.window.in_flight() > 0
     }
@@ -296,7 +296,7 @@ mod tests {
             let mut stream = [drain(&mut outbox, now), frame(&heartbeat)].concat();
             assert!(stream.len() < 40_000, "{} bytes before the first ack", stream.len());
             while !stream.is_empty() {
-                now = now + Span::millis(300);
+                now = now + Nanos::millis(300);
                 for mut bytes in stream.chunks(chunk_len) {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
                         match received {
@@ -315,26 +315,26 @@ mod tests {
     /// Runs a link whose first `senders` ends always have data. Its round trip changes from `millis[0]` to `millis[1]`.
     /// Returns, for the time after the windows have adapted, the lowest use of a direction in percent, and the longest
     /// wait of a control frame.
-    fn saturate(senders: usize, rate: u64, millis: [u64; 2]) -> (u64, Span) {
-        let phase = Span::millis(40 * millis[0].max(millis[1]).max(100));
+    fn saturate(senders: usize, rate: u64, millis: [u64; 2]) -> (u64, Nanos) {
+        let phase = Nanos::millis(40 * millis[0].max(millis[1]).max(100));
         let [changed, adapted, end] = [1, 2, 4].map(|phases| Time::ZERO + phase.times(phases));
         let mut outboxes = [(); 2].map(|()| Outbox::new(&Options::default()));
         // What each end has sent, with its time of arrival: an ack, or else a piece that asks for one.
         let mut wires = [(); 2].map(|()| VecDeque::<(Time, Option<PieceAck>)>::new());
-        let (mut now, mut idle_at, mut moved, mut longest) = (Time::ZERO, [Time::ZERO; 2], [0; 2], Span::ZERO);
+        let (mut now, mut idle_at, mut moved, mut longest) = (Time::ZERO, [Time::ZERO; 2], [0; 2], Nanos::ZERO);
         assert!(outboxes.iter_mut().take(senders).all(|outbox| outbox.push((), usize::MAX / 2)));
         while now < end {
-            let one_way = Span::micros(500 * millis[usize::from(now >= changed)]);
+            let one_way = Nanos::micros(500 * millis[usize::from(now >= changed)]);
             for side in 0..2 {
                 match wires[1 - side].pop_front_if(|(at, _)| *at <= now) {
                     Some((_, Some(ack))) => _ = outboxes[side].on_ack(now, ack),
                     // The clock in the acks wraps around during the run.
                     Some((_, None)) => wires[side]
-                        .push_back((idle_at[side].max(now) + one_way, Some(PieceAck::new(now + Span::secs(4283))))),
+                        .push_back((idle_at[side].max(now) + one_way, Some(PieceAck::new(now + Nanos::secs(4283))))),
                     None => {}
                 }
                 while let Some(Piece { range, wants_ack, .. }) = outboxes[side].next(now) {
-                    idle_at[side] = idle_at[side].max(now) + Span(Span::secs(range.len() as u64).0 / rate);
+                    idle_at[side] = idle_at[side].max(now) + Nanos(Nanos::secs(range.len() as u64).0 / rate);
                     wires[side].extend(wants_ack.then_some((idle_at[side] + one_way, None)));
                     if now >= adapted {
                         moved[side] += range.len() as u64;
@@ -344,7 +344,7 @@ mod tests {
             }
             now = now.max(wires.iter().filter_map(|wire| Some(wire.front()?.0)).min().unwrap());
         }
-        (100 * moved[0].min(moved[senders - 1]) / (rate * end.since(adapted).0 / Span::secs(1).0), longest)
+        (100 * moved[0].min(moved[senders - 1]) / (rate * end.since(adapted).0 / Nanos::secs(1).0), longest)
     }
 
     #[test]
@@ -354,7 +354,7 @@ mod tests {
             for senders in [1, 2] {
                 let (used, wait) = saturate(senders, rate, millis);
                 assert!(
-                    used >= [80, 55][senders - 1] && wait <= Span::millis(150 + 3 * millis[1]),
+                    used >= [80, 55][senders - 1] && wait <= Nanos::millis(150 + 3 * millis[1]),
                     "{senders} at {millis:?}: {used} %, {wait}"
                 );
             }

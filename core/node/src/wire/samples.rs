@@ -10,7 +10,7 @@ use crate::{
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotMeta,
     message::*,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, vec, vec::Vec};
 use bytes::Bytes;
@@ -158,7 +158,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Refused { first: 0, count: 3 } },
         PeerMessage::Forwarded {
             nonce: request_id,
-            outcome: ForwardOutcome::Overloaded { first: 1, count: 2, retry_after: Span::millis(300) },
+            outcome: ForwardOutcome::Overloaded { first: 1, count: 2, retry_after: Nanos::millis(300) },
         },
         PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Received },
         PeerMessage::Forwarded {
@@ -206,9 +206,9 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Challenge(sighting().start),
         PeerMessage::ChallengeAck(sighting().start),
         PeerMessage::Forked(PREFIX),
-        PeerMessage::Clock(ClockReading { unix_ns: 9, steady_for: Span(8), sent: Some(Time(7)), echo: None }.into()),
+        PeerMessage::Clock(ClockReading { unix_ns: 9, steady_for: Nanos(8), sent: Some(Time(7)), echo: None }.into()),
         PeerMessage::Ping(PING),
-        PeerMessage::Pong { ping: PING, pause: Span(4), sync: Some(Span(5)) },
+        PeerMessage::Pong { ping: PING, pause: Nanos(4), sync: Some(Nanos(5)) },
     ]
 }
 
@@ -221,7 +221,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
                 session: SESSION,
                 sequence: Sequence(9),
                 acked: Sequence(8),
-                timeout: Span::FOREVER,
+                timeout: Nanos::FOREVER,
                 payload: Bytes::from(vec![b'w'; length]),
             },
         )
@@ -297,7 +297,7 @@ fn roster() -> Roster {
     let disk = |nonce, commit_index| RosterDisk {
         nonce: DiskNonce(nonce),
         addresses: addresses(),
-        silent: Some(Span::millis(3)),
+        silent: Some(Nanos::millis(3)),
         commit_index,
     };
     Roster {
@@ -338,7 +338,7 @@ fn refusals() -> [Refusal; 20] {
         Refusal::Alarm(AlarmKind::Corrupt),
         Refusal::Denied(crate::caller::rights::Denial::Forbidden),
         Refusal::Denied(crate::caller::rights::Denial::ForbiddenBecause("why".into())),
-        Refusal::RateLimited { limit: 1000, retry_after: Span::millis(1) },
+        Refusal::RateLimited { limit: 1000, retry_after: Nanos::millis(1) },
         Refusal::TooManyWatches { limit: 100 },
         Refusal::NoData,
     ]
@@ -349,7 +349,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     let refused = |refusal| ClientResponse::Refused { request: RequestKey::Write(SESSION, Sequence(9)), refusal };
     let mut all = vec![
         ClientResponse::Welcome { tag, node: NodeId(0), leader: Some(NodeId(2)) },
-        ClientResponse::Registered { tag, session: SESSION, ttl: Span::secs(60) },
+        ClientResponse::Registered { tag, session: SESSION, ttl: Nanos::secs(60) },
         ClientResponse::Written {
             session: SESSION,
             sequence: Sequence(9),
@@ -380,12 +380,12 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         time_of_day: crate::UnixTime(4),
         unknown: 4,
         log_incomplete: true,
-        timeout: Span::millis(500),
+        timeout: Nanos::millis(500),
     };
     all.push(ClientResponse::Status { tag, status: Box::new(status.clone()) });
     let members = [(NodeId(0), "127.0.0.1:8080".into()), (NodeId(63), "n63.example:80".into())];
     let (node, cluster) = (NodeId(2), Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 }));
-    let offer = Some(Box::new(SessionOffer { session: SESSION, ttl: Span::secs(60) }));
+    let offer = Some(Box::new(SessionOffer { session: SESSION, ttl: Nanos::secs(60) }));
     all.push(ClientResponse::Members { tag, node, cluster, members: members.clone().into(), offer });
     all.push(ClientResponse::Members { tag, node, cluster: None, members: [].into(), offer: None });
     let report = Report {
@@ -395,14 +395,14 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         kept: Utilization { used: 300, limit: 1_000_000 },
         kept_bytes: Utilization { used: 9000, limit: 1 << 30 },
         lag: Some(2),
-        behind_for: Span::secs(3),
+        behind_for: Nanos::secs(3),
         is_catching_up: true,
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),
         quotas: [(NodeId(2), 1000)].into(),
         is_left_out: true,
         scrub: Default::default(),
-        host: Host { version: "0.1.0".into(), uptime: Span::secs(7), ..Host::default() },
+        host: Host { version: "0.1.0".into(), uptime: Nanos::secs(7), ..Host::default() },
         ..Report::default()
     };
     all.push(ClientResponse::Report { tag, report: Box::new(report) });

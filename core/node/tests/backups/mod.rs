@@ -1,7 +1,7 @@
 //! What a member can put into a backup, and the syncs that this costs.
 
 use iosdb_core::{
-    Capacity, Configuration, ConfigurationDraft, FileId, NodeId, NodeStep, Options, Output, RamCluster, Revision, Span,
+    Capacity, Configuration, ConfigurationDraft, FileId, NodeId, NodeStep, Options, Output, RamCluster, Revision, Nanos,
     StepObserver,
     message::{Admin, ClientRequest, ClientResponse},
 };
@@ -26,10 +26,10 @@ impl StepObserver for Syncs {
 
 fn cluster() -> Cluster {
     let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
-    let options = Options { capacity: Some(Capacity::UNLIMITED), scrub_pause: Span::ZERO, ..Options::default() };
+    let options = Options { capacity: Some(Capacity::UNLIMITED), scrub_pause: Nanos::ZERO, ..Options::default() };
     let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Syncs(0));
     cluster.start_all();
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     cluster
 }
 
@@ -40,7 +40,7 @@ fn put(cluster: &mut Cluster) {
 fn revision_of_backup(cluster: &mut Cluster, id: NodeId) -> Revision {
     let request = ClientRequest::new(1, Admin::Snapshot { above: cluster.node(id).unwrap().status().applied });
     cluster.request(id, request.clone());
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     match cluster.request(id, request) {
         Some(ClientResponse::Snapshot { snapshot: Some(snapshot), .. }) => snapshot.revision,
         other => panic!("{other:?}"),
@@ -52,7 +52,7 @@ fn a_crashed_survivor_has_the_last_write_of_a_quiet_log() {
     for survivor in [N0, NodeId(2)] {
         let cluster = &mut cluster();
         put(cluster);
-        cluster.run_for(Span::secs(2));
+        cluster.run_for(Nanos::secs(2));
         cluster.ids().iter().for_each(|id| cluster.stop(id));
         cluster.start(survivor).unwrap();
         assert_eq!(revision_of_backup(cluster, survivor), Revision(2));
@@ -69,12 +69,12 @@ fn only_the_last_of_many_writes_costs_extra_syncs() {
     let cluster = &mut cluster();
     for _ in 0..10 {
         put(cluster);
-        assert_eq!(syncs_in(cluster, Span::millis(500)), 1, "the seal");
+        assert_eq!(syncs_in(cluster, Nanos::millis(500)), 1, "the seal");
     }
-    assert_eq!(syncs_in(cluster, Span::secs(5)), 2, "the commit index and its seal");
+    assert_eq!(syncs_in(cluster, Nanos::secs(5)), 2, "the commit index and its seal");
     let last = |cluster: &Cluster| cluster.node(N0).unwrap().status().last.0 as usize;
     let before = last(cluster);
-    let syncs = syncs_in(cluster, Span::secs(100));
+    let syncs = syncs_in(cluster, Nanos::secs(100));
     assert!(syncs > 0 && syncs == 2 * (last(cluster) - before), "{syncs}: each tick and its seal");
 }
 

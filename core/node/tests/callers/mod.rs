@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Caller, CallerRef, Configuration, ConfigurationDraft, ConnectionId, Input, NodeId, Options, Participant,
-    RamCluster, Revision, Sequence, Span,
+    RamCluster, Revision, Sequence, Nanos,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::{Action, Denial},
     service::{
@@ -84,7 +84,7 @@ fn every_member_applies_a_write_with_its_caller() {
     let callers = [ada(), ada(), Caller::ANONYMOUS, guest(), ada()];
     let write = |(sequence, caller): (u64, &Caller)| {
         let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from_static(b"public"));
-        ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
+        ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
             .by(caller.clone())
     };
     // All writes go into one batch, and a retry by another caller changes nothing.
@@ -92,12 +92,12 @@ fn every_member_applies_a_write_with_its_caller() {
         cluster.feed(FOLLOWER, Input::Client { connection: ConnectionId(1), request });
     }
     cluster.finish_turn(FOLLOWER);
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     cluster.request(FOLLOWER, write((1, &guest()))).unwrap();
     // The writes of one user leave the fair queue together, so Ada's three writes come first.
     let expected = [0, 1, 4, 2, 3].map(|index| callers[index].to_string());
     for when in ["first execution", "replayed from the journal"] {
-        cluster.run_for(Span::secs(3));
+        cluster.run_for(Nanos::secs(3));
         (0..3).for_each(|id| assert_eq!(cluster.node(NodeId(id)).unwrap().service().0, expected, "{when}"));
         (0..3).for_each(|id| cluster.stop(NodeId(id)));
         cluster.start_all();

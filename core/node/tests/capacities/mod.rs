@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     Capacity, Configuration, ConfigurationDraft, Edit, Fault, NodeId, NodeSet, NodeStep, Note, Options, Output,
-    RamCluster, Span, StepObserver, journal,
+    RamCluster, Nanos, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse},
     service::Costs,
 };
@@ -45,7 +45,7 @@ fn cluster(snapshot_interval: u64) -> Cluster {
     let mut cluster =
         Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Events::default());
     cluster.start_all();
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     cluster
 }
 
@@ -55,7 +55,7 @@ fn restart(cluster: &mut Cluster, id: NodeId, quota_bytes: u64) {
     }
     cluster.options.capacity = capacity(quota_bytes);
     cluster.start(id).unwrap();
-    cluster.run_for(Span::secs(3));
+    cluster.run_for(Nanos::secs(3));
 }
 
 fn quotas(cluster: &Cluster) -> Vec<u64> {
@@ -71,7 +71,7 @@ fn edit(cluster: &mut Cluster, edit: &Edit) -> Result<(), String> {
     let leader = cluster.node(N0).unwrap().status().leader.unwrap();
     let change = Box::new(cluster.node(leader).unwrap().roster().edited(edit).unwrap().unwrap());
     let response = cluster.request(leader, ClientRequest::new(1, Admin::ChangeMembers { change, force: true }));
-    cluster.run_for(Span::secs(3));
+    cluster.run_for(Nanos::secs(3));
     if let ClientResponse::Refused { refusal, .. } = response.unwrap() { Err(refusal.to_string()) } else { Ok(()) }
 }
 
@@ -108,7 +108,7 @@ fn a_member_that_is_down_limits_the_cluster_until_it_is_removed() {
 fn a_member_does_not_load_more_than_fits_into_its_machine() {
     let cluster = &mut cluster(1);
     put(cluster, 5000);
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     cluster.stop(N0);
     cluster.options.opening_bytes_max = 1000;
     assert_eq!(cluster.start(N0), Err(iosdb_core::OpenError::TooSmall));
@@ -145,7 +145,7 @@ fn with_small_member(snapshot_interval: u64, configure: fn(&mut Options)) -> Clu
     cluster.options.capacity = capacity(1000);
     configure(&mut cluster.options);
     cluster.start(N2).unwrap();
-    cluster.run_for(Span::secs(3));
+    cluster.run_for(Nanos::secs(3));
     cluster.options = options;
     cluster
 }
@@ -172,7 +172,7 @@ fn a_small_member_counts_again_below_its_quota_and_growth_does_not_leave_it_out(
     let cluster = &mut with_small_member(0, |_| {});
     for (bytes, quota) in [(1500, 9000), (500, 1000), (1500, 1000)] {
         put(cluster, bytes);
-        cluster.run_for(Span::secs(1));
+        cluster.run_for(Nanos::secs(1));
         assert_eq!(quotas(cluster), [quota; 3]);
     }
 }
@@ -190,7 +190,7 @@ fn a_small_member_stops_in_time_and_returns_with_its_disk() {
         let cluster = &mut with_small_member(0, limit);
         assert_eq!(cluster.observer.fault, None);
         put(cluster, 10_000);
-        cluster.run_for(Span::secs(1));
+        cluster.run_for(Nanos::secs(1));
         assert_eq!(cluster.observer.fault.take(), Some(Fault::TooSmall));
         restart(cluster, N2, 9000);
         assert_eq!((quotas(cluster), left_out(cluster)), (vec![9000; 3], vec![]));

@@ -3,14 +3,14 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Input, NodeId, Revision, Span, UnixTime,
+    Input, NodeId, Revision, Nanos, UnixTime,
     message::Role,
     service::{Costs, Service},
 };
 use iosdb_store::{ExecutionError, Operation, OperationReply, Reply, archive::BackupRequest};
 
-const START: Span = Span::secs(1_900_000_000);
-const STEP: Span = Span::millis(100);
+const START: Nanos = Nanos::secs(1_900_000_000);
+const STEP: Nanos = Nanos::millis(100);
 /// The time between a write and the moments that are asked for. It exceeds the error that the documentation allows.
 const MARGIN_STEPS: usize = 12;
 const MONTH: i64 = 30 * 86_400;
@@ -127,7 +127,7 @@ fn clocks_that_were_wrong_from_the_start_are_trusted_an_hour_after_their_correct
         (0..2).for_each(|_| clocks.write());
         // The hour passes while all members are down, which costs no steps.
         clocks.cluster.ids().iter().for_each(|id| clocks.cluster.stop(id));
-        clocks.cluster.run_for(Span::secs(3600));
+        clocks.cluster.run_for(Nanos::secs(3600));
         clocks.cluster.ids().iter().for_each(|id| clocks.restart(id));
         clocks.write();
         clocks.check_answers(false);

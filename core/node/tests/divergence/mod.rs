@@ -2,14 +2,14 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Fault, Index, LeaseId, NodeId, Options, QuorumSpec, Revision, Span, Time,
+    Configuration, ConfigurationDraft, Fault, Index, LeaseId, NodeId, Options, QuorumSpec, Revision, Nanos, Time,
     message::{Body, PeerMessage},
     service::{ApplyContext, Service},
 };
 use iosdb_store::{Operation, Store};
 
 const LEASE: LeaseId = LeaseId(7);
-const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(3600) };
+const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Nanos::secs(3600) };
 
 fn apply(store: &mut Store, operation: Operation<'_>) {
     let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
@@ -28,7 +28,7 @@ fn states_with_the_same_revision_differ_in_their_fingerprints() {
         &[GRANT, Operation::put_with_lease(b"key", b"wrong", LEASE)][..],
         &[GRANT, Operation::put_with_lease(b"kex", b"right", LEASE)],
         &[GRANT, Operation::put(b"key", b"right")],
-        &[Operation::Grant { lease: LEASE, ttl: Span::secs(3601) }, put],
+        &[Operation::Grant { lease: LEASE, ttl: Nanos::secs(3601) }, put],
         &[GRANT, put, Operation::Compact { revision: Revision(1) }],
     ] {
         assert_ne!(fingerprint(wrong), fingerprint(&[GRANT, put]), "{wrong:?}");

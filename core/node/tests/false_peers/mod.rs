@@ -72,7 +72,7 @@ fn start(dice: &mut Dice) -> Cluster {
     let seen = Seen(vec![], vec![(View::ZERO, Index(1), Batch::noop())]);
     let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), seen);
     cluster.start_all();
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     cluster
 }
 
@@ -103,7 +103,7 @@ fn run(dice: &mut Dice) {
                 let request = ClientRequest::new(step, request(dice, node, session, step));
                 cluster.step(id, Input::Client { connection: ConnectionId(1), request });
             }
-            20..32 => cluster.fire_timers(cluster.now + Span::millis(pick(dice, &[1, 20, 50, 200])), cluster.ids()),
+            20..32 => cluster.fire_timers(cluster.now + Nanos::millis(pick(dice, &[1, 20, 50, 200])), cluster.ids()),
             32 => cluster.stop(id),
             33 => cluster.network.retain(|it| it.to != id),
             34 => cluster.cuts = ids.iter().map(|it| (*it, id)).filter(|_| step % 3 == 0).collect(),
@@ -148,7 +148,7 @@ fn request(dice: &mut Dice, node: &Node<Store>, session: SessionId, step: u64) -
             session,
             sequence: Sequence(step),
             acked: Sequence(step - 1),
-            timeout: Span::FOREVER,
+            timeout: Nanos::FOREVER,
             payload,
         },
     }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, Note, Options, Output,
-    Participant, RamCluster, Sequence, Span, StepObserver,
+    Participant, RamCluster, Sequence, Nanos, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
     service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable},
 };
@@ -74,17 +74,17 @@ fn duplicate_of_refused_write_is_not_executed() {
     let session = cluster.register(follower);
     for (sequence, text) in [(1, "long"), (2, "short")] {
         let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from(text));
-        let request = ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload });
+        let request = ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload });
         cluster.feed(follower, Input::Client { connection: ConnectionId(1), request });
     }
     cluster.finish_turn(follower);
     let has_both =
         |envelope: &&Envelope| matches!(&envelope.message, PeerMessage::Forward { batch, .. } if batch.len() == 2);
     let copy = cluster.network.iter().find(has_both).expect("both writes are forwarded together").clone();
-    cluster.run_for(Span::millis(200));
+    cluster.run_for(Nanos::millis(200));
     assert_eq!(cluster.observer.0, [Refusal::OVERLOADED]);
     cluster.deliver(copy);
-    cluster.run_for(Span::secs(10));
+    cluster.run_for(Nanos::secs(10));
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn write_at_a_follower_waits_for_no_timer() {
         RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Refusals(Vec::new()));
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     let before = cluster.now;
     cluster.write(NodeId(1), Bytes::from("short"));
     assert_eq!(cluster.now, before);

@@ -4,7 +4,7 @@ use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
-    Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Span,
+    Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Nanos,
     StepObserver, journal,
     message::{Admin, Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
@@ -64,11 +64,11 @@ pub struct Transcript {
 /// The default options of a script's members: segments are small, every batch is sent to all members, and slow
 /// requests are not reported.
 fn default_options() -> Options {
-    let seal_idle = Span::millis(5);
+    let seal_idle = Nanos::millis(5);
     Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, seal_idle, ..Default::default() },
-        slow_request: Span::ZERO,
-        scrub_pause: Span::ZERO,
+        slow_request: Nanos::ZERO,
+        scrub_pause: Nanos::ZERO,
         explicit_commit: false,
         participant: iosdb_core::Participant::Redirect,
         elect_at_bootstrap: false,
@@ -85,7 +85,7 @@ impl Cluster {
         for word in words {
             let (key, value) = word.split_once('=').ok_or(format!("`{word}` is not of the form key=value"))?;
             let bad = || format!("{key}={value} is not valid");
-            let span = || value.parse::<Span>().map_err(|error| error.to_string());
+            let span = || value.parse::<Nanos>().map_err(|error| error.to_string());
             match key {
                 "nodes" => nodes = value.parse::<u8>().map_err(|_| bad())?,
                 "quorum" => draft.quorum = value.parse::<QuorumSpec>().map_err(|error| error.to_string())?,

@@ -63,7 +63,7 @@
 use super::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
     Addresses, DiskError, DiskNonce, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
-    RamMember, RosterDisk, Sequence, Setting, Span,
+    RamMember, RosterDisk, Sequence, Setting, Nanos,
     message::{Admin, Body, ClientRequest, ReadMode},
     service::Access,
 };
@@ -118,11 +118,11 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         "settle" => with_hidden_sends(cluster, |cluster| cluster.settle()),
         "run" => {
-            let span = span(word(1)?)?;
+            let span = duration(word(1)?)?;
             with_hidden_sends(cluster, |cluster| cluster.run_for(span))
         }
         "time" => {
-            let until = cluster.now + span(word(1)?)?;
+            let until = cluster.now + duration(word(1)?)?;
             let listed = words[2..].iter().map(|word| parse_node(word)).collect::<Result<NodeSet, _>>()?;
             let nodes = if listed.is_empty() { cluster.ids() } else { listed };
             cluster.fire_timers(until, nodes);
@@ -255,8 +255,8 @@ fn number(word: &str) -> Result<u64, String> {
     word.parse().map_err(|_| format!("`{word}` is not a number"))
 }
 
-fn span(word: &str) -> Result<Span, String> {
-    word.trim_start_matches('+').parse::<Span>().map_err(|error| error.to_string())
+fn duration(word: &str) -> Result<Nanos, String> {
+    word.trim_start_matches('+').parse::<Nanos>().map_err(|error| error.to_string())
 }
 
 /// Parses a direction such as `n0>n1`, with `*` for any node.
@@ -299,7 +299,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
             Some(("quorum", value)) => edit.settings.push(Setting::Quorum(value.parse().map_err(|_| bad())?)),
             Some(("lease", "off")) => edit.settings.push(Setting::Lease(None)),
             Some(("lease", value)) => edit.settings.push(Setting::Lease(Some(value.parse().map_err(|_| bad())?))),
-            Some(("ttl", value)) => edit.settings.push(Setting::SessionTtl(span(value)?)),
+            Some(("ttl", value)) => edit.settings.push(Setting::SessionTtl(duration(value)?)),
             Some(("disk", member)) => _ = edit.replace.insert(parse_node(member)?),
             Some(("add", member)) => _ = edit.add.insert(parse_node(member)?),
             Some(("remove", member)) => _ = edit.remove.insert(parse_node(member)?),
@@ -337,8 +337,8 @@ fn send_last_change(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], acked: Sequence) -> Result<(), String> {
     cluster.node(id)?;
     let (timeout, arguments) = match arguments.split_last() {
-        Some((last, rest)) if last.starts_with("timeout=") => (span(&last["timeout=".len()..])?, rest),
-        _ => (Span::FOREVER, arguments),
+        Some((last, rest)) if last.starts_with("timeout=") => (duration(&last["timeout=".len()..])?, rest),
+        _ => (Nanos::FOREVER, arguments),
     };
     let line = [&[verb], arguments].concat().join(" ");
     let number_before = |word: &str, unit| word.strip_suffix(unit)?.parse::<usize>().ok();
@@ -399,7 +399,7 @@ fn repeat_write(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Resul
         id,
         ClientRequest::new(
             0,
-            Body::Write { session, sequence, acked: Sequence(acked), timeout: Span::FOREVER, payload },
+            Body::Write { session, sequence, acked: Sequence(acked), timeout: Nanos::FOREVER, payload },
         ),
     );
     Ok(())

@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     Batch, Change, DiskAction, FileId, Input, NEWEST_LEVEL as OLD, NodeId, NodeStep, OpenError, Options, Output,
-    RamCluster, SYNTHETIC_LEVEL as NEW, Span, StepObserver, journal,
+    RamCluster, SYNTHETIC_LEVEL as NEW, Nanos, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse, PeerMessage, Role},
 };
 use iosdb_store::Store;
@@ -34,7 +34,7 @@ fn restart(cluster: &mut Cluster, id: NodeId, level: u32) -> Result<(), OpenErro
     cluster.stop(id);
     cluster.options.level = level;
     cluster.start(id)?;
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     Ok(())
 }
 
@@ -91,14 +91,14 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
 
     // The identity file is updated in two halves. Both record the new level before the change is written to the log.
     request(cluster, &change).unwrap();
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     let written = &cluster.observer.0;
     let at = written.iter().position(|action| logs(action, &batch)).expect("the change is written");
     assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(NEW)).count(), 2);
     assert_eq!(restart(cluster, N1, OLD), Err(OpenError::Level(NEW)));
 
     // With an empty disk, an old program gets no link. A new one gets the level with a snapshot.
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     (0..400).for_each(|_| _ = cluster.register(leader(cluster)));
     cluster.observer.0.clear();
     cluster.replace_disk(N1, journal::format_to_join(N1, 9, &genesis, roster.bootstrapped.unwrap()).unwrap());

@@ -1,7 +1,7 @@
 //! What a member believes of other clusters. Each case changes one fact of a caller that would be believed.
 
 use iosdb_core::{
-    Addresses, ClusterId, DiskNonce, NodeId, RamCluster, Span, UnixTime,
+    Addresses, ClusterId, DiskNonce, NodeId, RamCluster, Nanos, UnixTime,
     lifecycle::{Gate, Metadata},
     message::{Ancestry, Introduction, MemberState},
 };
@@ -74,7 +74,7 @@ fn only_a_founder_on_probation_is_displaced() {
         &call,
         &[
             ("another token", |call| call.other.ancestry.token = Some("other".into())),
-            ("a day later", |call| call.now = call.now + Span::secs(24 * 3600)),
+            ("a day later", |call| call.now = call.now + Nanos::secs(24 * 3600)),
             ("restored", |call| call.metadata.founded_at = None),
             ("another name", |call| call.other.expected.as_mut().unwrap().2.name = None),
         ],
@@ -113,7 +113,7 @@ fn a_few_foreign_members_are_reported_for_a_minute() {
         gate.admits(node, now, &Introduction { node: id, addresses: addresses(id), ..other.clone() }, None, &|_| true);
     }
     for (seconds, expected) in [(59, 2..10), (60, 0..0)] {
-        gate.observe(node, now + Span::secs(seconds));
+        gate.observe(node, now + Nanos::secs(seconds));
         assert!(gate.foreigners().iter().map(|(_, member)| member.node.0).eq(expected), "after {seconds} s");
     }
 }

@@ -12,7 +12,7 @@ fn start(options: Options) -> RamCluster<Store> {
     cluster.start_all();
     assert!(cluster.elect(IDS[0]));
     cluster.register(IDS[0]);
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     cluster
 }
 
@@ -42,7 +42,7 @@ fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
     for _ in 0..100 {
         let payload = encode(&[Operation::get(b"k")]).unwrap();
         ask(&mut cluster, new, Body::Read { mode: ReadMode::Participant, payload });
-        cluster.fire_timers(cluster.now + Span::millis(50), NodeSet::only(new));
+        cluster.fire_timers(cluster.now + Nanos::millis(50), NodeSet::only(new));
         cluster.settle();
     }
     assert_eq!(cluster.node(new).unwrap().epoch(), Epoch(1));

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Input, NodeId, OpenError, Options, Span,
+    Input, NodeId, OpenError, Options, Nanos,
     message::Body,
     recover::{Recovery, RecoveryError, SurvivingDisk},
 };
@@ -16,7 +16,7 @@ fn with_history(members: u8, options: Options) -> Cluster {
     for _ in 0..3 {
         write(&mut cluster, Operation::put(b"key", b"value"));
     }
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     cluster
 }
 

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    ConnectionId, Delegate, Input, NodeId, Options, Participant, Sequence, Span,
+    ConnectionId, Delegate, Input, NodeId, Options, Participant, Sequence, Nanos,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, Role},
 };
 use iosdb_store::Operation;
@@ -46,7 +46,7 @@ fn send_requests(cluster: &mut Cluster, member: NodeId, round: u64) -> Vec<Sent>
             Some(mode) => Body::Read { mode, payload: payload(Operation::get(b"key")) },
             None => {
                 let (sequence, payload) = (Sequence(number), payload(Operation::put(b"key", b"value")));
-                Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload }
+                Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload }
             }
         };
         let connection = ConnectionId(first + number);

@@ -3,7 +3,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Caller, Input, LeaseId, Span,
+    Caller, Input, LeaseId, Nanos,
     backup::{Restoration, RestoredLeases},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Refusal},
     rights::Action,
@@ -14,7 +14,7 @@ use iosdb_store::{
     auth::{AuthRequest, ROOT},
 };
 
-const TTL: Span = Span::secs(10);
+const TTL: Nanos = Nanos::secs(10);
 const UNIX_NS: u64 = 1_900_000_000_000_000_000;
 
 fn user(name: &str) -> Caller {
@@ -35,7 +35,7 @@ fn old_cluster() -> Cluster {
     write(&mut cluster, Operation::Grant { lease: LeaseId(7), ttl: TTL });
     write(&mut cluster, Operation::put_with_lease(b"lock", b"holder", LeaseId(7)));
     (0..2).for_each(|value| _ = write(&mut cluster, Operation::put(b"key", &[value])));
-    cluster.run_for(Span::secs(5));
+    cluster.run_for(Nanos::secs(5));
     write(&mut cluster, Operation::Alarm { alarm: Alarm { member: 0, kind: AlarmKind::NoSpace }, is_active: true });
     cluster
 }
@@ -77,9 +77,9 @@ fn keys_users_and_the_owners_of_leases_are_restored_but_no_alarm() {
 
     // The alarm would refuse this write. The leases begin anew, and still expire.
     write(new, Operation::put(b"key", b"new"));
-    new.run_for(Span::secs(8));
+    new.run_for(Nanos::secs(8));
     assert_eq!(leader(new).service().leases().count(), 2);
-    new.run_for(Span::secs(3));
+    new.run_for(Nanos::secs(3));
     assert_eq!((leader(new).service().leases().count(), leader(new).service().len()), (0, 1));
     audit(new);
 }

@@ -3,13 +3,13 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    DiskAction, Fault, FileId, Index, Input, LeaseId, NodeId, Options, RamDisk, ReadDisk, Seal, Span,
+    DiskAction, Fault, FileId, Index, Input, LeaseId, NodeId, Options, RamDisk, ReadDisk, Seal, Nanos,
     journal::Journal,
     message::{Admin, ClientRequest},
 };
 use iosdb_store::{MemoryPart, Operation, auth::AuthRequest};
 
-const PAUSE: Span = Span::millis(10);
+const PAUSE: Nanos = Nanos::millis(10);
 /// The minute that is promised for a small store, in pauses of the default length.
 const PAUSES_MAX: u64 = 600;
 
@@ -17,7 +17,7 @@ fn survives(members: u8, seal: Seal, damage: impl FnOnce(&mut Cluster)) {
     let mut options = Options { scrub_pause: PAUSE, snapshot_interval: 32, snapshot_block: 512, ..options() };
     options.journal.seal = seal;
     let cluster = &mut started(members, options);
-    write(cluster, Operation::Grant { lease: LeaseId(7), ttl: Span::secs(3600) });
+    write(cluster, Operation::Grant { lease: LeaseId(7), ttl: Nanos::secs(3600) });
     write(cluster, Operation::Auth(AuthRequest::AddUser { name: "ada", password: None }));
     (0..40).for_each(|number| _ = write(cluster, Operation::put(&[b'k', number % 5], &[number; 160])));
     cluster.run_for(PAUSE.times(50));

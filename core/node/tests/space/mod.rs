@@ -7,7 +7,7 @@
 use crate::fixture::*;
 use iosdb_core::{
     ConnectionId, DiskAction, DiskError, DiskResult, FileId, Input, InstantDisk, NodeId, Options, RamDisk, ReadDisk,
-    Seal, Span,
+    Seal, Nanos,
     message::{ClientRequest, ClientResponse, Refusal},
     service::{Machine, Restorer},
 };
@@ -161,7 +161,7 @@ fn try_write(cluster: &mut Cluster<Volume>, operation: Operation<'_>) -> bool {
 
 /// Lets a moment pass. Each disk performs one operation on a snapshot, and all others.
 fn run_disks(cluster: &mut Cluster<Volume>) {
-    cluster.run_for(Span::millis(5));
+    cluster.run_for(Nanos::millis(5));
     for id in cluster.ids().iter() {
         let mut may_touch_snapshot = true;
         while cluster.node(id).is_some() {

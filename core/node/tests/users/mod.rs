@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Caller, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, Note, Options,
-    Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, journal,
+    Output, Participant, RamCluster, Revision, Sequence, SessionId, Nanos, StepObserver, journal,
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
     rights::{Denial, UserLimits},
     service::{Integrity, Rights},
@@ -66,7 +66,7 @@ impl World {
     /// Restarts a member with a new disk, which makes it a learner.
     fn replace_disk(&mut self, new: NodeId) {
         self.cluster.stop(new);
-        self.cluster.run_for(Span::secs(1));
+        self.cluster.run_for(Nanos::secs(1));
         let bootstrapped = self.cluster.node(N0).unwrap().roster().bootstrapped.unwrap();
         let disk = journal::format_to_join(new, 99, &self.cluster.configuration, bootstrapped).unwrap();
         self.cluster.replace_disk(new, disk);
@@ -91,7 +91,7 @@ impl World {
     fn write(&mut self, id: NodeId, user: &str, session: SessionId, payload: Bytes) -> Result<ClientResponse, Refusal> {
         self.sequence += 1;
         let (sequence, acked) = (Sequence(self.sequence), Sequence(self.sequence - 1));
-        self.ask(id, user, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
+        self.ask(id, user, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
     }
 
     /// Changes users or roles as `root`, in a new session, and asserts that the request succeeds.
@@ -113,9 +113,9 @@ fn every_member_enforces_the_latest_permissions() {
         let id = NodeId((random.next_u32() % 3) as u8);
         if step % 20 == 0 {
             down.into_iter().for_each(|down| world.cluster.start(down).unwrap());
-            world.cluster.run_for(Span::secs(3));
+            world.cluster.run_for(Nanos::secs(3));
             world.cluster.stop(*down.insert(id));
-            world.cluster.run_for(Span::secs(3));
+            world.cluster.run_for(Nanos::secs(3));
         }
         let up: Vec<NodeId> = (0..3).map(NodeId).filter(|id| down != Some(*id)).collect();
         let allow = [Allow::Read, Allow::Write, Allow::ReadWrite][random.next_u32() as usize % 3];
@@ -139,7 +139,7 @@ fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
     for is_proposed in [false, true] {
         let mut world = World::new();
         let (session, payload) = (world.register(N0, "root"), encode(&[Operation::get(b"secret")]).unwrap());
-        let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+        let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
         let request = ClientRequest::new(1, write.clone()).by(Caller::ANONYMOUS.with_user("root").unwrap());
         world.cluster.defers_end_of_turn = !is_proposed;
         world.cluster.step(N0, Input::Client { connection: ConnectionId(2), request });
@@ -153,7 +153,7 @@ fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
     for is_revoked in [false, true] {
         let (mut world, follower) = (World::new(), NodeId(1));
         world.manage(N0, AuthRequest::GrantRole { user: "ada", role: "ios:operator" });
-        world.cluster.run_for(Span::secs(1));
+        world.cluster.run_for(Nanos::secs(1));
         world.cluster.cuts.insert((N0, follower));
         if is_revoked {
             world.manage(N0, AuthRequest::RevokeRole { user: "ada", role: "ios:operator" });
@@ -190,15 +190,15 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
     let raise = Operation::Alarm { alarm: Alarm { member: 1, kind }, is_active: true };
     world.write(N0, "root", session, encode(&[raise]).unwrap()).unwrap();
     let (session, payload) = (world.register(N0, "ada"), encode(&[Operation::put(b"k", b"")]).unwrap());
-    let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+    let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
     let request = ClientRequest::new(1, write).by(Caller::ANONYMOUS.with_user("ada").unwrap());
-    let limited = Refusal::RateLimited { limit: 1, retry_after: Span::secs(1) };
+    let limited = Refusal::RateLimited { limit: 1, retry_after: Nanos::secs(1) };
     for (id, connection, expected) in [
         (N0, 2, [Refusal::Alarm(kind), limited.clone()]),
         (NodeId(1), 2, [Refusal::NotLeader { leader: Some(N0) }, limited]),
         (NodeId(1), ConnectionId::FIRST_LOCAL, [Refusal::Alarm(kind), Refusal::Alarm(kind)]),
     ] {
-        world.cluster.run_for(Span::secs(3));
+        world.cluster.run_for(Nanos::secs(3));
         for expected in expected {
             world.cluster.feed(id, Input::Client { connection: ConnectionId(connection), request: request.clone() });
             let Some(ClientResponse::Refused { refusal, .. }) = world.cluster.last_response.take() else { panic!() };
@@ -212,11 +212,11 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
 fn partitioned_member_honours_stale_rights_for_a_minute() {
     let (mut world, follower) = (World::new(), NodeId(1));
     world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
-    world.cluster.run_for(Span::secs(1));
+    world.cluster.run_for(Nanos::secs(1));
     [N0, NodeId(2)].into_iter().for_each(|other| world.cluster.stop(other));
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
     for (wait, refusal) in [(50, None), (20, Some(Refusal::NotReady))] {
-        world.cluster.run_for(Span::secs(wait));
+        world.cluster.run_for(Nanos::secs(wait));
         assert_eq!(["ada", "root"].map(|user| world.ask(follower, user, read.clone()).err()), [refusal, None]);
     }
 }
@@ -224,7 +224,7 @@ fn partitioned_member_honours_stale_rights_for_a_minute() {
 #[test]
 fn follower_does_not_forward_unauthenticated_requests() {
     let mut world = World::new();
-    world.cluster.run_for(Span::secs(1));
+    world.cluster.run_for(Nanos::secs(1));
     assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Refusal::Denied(Denial::Forbidden)));
     assert_eq!(world.ask(N0, "eve", Body::Register), Err(Refusal::Denied(Denial::Forbidden)));
 }
@@ -240,7 +240,7 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
         Admin::Snapshot { above: Index::ZERO }.into(),
     ];
     for refusal in [Refusal::NotReady, Refusal::Denied(Denial::Forbidden)] {
-        world.cluster.run_for(Span::secs(3));
+        world.cluster.run_for(Nanos::secs(3));
         requests
             .iter()
             .for_each(|body| assert_eq!(world.ask(new, "eve", body.clone()), Err(refusal.clone()), "{body:?}"));
@@ -257,7 +257,7 @@ fn a_new_disk_serves_stale_reads_in_a_cluster_without_any_write() {
     assert!(cluster.elect(N0));
     let mut world = World { cluster, sequence: 0 };
     world.replace_disk(new);
-    world.cluster.run_for(Span::secs(3));
+    world.cluster.run_for(Nanos::secs(3));
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
     world.ask(new, "eve", read).unwrap();
 }
@@ -291,7 +291,7 @@ fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() 
     world.manage(N0, AuthRequest::AddUser { name: "bob", password: None });
     let (cluster, bob) = (&mut world.cluster, Caller::ANONYMOUS.with_user("bob").unwrap());
     cluster.stop(N0);
-    cluster.now = cluster.now + Span::secs(2);
+    cluster.now = cluster.now + Nanos::secs(2);
     let mut has_lagged = false;
     while let node = cluster.node(new).unwrap()
         && node.status().role != Role::Leader
@@ -317,13 +317,13 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
     world.manage(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
     let ids = encode_list(&[LeaseId(u64::MAX); 13_000]);
     let payload = encode(&[Operation::Refresh { leases: List::new(&ids) }]).unwrap();
-    let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+    let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
     for (id, connection, user, body, expected) in [
         (N0, 2, "ada", write.clone(), 5..15),
         (N0, 2, "ada", Body::KeepAlive { session }, 1000..1005),
         (NodeId(1), ConnectionId::FIRST_LOCAL, "eve", write, 5..15),
     ] {
-        world.cluster.run_for(Span::secs(3));
+        world.cluster.run_for(Nanos::secs(3));
         world.cluster.last_response = None;
         let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
         let admitted = (0..2000).take_while(|_| {
@@ -353,12 +353,12 @@ fn a_gateway_that_registers_as_authentication_begins_is_told_to_retry() {
         world.manage(N0, AuthRequest::Disable);
         let (session, payload) = (world.register(N0, "root"), AuthRequest::Enable.to_bytes());
         let enable =
-            Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+            Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
         let request = ClientRequest::new(1, enable).by(Caller::ANONYMOUS.with_user("root").unwrap());
         world.cluster.step(N0, Input::Client { connection: ConnectionId(1), request });
         let request = ClientRequest::new(2, Body::Register);
         world.cluster.step(N0, Input::Client { connection: ConnectionId(connection), request });
-        world.cluster.run_for(Span::millis(100));
+        world.cluster.run_for(Nanos::millis(100));
         let Some(ClientResponse::Refused { refusal, .. }) = world.cluster.last_response else { panic!() };
         assert_eq!(discriminant(&refusal), discriminant(&expected), "{refusal}");
     }

@@ -6,7 +6,7 @@ use super::Point;
 use crate::{Calendar, reply::doubtful_time};
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use core::fmt;
-use iosdb_core::{ClusterId, Revision, Span, UnixTime};
+use iosdb_core::{ClusterId, Revision, Nanos, UnixTime};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// A file of an archive: a full backup (a base), or the changes of a period (a segment).
@@ -190,11 +190,11 @@ impl Catalog {
 
     /// The time of the newest base that is at least `age` old at `now`. The time from one base to the next counts as at
     /// most `interval`, because a clock may have been set forward while the cluster was down.
-    pub(super) fn time_of_base_aged(&self, mut age: Span, mut now: UnixTime, interval: Span) -> Option<UnixTime> {
+    pub(super) fn time_of_base_aged(&self, mut age: Nanos, mut now: UnixTime, interval: Nanos) -> Option<UnixTime> {
         self.bases.iter().map(|base| base.time).rfind(|time| {
-            age = Span(age.0.saturating_sub(now.since(*time).min(interval).0));
+            age = Nanos(age.0.saturating_sub(now.since(*time).min(interval).0));
             now = now.min(*time);
-            age == Span::ZERO
+            age == Nanos::ZERO
         })
     }
 

@@ -12,26 +12,26 @@ use crate::{Codec, ExecutionError, OperationReply, Reply};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 use core::mem;
-use iosdb_core::{Span, Time, UnixTime};
+use iosdb_core::{Nanos, Time, UnixTime};
 
 #[derive(Clone, Copy, Debug)]
 pub struct FollowOptions {
     /// The pause after a read that has reached the end of the stream.
-    pub read_every: Span,
+    pub read_every: Nanos,
     /// The interval at which segments are sealed, and at which the follower reports its progress to the cluster.
-    pub segment_every: Span,
+    pub segment_every: Nanos,
     /// While the cluster is idle, an empty segment is stored at this interval, to record that nothing has changed.
-    pub empty_segment_every: Span,
-    pub base_every: Span,
+    pub empty_segment_every: Nanos,
+    pub base_every: Nanos,
     /// The interval at which the objects of the newest state are read back again.
-    pub verify_every: Span,
+    pub verify_every: Nanos,
     /// The delay before a failed task is repeated. For a base the delay doubles with each failure, because each attempt
     /// puts load on a member.
-    pub retry_after: Span,
+    pub retry_after: Nanos,
     /// How long old states remain restorable. With `None`, nothing is deleted.
-    pub keep_for: Option<Span>,
+    pub keep_for: Option<Nanos>,
     /// Members warn once the newest restorable state is older than this.
-    pub warn_after: Span,
+    pub warn_after: Nanos,
     /// A segment ends early at this size.
     pub segment_bytes: usize,
     /// Reading pauses while this many segments wait to be stored.
@@ -41,14 +41,14 @@ pub struct FollowOptions {
 impl Default for FollowOptions {
     fn default() -> Self {
         Self {
-            read_every: Span::millis(50),
-            segment_every: Span::secs(2),
-            empty_segment_every: Span::secs(60),
-            base_every: Span::secs(3600),
-            verify_every: Span::secs(300),
-            retry_after: Span::millis(500),
+            read_every: Nanos::millis(50),
+            segment_every: Nanos::secs(2),
+            empty_segment_every: Nanos::secs(60),
+            base_every: Nanos::secs(3600),
+            verify_every: Nanos::secs(300),
+            retry_after: Nanos::millis(500),
             keep_for: None,
-            warn_after: Span::secs(300),
+            warn_after: Nanos::secs(300),
             segment_bytes: 8 << 20,
             queued_segments: 16,
         }
@@ -151,7 +151,7 @@ pub struct Follower {
     /// follower reads the archive back, the cluster would take the age of its base for the age of the last backup.
     report_floor: Option<Point>,
     next_periodic_base: Time,
-    base_retry_delay: Span,
+    base_retry_delay: Nanos,
     /// How many more reads must reach the end of the stream before the shutdown. `None` until [`Follower::drain`].
     reads_left: Option<u8>,
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::{Codec, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
 use alloc::vec::Vec;
 use iosdb_core::{
-    CallerRef, ClusterId, Index, LeaseId, Revision, Span, Time, UnixTime,
+    CallerRef, ClusterId, Index, LeaseId, Revision, Nanos, Time, UnixTime,
     service::{ApplyContext, Service, Timed, Watchable},
 };
 
@@ -47,7 +47,7 @@ fn a_moment_in_a_gap_cannot_be_restored() {
 
 /// The tasks of a follower that keeps ten seconds. Its reports succeed, and `verdict` answers what it reads back.
 fn tasks(catalog: Catalog, local_seconds: u64, verdict: impl Fn(Object) -> Option<Verdict>) -> Vec<Task> {
-    let options = FollowOptions { keep_for: Some(Span::secs(10)), segment_every: Span::ZERO, ..Default::default() };
+    let options = FollowOptions { keep_for: Some(Nanos::secs(10)), segment_every: Nanos::ZERO, ..Default::default() };
     let mut follower = Follower::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
     let mut tasks = Vec::new();
     for _ in 0..9 {
@@ -100,7 +100,7 @@ fn a_base_is_pruned_only_if_it_is_old_by_both_the_cluster_clock_and_the_local_cl
 
 #[test]
 fn a_leap_of_all_clocks_does_not_age_the_bases() {
-    let aged = |age| catalog(&[1, 5, 9], &[]).time_of_base_aged(Span::secs(age), point(9999).time, Span::secs(8));
+    let aged = |age| catalog(&[1, 5, 9], &[]).time_of_base_aged(Nanos::secs(age), point(9999).time, Nanos::secs(8));
     assert_eq!([12, 13, 17].map(aged), [Some(point(5).time), Some(point(1).time), None]);
 }
 
@@ -133,7 +133,7 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
             store.apply(&at, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
         }
         let mut follower = Follower::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
-        [Time::ZERO, Time::ZERO + Span::secs(1)].map(|now| {
+        [Time::ZERO, Time::ZERO + Nanos::secs(1)].map(|now| {
             let (task, mut reply) = (follower.poll(now).remove(0), Vec::new());
             let Task::Read(read @ BackupRequest::Read { position, .. }) = task else { panic!("not a read") };
             store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
@@ -165,7 +165,7 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
         (result, tasks.contains(&Task::TakeBase))
     };
     let put = Operation::put_with_lease(b"key", b"value", LeaseId::NONE);
-    let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(1) };
+    let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(1) };
     let diverged = (Err(FollowError::Diverged(point(2))), false);
     for changes in [&[put, put][..], &[put, grant], &[grant, put, grant]] {
         assert_eq!(resume(2000, changes), (Ok(()), true));
@@ -184,7 +184,7 @@ fn base_and_page() -> (Store, Period, Vec<u8>) {
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     for operation in [
         Operation::Backup(BackupRequest::Follow),
-        Operation::Grant { lease, ttl: Span::secs(1) },
+        Operation::Grant { lease, ttl: Nanos::secs(1) },
         Operation::put_with_lease(b"key", b"value", lease),
         Operation::Auth(AuthRequest::AddRole { name: "role" }),
         Operation::RaiseRevision { revision: Revision(9) },

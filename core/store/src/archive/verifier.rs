@@ -5,7 +5,7 @@
 
 use super::{Catalog, Object, Point};
 use alloc::collections::BTreeMap;
-use iosdb_core::{Span, Time, UnixTime};
+use iosdb_core::{Nanos, Time, UnixTime};
 
 /// The result of reading a file back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +57,7 @@ impl Verifier {
     }
 
     /// The next object to read back. Those that were never read come first.
-    pub fn due(&self, catalog: &Catalog, now: Time, interval: Span) -> Option<Object> {
+    pub fn due(&self, catalog: &Catalog, now: Time, interval: Nanos) -> Option<Object> {
         let read_at = |object: &Object| self.results.get(object).map(|(time, _)| *time);
         let kept_base = self.kept_base.filter(|base| catalog.superseded_by(*base).is_some()).map(Object::Base);
         let next = catalog.newest_objects().chain(kept_base).min_by_key(read_at)?;

@@ -15,7 +15,7 @@ use alloc::{
     format,
     string::{String, ToString},
 };
-use iosdb_core::{ClusterId, LeaseId, Revision, Span};
+use iosdb_core::{ClusterId, LeaseId, Revision, Nanos};
 use serde_json::{Map, Value, json};
 
 /// The name of this format, in the first line.
@@ -32,7 +32,7 @@ pub fn first_line(cluster: ClusterId, revision: Revision, prefix: &[u8]) -> Stri
 }
 
 /// The line of a key. `ttl` is the TTL of the key's lease.
-pub fn line(pair: Pair<'_>, ttl: Option<Span>) -> String {
+pub fn line(pair: Pair<'_>, ttl: Option<Nanos>) -> String {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", pair.key);
     insert_bytes(&mut object, "value", pair.value);

@@ -8,14 +8,14 @@ use super::{
     waiter::{PERMITS_MAX, WaitError, Waiter},
 };
 use alloc::{string::String, vec::Vec};
-use iosdb_core::{LeaseId, Span, Time};
+use iosdb_core::{LeaseId, Nanos, Time};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClaimOptions {
     /// The lock, election or semaphore. With `None`, only a lease is claimed.
     pub target: Option<Target>,
     /// The lease's time to live. If a client disappears, its claim ends after at most this time.
-    pub ttl: Span,
+    pub ttl: Nanos,
     /// The deadline for acquiring the claim.
     pub acquire_deadline: Time,
 }

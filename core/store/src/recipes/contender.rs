@@ -27,12 +27,12 @@ use crate::{Compare, Keys, Operation, Relation, Transaction, codec::encode_list}
 use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Span, Time,
+    LeaseId, Revision, Nanos, Time,
     client::{ExecutionMode, OperationId, Outcome, WhyNotDone},
 };
 
 /// The timeout for deleting the key. It outlasts an outage, because a key without a contender blocks the queue.
-const RELEASE_TIMEOUT: Span = Span::secs(600);
+const RELEASE_TIMEOUT: Nanos = Nanos::secs(600);
 
 /// The state of a contender. It changes only on the outcome of a request, and on [`RecipeInput::Release`].
 #[derive(Clone, PartialEq, Eq, Debug)]

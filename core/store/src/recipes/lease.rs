@@ -16,7 +16,7 @@ use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_lis
 use alloc::string::{String, ToString};
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Span, Time,
+    LeaseId, Nanos, Time,
     client::{ExecutionMode, OperationId, Outcome},
 };
 use rand_chacha::{
@@ -25,12 +25,12 @@ use rand_chacha::{
 };
 
 /// A quicker refresh is not slow, whatever the TTL. So short leases add nothing to an overload.
-const SLOW_REFRESH: Span = Span::secs(1);
+const SLOW_REFRESH: Nanos = Nanos::secs(1);
 
 /// A lease that is refreshed until it is revoked.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseKeeper {
-    ttl: Span,
+    ttl: Nanos,
     lease: LeaseId,
     stage: LeaseStage,
     requests: Requests,
@@ -38,7 +38,7 @@ pub(super) struct LeaseKeeper {
     valid_until: Time,
     unconfirmed_at: Time,
     /// How long the last successful refresh took.
-    latency: Span,
+    latency: Nanos,
     rng: ChaCha8Rng,
 }
 
@@ -52,7 +52,7 @@ enum LeaseStage {
 }
 
 impl LeaseKeeper {
-    pub fn new(ttl: Span, seed: u64) -> Self {
+    pub fn new(ttl: Nanos, seed: u64) -> Self {
         // Clamp the TTL as the store does. The timeouts here derive from the TTL, so with a TTL of zero every grant
         // would time out.
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
@@ -66,7 +66,7 @@ impl LeaseKeeper {
             requests,
             valid_until: Time::ZERO,
             unconfirmed_at: Time::NEVER,
-            latency: Span::ZERO,
+            latency: Nanos::ZERO,
             rng,
         }
     }
@@ -100,7 +100,7 @@ impl LeaseKeeper {
     }
 
     fn next_refresh_at(&self, sent_at: Time) -> Time {
-        let short = Span(self.refresh_interval().0 / 4);
+        let short = Nanos(self.refresh_interval().0 / 4);
         sent_at + if self.latency > short.max(SLOW_REFRESH) { short } else { self.refresh_interval() }
     }
 
@@ -169,7 +169,7 @@ impl LeaseKeeper {
             }
             (LeaseStage::Refresh, Answer::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next()
             {
-                Some(ttl) if ttl > Span::ZERO => {
+                Some(ttl) if ttl > Nanos::ZERO => {
                     self.latency = context.now.since(sent_at);
                     self.confirm(sent_at, ttl)
                 }
@@ -185,16 +185,16 @@ impl LeaseKeeper {
 
     /// Records that a grant or refresh sent at time `sent_at` has succeeded, so the lease existed after that time. The
     /// client relies on only 99 % of the TTL, to allow for clock drift.
-    fn confirm(&mut self, sent_at: Time, ttl: Span) {
+    fn confirm(&mut self, sent_at: Time, ttl: Nanos) {
         self.ttl = ttl;
         self.stage = LeaseStage::Refresh;
-        self.valid_until = sent_at + Span(ttl.0 / 100).times(99);
+        self.valid_until = sent_at + Nanos(ttl.0 / 100).times(99);
         self.unconfirmed_at = sent_at + self.refresh_interval().times(2);
         self.requests.wait_until(self.next_refresh_at(sent_at));
     }
 
-    fn refresh_interval(&self) -> Span {
-        Span(self.ttl.0 / 3)
+    fn refresh_interval(&self) -> Nanos {
+        Nanos(self.ttl.0 / 3)
     }
 }
 

@@ -14,7 +14,7 @@ use alloc::{
     vec::Vec,
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Span, Time};
+use iosdb_core::{LeaseId, Revision, Nanos, Time};
 
 /// The holder of a lock or the leader of an election.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -144,7 +144,7 @@ impl Recipe for Observer {
             let keys = Keys::with_prefix(&self.prefix, b"", &mut end);
             let order = Order { by: SortBy::Created, descending: false };
             let first = Operation::Range(Range { order, limit: 1, ..Range::new(keys) });
-            self.requests.submit(context, LINEARIZABLE_READ, Bytes::from(encode_list(&[first])), Span::FOREVER);
+            self.requests.submit(context, LINEARIZABLE_READ, Bytes::from(encode_list(&[first])), Nanos::FOREVER);
         }
     }
 

@@ -9,16 +9,16 @@ use alloc::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span, Time,
+    Revision, Nanos, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
     message::{ReadMode, Refusal},
 };
 
 /// The minimum delay between two attempts. It matters for immediate failures, such as a full queue. Most other failures
 /// are timeouts, and the client has already backed off by the time it reports a timeout.
-const RETRY_DELAY: Span = Span::millis(20);
+const RETRY_DELAY: Nanos = Nanos::millis(20);
 /// The bounds of the timeout of one attempt. Between them, it is three times the duration of the previous attempt.
-const ATTEMPT_TIMEOUTS: (Span, Span) = (Span::secs(5), Span::secs(60));
+const ATTEMPT_TIMEOUTS: (Nanos, Nanos) = (Nanos::secs(5), Nanos::secs(60));
 
 /// The time and the output list of one call of [`Recipe::step`](super::Recipe::step).
 pub(super) struct StepContext<'a> {
@@ -42,7 +42,7 @@ pub(super) struct Requests {
     superseded: BTreeMap<OperationId, Time>,
     /// Nothing is sent before this time.
     not_before: Time,
-    timeout: Span,
+    timeout: Nanos,
 }
 
 impl Requests {
@@ -85,7 +85,7 @@ impl Requests {
 
     /// Sends a request. This attempt times out after `timeout` at the latest. It supersedes the pending request, if
     /// there is one.
-    pub fn submit(&mut self, context: &mut StepContext, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) {
+    pub fn submit(&mut self, context: &mut StepContext, execution_mode: ExecutionMode, payload: Bytes, timeout: Nanos) {
         if let Some(sent_at) = self.pending_since.replace(context.now) {
             self.superseded.insert(self.last_id, sent_at);
         }

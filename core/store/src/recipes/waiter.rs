@@ -30,7 +30,7 @@ use alloc::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Span, Time,
+    LeaseId, Revision, Nanos, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
     message::Refusal,
 };
@@ -283,7 +283,7 @@ impl Waiter {
         let execution_mode = if kind == RequestKind::Read { LINEARIZABLE_READ } else { ExecutionMode::Write };
         let payload = self.encode_request(kind);
         self.pending = (kind, self.target.value.clone());
-        self.requests.submit(context, execution_mode, payload, Span::FOREVER);
+        self.requests.submit(context, execution_mode, payload, Nanos::FOREVER);
     }
 
     fn encode_request(&self, kind: RequestKind) -> Bytes {

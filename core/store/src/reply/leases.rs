@@ -7,7 +7,7 @@ use crate::{
     request::leases::LeaseCursor,
 };
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Span, UnixTime};
+use iosdb_core::{LeaseId, Nanos, UnixTime};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeasePage<'a> {
@@ -19,9 +19,9 @@ pub struct LeasePage<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseRow<'a> {
     pub lease: LeaseId,
-    pub ttl: Span,
+    pub ttl: Nanos,
     /// The time until the lease ends. A stale read or a quorum read may count from the last batch.
-    pub left: Span,
+    pub left: Nanos,
     /// How many keys the lease has. The count is 0 in a list of locks, because the reader of that list might not be
     /// allowed to read the lease's other keys.
     pub key_count: u64,
@@ -52,7 +52,7 @@ impl<'a> Codec<'a> for LeaseRow<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (lease, ttl, left) = (LeaseId::decode(from)?, Span::decode(from)?, Span::decode(from)?);
+        let (lease, ttl, left) = (LeaseId::decode(from)?, Nanos::decode(from)?, Nanos::decode(from)?);
         let (key_count, written) = (from.u64()?, UnixTime(from.u64()?));
         Some(Self { lease, ttl, left, key_count, written, granted: Codec::decode(from)?, pair: Codec::decode(from)? })
     }

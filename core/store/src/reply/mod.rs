@@ -42,7 +42,7 @@ use super::{
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{
-    LeaseId, Revision, Span, UnixTime,
+    LeaseId, Revision, Nanos, UnixTime,
     work::{self, Meter, Work},
 };
 use leases::LeasePage;
@@ -127,15 +127,15 @@ pub enum OperationReply<'a> {
     },
     Granted {
         lease: LeaseId,
-        ttl: Span,
+        ttl: Nanos,
     },
     /// Refresh: the time to live of each lease, or 0 for a lease that does not exist.
-    Refreshed(List<'a, Span>),
+    Refreshed(List<'a, Nanos>),
     Lease {
         lease: LeaseId,
-        ttl: Span,
+        ttl: Nanos,
         /// The time left until the lease ends. A stale read or a quorum read may count from the last batch.
-        left: Span,
+        left: Nanos,
         keys: List<'a, &'a [u8]>,
         /// The range with the keys that did not fit. The index of a lease's keys has no history, so the client reads
         /// this range at the revision of the reply, and keeps the keys that have the lease.
@@ -447,14 +447,14 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Operat
             succeeded: from.flag()?,
             outcomes: decode_outcomes(&mut Cursor::new(from.bytes()?), depth_left.checked_sub(1)?)?,
         },
-        GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
+        GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Nanos(from.u64()?) },
         UNDO_PLAN => OperationReply::UndoPlan(PlanPage::decode(from)?),
         LEASE_PAGE => OperationReply::LeasePage(LeasePage::decode(from)?),
         REFRESHED => OperationReply::Refreshed(decode_list(from)?),
         LEASE => OperationReply::Lease {
             lease: LeaseId(from.u64()?),
-            ttl: Span(from.u64()?),
-            left: Span(from.u64()?),
+            ttl: Nanos(from.u64()?),
+            left: Nanos(from.u64()?),
             keys: decode_list(from)?,
             rest: Codec::decode(from)?,
         },
@@ -502,7 +502,7 @@ pub(super) struct Writer<'a> {
     /// not charged to `visits_left`, so it is allowed only once per request.
     may_count_by_index: bool,
     /// The log time that has passed since the last batch.
-    pub idle_time: Span,
+    pub idle_time: Nanos,
 }
 
 impl<'a> Writer<'a> {
@@ -520,7 +520,7 @@ impl<'a> Writer<'a> {
             next_key_bytes_left: NEXT_KEY_BYTES_MAX,
             next_item_may_exceed_limit: false,
             may_count_by_index: false,
-            idle_time: Span::ZERO,
+            idle_time: Nanos::ZERO,
         }
     }
 
@@ -612,7 +612,7 @@ impl<'a> Writer<'a> {
         push_tagged(self.out, LEASE_PAGE, &page);
     }
 
-    pub fn granted(&mut self, lease: LeaseId, ttl: Span) {
+    pub fn granted(&mut self, lease: LeaseId, ttl: Nanos) {
         self.out.push(GRANTED);
         push_words(self.out, [lease.0, ttl.0]);
     }
@@ -642,7 +642,7 @@ impl<'a> Writer<'a> {
         self.length_prefixed(write)
     }
 
-    pub fn refreshed(&mut self, ttls: impl Iterator<Item = Span>) {
+    pub fn refreshed(&mut self, ttls: impl Iterator<Item = Nanos>) {
         self.out.push(REFRESHED);
         self.length_prefixed(|writer| ttls.for_each(|ttl| ttl.encode(writer.out)));
     }

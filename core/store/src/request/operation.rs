@@ -40,7 +40,7 @@ use crate::{
     stream::BackupRequest,
 };
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Revision, Span, UnixTime, message::Alarm};
+use iosdb_core::{LeaseId, Revision, Nanos, UnixTime, message::Alarm};
 
 /// An operation of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,7 +77,7 @@ pub enum Operation<'a> {
     /// Creates a lease. With [`LeaseId::NONE`] the store chooses the id.
     Grant {
         lease: LeaseId,
-        ttl: Span,
+        ttl: Nanos,
     },
     /// Gives each of these leases its full TTL again.
     Refresh {
@@ -418,7 +418,7 @@ impl<'a> Codec<'a> for Operation<'a> {
                 then: List::new(from.bytes()?),
                 otherwise: List::new(from.bytes()?),
             },
-            GRANT => Operation::Grant { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
+            GRANT => Operation::Grant { lease: LeaseId(from.u64()?), ttl: Nanos(from.u64()?) },
             REFRESH => Operation::Refresh { leases: List::new(from.bytes()?) },
             REVOKE => Operation::Revoke { lease: LeaseId(from.u64()?) },
             SHOW_LEASE => Operation::ShowLease { lease: LeaseId(from.u64()?), keys: from.flag()? },

@@ -11,7 +11,7 @@ use crate::{
     auth::{AuthError, AuthRequest, Permission},
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
-use iosdb_core::{LeaseId, Revision, Span, rights::AuthStatus, service::SNAPSHOT_COUNTER_MAX};
+use iosdb_core::{LeaseId, Revision, Nanos, rights::AuthStatus, service::SNAPSHOT_COUNTER_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What only Ios knows of an entry: the position, time and author of its last change. Zeros mean unknown.
@@ -19,7 +19,7 @@ pub type Provenance = [u8; 15];
 
 /// A part of the store's snapshot that etcd's data model has too.
 pub enum Record<'a> {
-    Lease { id: LeaseId, ttl: Span },
+    Lease { id: LeaseId, ttl: Nanos },
     Entry(Pair<'a>, Provenance),
     Auth(AuthStatus),
     User { name: String, password_hash: Option<String>, roles: BTreeSet<String> },
@@ -31,7 +31,7 @@ impl<'a> Record<'a> {
     pub fn of(part: &'a [u8]) -> Option<Self> {
         let mut part = Cursor::new(part);
         match part.u8()? {
-            LEASE => Some(Self::Lease { id: LeaseId(part.u64()?), ttl: Span(part.u64()?) }),
+            LEASE => Some(Self::Lease { id: LeaseId(part.u64()?), ttl: Nanos(part.u64()?) }),
             ENTRY => {
                 let (key, metadata, provenance) = (part.bytes()?, Metadata::decode(&mut part)?, part.array()?);
                 Some(Self::Entry(Pair { key, metadata, value: part.rest() }, provenance))
@@ -54,7 +54,7 @@ impl Store {
     }
 
     /// Leases must come in the order of their ids.
-    pub fn load_lease(&mut self, lease: LeaseId, ttl: Span) -> Option<()> {
+    pub fn load_lease(&mut self, lease: LeaseId, ttl: Nanos) -> Option<()> {
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         self.leases.is_valid_next_id(lease).then(|| self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl }))
     }

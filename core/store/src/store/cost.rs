@@ -5,21 +5,21 @@ use super::{Store, history::ReadView, key::change_work, read::Pagination};
 use crate::{ExecutionError, Keys, List, Operation, Put, Range, WorkLimits, reply::Writer};
 use alloc::vec::Vec;
 use iosdb_core::{
-    CallerRef, Span, Time,
+    CallerRef, Nanos, Time,
     rights::Action,
     work::{self, Work},
 };
 
 /// The time of one unit of work, with a margin for slow machines, and for the case that members execute the batch one
 /// after another.
-const UNIT_TIME: Span = Span(12);
+const UNIT_TIME: Nanos = Nanos(12);
 /// A request that needs more work for its dry run is expected to reach the limit of a request.
 pub(super) const DRY_RUN_WORK_MAX: Work = 4_000_000;
 
 impl Store {
     /// How long it takes to delete the keys of the leases that have expired by `log_time`. Only the largest lease
     /// counts, because the limit `expired_keys` bounds the work for the other leases.
-    pub(super) fn expiry_time(&self, log_time: Time) -> Span {
+    pub(super) fn expiry_time(&self, log_time: Time) -> Nanos {
         let leases = self
             .leases
             .expired(log_time)
@@ -29,9 +29,9 @@ impl Store {
     }
 
     /// Counts both branches of a transaction, and ignores most operations on single keys.
-    pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Span {
+    pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Nanos {
         if List::new(request).into_iter().all(|operation| operation.is_some_and(is_quick)) {
-            return Span::ZERO;
+            return Nanos::ZERO;
         }
         let before = self.meter.reading();
         let verdict = self.check_rights(caller, Action::Request(request));

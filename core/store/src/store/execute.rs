@@ -16,7 +16,7 @@ use crate::{
 use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
 use core::mem;
 use iosdb_core::{
-    LeaseId, Revision, Span,
+    LeaseId, Revision, Nanos,
     message::Alarm,
     service::ApplyContext,
     work::{self, Meter},
@@ -112,7 +112,7 @@ impl Store {
                 Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
                 Operation::Refresh { leases } => {
                     let (log_time, charge) = (self.log_time, |_: &_| execution.meter.charge(2 * work::SEARCH));
-                    let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Span::ZERO);
+                    let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Nanos::ZERO);
                     writer.refreshed(leases.into_iter().flatten().inspect(charge).map(refresh));
                 }
                 Operation::Revoke { lease } => {
@@ -336,7 +336,7 @@ impl Store {
         &mut self,
         execution: &Execution<'_>,
         lease: LeaseId,
-        ttl: Span,
+        ttl: Nanos,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         if self.leases.exists(lease) {

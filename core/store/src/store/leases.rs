@@ -12,16 +12,16 @@ use crate::watch::deletion_bytes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{
-    LeaseId, Span, Time,
+    LeaseId, Nanos, Time,
     audit::{self, AuditResult},
     service::{Capture, Captured, Scrubbed, hash_words},
     work::{self, Meter, Work},
 };
 
 /// The shortest time to live. A client needs some time to refresh a lease.
-pub const TTL_MIN: Span = Span::millis(100);
+pub const TTL_MIN: Nanos = Nanos::millis(100);
 /// The longest time to live, a hundred years. This limit keeps sums of times within 64 bits.
-pub const TTL_MAX: Span = Span::secs(100 * 365 * 24 * 3600);
+pub const TTL_MAX: Nanos = Nanos::secs(100 * 365 * 24 * 3600);
 
 /// Approximate memory use of a lease without keys, in bytes.
 pub(super) const LEASE_BYTES: u64 = 150;
@@ -29,7 +29,7 @@ pub(super) const LEASE_BYTES: u64 = 150;
 /// The TTL and expiry time of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Expiry {
-    pub ttl: Span,
+    pub ttl: Nanos,
     /// The lease ends when log time reaches this.
     pub end: Time,
 }
@@ -177,7 +177,7 @@ impl Leases {
     }
 
     /// Gives a lease its full TTL again. Returns the TTL, or `None` if the lease has expired or does not exist.
-    pub fn refresh(&mut self, lease: LeaseId, log_time: Time) -> Option<Span> {
+    pub fn refresh(&mut self, lease: LeaseId, log_time: Time) -> Option<Nanos> {
         let before = self.expiry(lease, log_time)?;
         self.save_for_snapshot(lease);
         let expiry = Expiry { end: log_time + before.ttl, ..before };

@@ -2,12 +2,12 @@
 
 use super::{Store, TTL_MAX, TTL_MIN};
 use crate::{Operation, auth::AuthRequest};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 
 impl Store {
     /// The shortest TTL that the request starts or renews, with `assumed` for a lease that is unknown.
     #[inline]
-    pub(super) fn ttl_of(&self, request: &[u8], assumed: Span) -> Option<Span> {
+    pub(super) fn ttl_of(&self, request: &[u8], assumed: Nanos) -> Option<Nanos> {
         match Operation::with_ttl_of(request)? {
             Operation::Grant { ttl, .. } => Some(ttl.clamp(TTL_MIN, TTL_MAX)),
             Operation::Refresh { leases } => {

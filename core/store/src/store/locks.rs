@@ -8,7 +8,7 @@ use crate::{
     reply::Writer,
 };
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Span, work};
+use iosdb_core::{LeaseId, Nanos, work};
 
 impl Store {
     /// Writes one page. If `query.locks` is a range, the page has a row for each key in that range that belongs to a
@@ -53,7 +53,7 @@ impl Store {
         writer.lease_page(LeasePage { rows: List::new(&rows), next });
     }
 
-    fn lease_row<'s>(&'s self, lease: LeaseId, key: Option<&'s [u8]>, key_count: u64, idle: Span) -> LeaseRow<'s> {
+    fn lease_row<'s>(&'s self, lease: LeaseId, key: Option<&'s [u8]>, key_count: u64, idle: Nanos) -> LeaseRow<'s> {
         // A lease that has expired keeps its keys until a batch in the log removes the lease.
         let expiry = self.leases.expiry(lease, self.log_time);
         let (ttl, left) = expiry.map(|it| (it.ttl, it.end.since(self.log_time + idle))).unwrap_or_default();

@@ -44,7 +44,7 @@ use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    CallerRef, Capacity, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time, UnixTime,
+    CallerRef, Capacity, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Nanos, Time, UnixTime,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
@@ -485,12 +485,12 @@ impl Costs for Store {
         self.entries.prefetch(requests.filter_map(first_key), |entry| self.history.prefetch(entry.change));
     }
 
-    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
+    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Nanos {
         // The leader has cut the batch by its own state. In this state, every dry run may be long.
         let work_end = self.meter.reading() + cost::DRY_RUN_WORK_MAX;
         let requests = requests.take_while(|_| self.meter.reading() < work_end);
         let times = requests.map(|(caller, request)| self.request_time(caller, request).0);
-        Span(self.expiry_time(log_time).0 + times.sum::<u64>())
+        Nanos(self.expiry_time(log_time).0 + times.sum::<u64>())
     }
 
     #[inline]
@@ -551,7 +551,7 @@ impl Timed for Store {
         Some(self.calendar().time_of_day(self.stamps.now()))
     }
 
-    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
         self.set_time(time, stepped_after);
     }
 
@@ -568,7 +568,7 @@ impl Timed for Store {
     }
 
     #[inline]
-    fn shortest_ttl(&self, request: &[u8], assumed: Span) -> Option<Span> {
+    fn shortest_ttl(&self, request: &[u8], assumed: Nanos) -> Option<Nanos> {
         self.ttl_of(request, assumed)
     }
 

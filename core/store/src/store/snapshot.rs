@@ -30,7 +30,7 @@ use crate::{
 use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::{
-    LeaseId, Revision, Span, Time,
+    LeaseId, Revision, Nanos, Time,
     message::Alarm,
     service::{Capture, Captured, SNAPSHOT_COUNTER_MAX},
 };
@@ -169,7 +169,7 @@ impl Store {
                 Some(())
             }
             LEASE => {
-                let (lease, ttl, end) = (LeaseId(part.u64()?), Span(part.u64()?), Time(read_counter(&mut part)?));
+                let (lease, ttl, end) = (LeaseId(part.u64()?), Nanos(part.u64()?), Time(read_counter(&mut part)?));
                 if ttl > TTL_MAX || !self.leases.is_valid_next_id(lease) {
                     return None;
                 }

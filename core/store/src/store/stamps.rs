@@ -18,7 +18,7 @@ use crate::{
 use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::{
-    CallerRef, LeaseId, Revision, Span, UnixTime,
+    CallerRef, LeaseId, Revision, Nanos, UnixTime,
     audit::{self, AuditResult},
     service::{Captured, hash_words},
 };
@@ -201,7 +201,7 @@ impl Store {
         &self.stamps.calendar
     }
 
-    pub(super) fn set_time(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+    pub(super) fn set_time(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
         let Stamps { calendar, first_revision, .. } = &mut self.stamps;
         if time.is_known() && !calendar.since().is_known() {
             *first_revision = self.revision;

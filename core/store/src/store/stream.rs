@@ -22,7 +22,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use iosdb_core::{
-    CallerRef, ClusterId, Index, LeaseId, Revision, Span, UnixTime,
+    CallerRef, ClusterId, Index, LeaseId, Revision, Nanos, UnixTime,
     audit::{self, AuditResult},
     message::LastBackup,
     service::{ApplyContext, Captured, SNAPSHOT_COUNTER_MAX, hash_words},
@@ -205,7 +205,7 @@ impl Store {
                     let since = if time.is_known() { time } else { end.time };
                     let overdue_at = since + warn_after;
                     state.last_backup =
-                        Some(LastBackup { time, overdue_at: (warn_after > Span::ZERO).then_some(overdue_at) });
+                        Some(LastBackup { time, overdue_at: (warn_after > Nanos::ZERO).then_some(overdue_at) });
                 }
                 writer.done();
             }

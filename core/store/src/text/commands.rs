@@ -11,7 +11,7 @@ use alloc::{
     vec::Vec,
 };
 use core::str::FromStr;
-use iosdb_core::{LeaseId, Revision, Span, units::duration_or_seconds};
+use iosdb_core::{LeaseId, Revision, Nanos, units::duration_or_seconds};
 
 /// A text command, for help and completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -296,12 +296,12 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
         }
         (_, OperationReply::Granted { lease, .. }) => lease.to_string().into_bytes(),
         (_, OperationReply::Refreshed(ttls)) => match ttls.items().next() {
-            Some(Span::ZERO) | None => b"lease not found".to_vec(),
+            Some(Nanos::ZERO) | None => b"lease not found".to_vec(),
             Some(ttl) => ttl.to_string().into_bytes(),
         },
         (_, OperationReply::Lease { ttl, left, keys, rest, .. }) => {
             *is_complete &= rest.is_none();
-            let text = format!("{} of {ttl} left", Span::millis(left.0 / 1_000_000)).into_bytes();
+            let text = format!("{} of {ttl} left", Nanos::millis(left.0 / 1_000_000)).into_bytes();
             let error = rest.map(|_| &b"error: more keys follow; `ios lease show` lists all"[..]);
             [&text[..]].into_iter().chain(keys.items()).chain(error).collect::<Vec<_>>().join(&b'\n')
         }

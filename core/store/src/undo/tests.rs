@@ -6,7 +6,7 @@ use crate::{ExecutionError, Keys, Limits, List, Operation, ReplyError, Store, Wo
 use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
-    Index, LeaseId, Revision, Span, Time, UnixTime,
+    Index, LeaseId, Revision, Nanos, Time, UnixTime,
     service::{Access, ApplyContext, RequestError, Service, Timed, Watchable},
 };
 
@@ -20,7 +20,7 @@ impl Cluster {
         let mut cluster = Self(Store::with_work_limits(limits, WorkLimits { range_keys: 3, ..WorkLimits::DEFAULT }));
         cluster.0.set_time_of_day(UnixTime(1), None);
         for lease in [7, 8].map(LeaseId) {
-            cluster.ask(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Span::secs(9) }]));
+            cluster.ask(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Nanos::secs(9) }]));
         }
         cluster.run(lines);
         cluster

@@ -13,7 +13,7 @@ use crate::{
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
-    ClusterId, Revision, Span,
+    ClusterId, Revision, Nanos,
     message::{Role, Status},
     service::{SnapshotError, backup_file::Head},
 };
@@ -22,7 +22,7 @@ use iosdb_net::clock::Clock;
 use std::{cmp::Reverse, io, thread};
 
 /// Delay before the members are queried again.
-const RETRY_DELAY: Span = Span::millis(100);
+const RETRY_DELAY: Nanos = Nanos::millis(100);
 /// A backup gives up after this many failed copies.
 const FAILED_COPIES_MAX: usize = 6;
 
@@ -134,6 +134,6 @@ fn sources(access: &Cluster, cluster: ClusterId, revision: Revision, tries_all: 
 }
 
 #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-fn wait(duration: Span) {
+fn wait(duration: Nanos) {
     thread::sleep(duration.into());
 }

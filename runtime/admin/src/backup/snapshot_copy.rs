@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Index, NodeId, Span,
+    ClusterId, Index, NodeId, Nanos,
     journal::checksum,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal},
 };
@@ -19,7 +19,7 @@ use std::{io, thread, time::Duration};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest pause after copying a block. It is short, because a member retains its snapshot only while the client
 /// keeps reading.
-const THROTTLE_MAX: Span = Span::millis(50);
+const THROTTLE_MAX: Nanos = Nanos::millis(50);
 
 /// A snapshot copy in progress.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct SnapshotCopy {
     connection: DirectConnection,
     pub node: NodeId,
     /// The timeout, which restarts whenever the copy makes progress.
-    timeout: Span,
+    timeout: Nanos,
     snapshot: DurableSnapshot,
     received_blocks: u64,
     /// The checksum over the received blocks.
@@ -36,7 +36,7 @@ pub struct SnapshotCopy {
 
 impl SnapshotCopy {
     /// Connects to `member`, and waits until it has a snapshot that covers `min_index`.
-    pub fn begin(cluster: ClusterId, member: Target, min_index: Index, timeout: Span) -> io::Result<SnapshotCopy> {
+    pub fn begin(cluster: ClusterId, member: Target, min_index: Index, timeout: Nanos) -> io::Result<SnapshotCopy> {
         let (mut connection, node) = DirectConnection::identify(cluster, &member, timeout).map_err(io::Error::other)?;
         let mut last_written = None;
         loop {

@@ -12,7 +12,7 @@ mod remedies;
 mod text;
 
 pub use last_resort::LastResort;
-pub use text::{format_span, last_resorts_section};
+pub use text::{format_duration, last_resorts_section};
 
 use crate::{
     members::{NoReport, PolledMember, StartInfo, leader, leader_of, statuses},
@@ -22,14 +22,14 @@ use Check::{CrossMember, Local};
 use advice::{Advice, is_bootstrap_incomplete, is_new_cluster, or_without_data, restart, start, stop_and_replace};
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
-    NodeId, Span,
+    NodeId, Nanos,
     message::{Refusal, Report, Role, Status, Storage},
 };
 use iosdb_engine_client::MemberError;
 use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
 
 /// Clock skew above this value causes a warning. More skew makes it hard to correlate the logs of several members.
-const CLOCK_SKEW_MAX: Span = Span::secs(1);
+const CLOCK_SKEW_MAX: Nanos = Nanos::secs(1);
 /// The name of the finding about a member that does not answer.
 pub const MEMBER_DOWN: &str = "member-down";
 
@@ -470,8 +470,8 @@ fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     offsets.push(0);
     offsets.sort_unstable();
     let offset = subject.member.clock_offset_ns.saturating_sub(offsets[(offsets.len() - 1) / 2]);
-    let skew = Span(offset.unsigned_abs());
-    let description = || format!("its clock is {} {}", format_span(skew), if offset > 0 { "ahead" } else { "behind" });
+    let skew = Nanos(offset.unsigned_abs());
+    let description = || format!("its clock is {} {}", format_duration(skew), if offset > 0 { "ahead" } else { "behind" });
     let next_step = "set up NTP on its machine: a wrong clock makes logs hard to compare, and a restored cluster \
         derives its first revision from the clock";
     (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next_step.into()))

@@ -327,7 +327,7 @@ fn advice_for_storage_faults_says_whether_recovery_is_automatic() {
 #[test]
 fn every_warning_comes_with_advice() {
     check(false, "[unsafe]", |report| report.host.durable = false);
-    check(false, "takes 30ms or longer", |report| report.host.sync_p99 = Span::millis(30));
+    check(false, "takes 30ms or longer", |report| report.host.sync_p99 = Nanos::millis(30));
     check(false, "512 MiB are free", |report| {
         report.host.disk = Utilization { used: (100 << 30) - (512 << 20), limit: 100 << 30 };
     });

@@ -2,7 +2,7 @@
 
 use super::{Finding, LastResort};
 use crate::members::PolledMember;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// Lists the last resorts of all `findings`, for people. It belongs after the paragraphs of all findings. The recovery
 /// of the whole cluster can lose the most, so it comes last.
@@ -69,7 +69,7 @@ impl Finding {
 }
 
 /// Formats a duration compactly, rounded up to microseconds: `32us`, `2.0ms`, `3.0s`.
-pub fn format_span(length: Span) -> String {
+pub fn format_duration(length: Nanos) -> String {
     let us = length.0.div_ceil(1000);
     match us {
         0..1000 => format!("{us}us"),
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn durations_are_formatted_compactly() {
-        let formatted = [0, 31_001, 2_014_310, 98_929_415, 3_000_000_000].map(|ns| format_span(Span(ns)));
+        let formatted = [0, 31_001, 2_014_310, 98_929_415, 3_000_000_000].map(|ns| format_duration(Nanos(ns)));
         assert_eq!(formatted, ["0us", "32us", "2.0ms", "98.9ms", "3.0s"]);
     }
 }

@@ -6,7 +6,7 @@ use iosdb_config::{
     ClusterFile, Replace,
     shell_commands::{absolute_text, move_aside, program, quoted},
 };
-use iosdb_core::{Fault, OpenError, Span, journal::JournalError};
+use iosdb_core::{Fault, OpenError, Nanos, journal::JournalError};
 use iosdb_engine_client::{
     Tls,
     driver::{Target, ask_status},
@@ -14,7 +14,7 @@ use iosdb_engine_client::{
 use iosdb_server::{DirectoryError, ServerError};
 
 /// The timeout of each status request during the search for a running member.
-const STATUS_TIMEOUT: Span = Span::millis(250);
+const STATUS_TIMEOUT: Nanos = Nanos::millis(250);
 
 /// What is still in the data directory of the member whose disk is to be replaced.
 #[derive(Clone, Copy)]

@@ -8,12 +8,12 @@ use crate::{
     members::{PolledMember, ask_all, leader},
 };
 use iosdb_config::ConfigError;
-use iosdb_core::{NodeId, Span, lifecycle::Joiner};
+use iosdb_core::{NodeId, Nanos, lifecycle::Joiner};
 use iosdb_engine_client::{Operator, driver::ask_status};
 use iosdb_server::lifecycle::Place;
 
 /// A timeout that suffices for members 2 s away, with TLS and a login.
-const DISTANT_TIMEOUT: Span = Span::secs(30);
+const DISTANT_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// Asks once. Without a leader, it doubles the timeout of `cluster`, because the members may merely be far away.
 /// `advice` is appended in that case.

@@ -10,7 +10,7 @@ use crate::{
     transaction::Compare,
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Span, Time, client::WhyNotDone};
+use iosdb_core::{LeaseId, Revision, Nanos, Time, client::WhyNotDone};
 use iosdb_engine_client::{
     monitor::{Monitor, Publisher, monitor},
     worker::TaskId,
@@ -21,7 +21,7 @@ use iosdb_store::recipes::{
 };
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-const DEFAULT_TTL: Span = Span::secs(10);
+const DEFAULT_TTL: Nanos = Nanos::secs(10);
 
 /// A lock or a semaphore that is not held yet. Clients get it in the order in which they asked for it.
 #[derive(Clone, Debug)]
@@ -29,13 +29,13 @@ const DEFAULT_TTL: Span = Span::secs(10);
 pub struct Lock {
     pub(super) store: Store,
     pub(super) target: Target,
-    ttl: Span,
-    wait_timeout: Span,
+    ttl: Nanos,
+    wait_timeout: Nanos,
 }
 
 impl Lock {
     pub(super) fn new(store: Store, target: Target) -> Self {
-        Self { store, target, ttl: DEFAULT_TTL, wait_timeout: Span::FOREVER }
+        Self { store, target, ttl: DEFAULT_TTL, wait_timeout: Nanos::FOREVER }
     }
 
     /// Sets how long the lock stays held after its holder dies. The default is 10 seconds, the minimum 100 ms.
@@ -112,8 +112,8 @@ impl Lease {
     pub(super) async fn acquire(
         store: &Store,
         target: Option<Target>,
-        ttl: Span,
-        wait_timeout: Span,
+        ttl: Nanos,
+        wait_timeout: Nanos,
     ) -> Result<(Self, Option<Fence>), StoreError> {
         let now = Clock::default().now();
         let value = target.as_ref().map(|target| target.value.clone()).unwrap_or_default();
@@ -138,7 +138,7 @@ impl Lease {
     pub fn state(&self) -> LeaseState {
         self.recipe.progress.read(|progress| {
             match progress.holding.as_ref().map(|holding| holding.until.since(Clock::default().now())) {
-                None | Some(Span::ZERO) => LeaseState::Lost,
+                None | Some(Nanos::ZERO) => LeaseState::Lost,
                 Some(remaining) if progress.is_at_risk => LeaseState::AtRisk(remaining.into()),
                 Some(remaining) => LeaseState::Held(remaining.into()),
             }

@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Span,
+    LeaseId, Revision, Nanos,
     client::{ClientOptions, ExecutionMode},
     message::ReadMode,
     service::{Access, Service, Watchable},
@@ -36,7 +36,7 @@ use std::{
 #[derive(Clone, Debug)]
 pub struct Store {
     backend: Backend,
-    pub(super) timeout: Span,
+    pub(super) timeout: Nanos,
     read_mode: ReadMode,
 }
 
@@ -79,7 +79,7 @@ impl Store {
     /// Creates a client that reads `state` instead of a cluster, such as the state in a backup. Writes, watches and
     /// locks fail.
     pub fn from_state(state: store::Store) -> Self {
-        Self { backend: Backend::State(Arc::new(state)), timeout: Span::ZERO, read_mode: ReadMode::default() }
+        Self { backend: Backend::State(Arc::new(state)), timeout: Nanos::ZERO, read_mode: ReadMode::default() }
     }
 
     /// Returns a clone that uses a different timeout for its requests.
@@ -277,7 +277,7 @@ impl Store {
         }
         match answer.outcome()? {
             OperationReply::Refreshed(ttls) if ttls.items().count() == leases.len() => {
-                Ok(ttls.items().map(|ttl| (ttl > Span::ZERO).then(|| ttl.into())).collect())
+                Ok(ttls.items().map(|ttl| (ttl > Nanos::ZERO).then(|| ttl.into())).collect())
             }
             _ => Err(StoreError::UnexpectedReply),
         }

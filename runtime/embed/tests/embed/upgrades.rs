@@ -5,7 +5,7 @@ use crate::{
     page::{MEMBER_VARIABLE, Process},
 };
 use iosdb_core::service::Service;
-use iosdb_embed::{Client, Config, Context, Effect, Member, NodeId, Span, Start, StateMachine, Time};
+use iosdb_embed::{Client, Config, Context, Effect, Member, NodeId, Nanos, Start, StateMachine, Time};
 use iosdb_sim::{Random, Request, Simulation};
 use iosdb_typed::Typed;
 use queue::{Queue, Reply};
@@ -39,7 +39,7 @@ struct Second<const MISTAKE: u8 = NONE> {
 enum Command {
     Pause(bool),
     Push(String),
-    Claim(Span),
+    Claim(Nanos),
     Ack { id: u64, attempt: u64 },
 }
 
@@ -78,7 +78,7 @@ impl<const MISTAKE: u8> StateMachine for Second<MISTAKE> {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.first.deadline().map(|end| end + Span::millis((MISTAKE == EARLY_DEADLINE).into()))
+        self.first.deadline().map(|end| end + Nanos::millis((MISTAKE == EARLY_DEADLINE).into()))
     }
 
     fn expire(&mut self, context: &Context) {
@@ -88,7 +88,7 @@ impl<const MISTAKE: u8> StateMachine for Second<MISTAKE> {
 
 /// Takes a job and acknowledges it, except at the first attempt of every tenth. Returns what it has acknowledged.
 fn work(client: &Client<Queue>) -> Option<(u64, String)> {
-    let Reply::Claimed(job) = client.propose(queue::Command::Claim(Span::millis(500))).unwrap() else { return None };
+    let Reply::Claimed(job) = client.propose(queue::Command::Claim(Nanos::millis(500))).unwrap() else { return None };
     let ack = queue::Command::Ack { id: job.id, attempt: job.attempt };
     let is_abandoned = job.attempt == 1 && job.id.is_multiple_of(10);
     (!is_abandoned && matches!(client.propose(ack).unwrap(), Reply::Done)).then_some((job.id, job.body))
@@ -124,7 +124,7 @@ fn operate(site: &Site, members: &mut [Option<Process>; 3], await_progress: impl
     }
     client.raise_version(2).unwrap();
     client.propose(Command::Pause(true)).unwrap();
-    assert!(matches!(client.propose(Command::Claim(Span::secs(1))), Ok(Reply::Empty)));
+    assert!(matches!(client.propose(Command::Claim(Nanos::secs(1))), Ok(Reply::Empty)));
     client.propose(Command::Pause(false)).unwrap();
 
     members[0] = None;
@@ -354,7 +354,7 @@ fn request(random: &mut Random) -> Request<Command, ()> {
         0 => return Request::Read(()),
         1 => Command::Pause(random.below(4) == 0),
         2 | 3 => Command::Push(" job".into()),
-        4 | 5 => Command::Claim(Span::millis(50)),
+        4 | 5 => Command::Claim(Nanos::millis(50)),
         _ => Command::Ack { id: random.below(8), attempt: 1 },
     })
 }

@@ -1,7 +1,7 @@
 //! Deadlines, waits and local reads, mostly with the job queue.
 
 use crate::{Site, assert_fails, eventually};
-use iosdb_embed::{Client, Config, Context, Span, Start, StateMachine, Time};
+use iosdb_embed::{Client, Config, Context, Nanos, Start, StateMachine, Time};
 use iosdb_sim::{Applied, News, Random, Request, Simulation};
 use queue::{Command, Queue, Reply, simulation::simulation};
 use serde::{Deserialize, Serialize};
@@ -71,18 +71,18 @@ fn the_queue_passes_many_seeds() {
 /// Counts the calls of `expire`. A command sets the period; with none, the deadline never advances.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Metronome {
-    next: Option<(Time, Span)>,
+    next: Option<(Time, Nanos)>,
     beats: u64,
 }
 
 impl StateMachine for Metronome {
     const NAME: &str = "metronome";
-    type Command = Span;
+    type Command = Nanos;
     type Reply = (u64, Time);
     type Query = ();
     type Answer = u64;
 
-    fn apply(&mut self, period: Span, context: &Context) -> (u64, Time) {
+    fn apply(&mut self, period: Nanos, context: &Context) -> (u64, Time) {
         self.next = Some((context.time + period, period));
         (self.beats, context.time)
     }
@@ -111,8 +111,8 @@ fn the_simulator_accepts_a_deadline_that_never_ends_and_names_one_that_does_not_
         };
         Simulation::interactive(client, |it: Applied<Metronome>| assert_eq!(it.reply.1, it.context.time))
     };
-    simulation(Span::millis(300)).check(0..3);
-    let violation = simulation(Span::ZERO).run(&"workload ops=9".parse().unwrap()).violation.unwrap();
+    simulation(Nanos::millis(300)).check(0..3);
+    let violation = simulation(Nanos::ZERO).run(&"workload ops=9".parse().unwrap()).violation.unwrap();
     assert!(violation.text.contains("leaves a deadline that has passed"), "{violation}");
 }
 
@@ -120,10 +120,10 @@ fn the_simulator_accepts_a_deadline_that_never_ends_and_names_one_that_does_not_
 fn a_deadline_that_does_not_advance_is_served_once_a_second() {
     let site = Site::new(1, "");
     let member = site.start::<Metronome>(0, Start::Bootstrap).unwrap();
-    let (_, begin) = member.propose(Span::ZERO).unwrap();
+    let (_, begin) = member.propose(Nanos::ZERO).unwrap();
     member.query_until((), LONG, |beats| *beats >= 3).unwrap().unwrap();
-    let (beats, end) = member.propose(Span::FOREVER).unwrap();
-    assert!(beats >= 3 && Span::secs(beats - 1) <= end.since(begin), "{beats} from {begin} to {end}");
+    let (beats, end) = member.propose(Nanos::FOREVER).unwrap();
+    assert!(beats >= 3 && Nanos::secs(beats - 1) <= end.since(begin), "{beats} from {begin} to {end}");
     assert!(member.members().unwrap().commit_index.0 < 20 + 2 * beats);
 }
 
@@ -153,7 +153,7 @@ fn waits_and_claims_outlast_a_failover_and_a_restore() {
     rest.into_iter().for_each(|waiter| assert_eq!(waiter.join().unwrap().unwrap(), Some(1)));
 
     // No command follows the claim, so only its deadline can end these waits.
-    assert!(matches!(other.propose(Command::Claim(Span::secs(2))), Ok(Reply::Claimed(_))));
+    assert!(matches!(other.propose(Command::Claim(Nanos::secs(2))), Ok(Reply::Claimed(_))));
     other.backup(site.path("backup")).unwrap();
     let copy = Site::new(1, "");
     let restored = copy.start::<Queue>(0, Start::Restore(site.path("backup"))).unwrap();

@@ -10,7 +10,7 @@ use crate::{
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
-    Caller, ClusterId, NodeId, Span, Time,
+    Caller, ClusterId, NodeId, Nanos, Time,
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
     rights::Need,
@@ -29,7 +29,7 @@ use std::{
 
 /// How long each node gets in the first attempt, so that a hung one does not use up the caller's timeout. Later
 /// attempts get longer, because the nodes may merely be far away.
-pub(crate) const FIRST_TIMEOUT: Span = Span::secs(1);
+pub(crate) const FIRST_TIMEOUT: Nanos = Nanos::secs(1);
 /// How often a new connection is made after a hang-up, so that a balancer can choose another member.
 const RECONNECTS_MAX: usize = 8;
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +48,7 @@ impl<A: Into<Address>> From<A> for Target {
 }
 
 /// Asks a node for its status.
-pub fn ask_status(target: impl Into<Target>, timeout: Span) -> Result<Status, MemberError> {
+pub fn ask_status(target: impl Into<Target>, timeout: Nanos) -> Result<Status, MemberError> {
     match ask(target, &ClientRequest::new(0, Admin::Status), timeout)? {
         ClientResponse::Status { status, .. } => Ok(*status),
         other => Err(MemberError::from_response(other)),
@@ -56,7 +56,7 @@ pub fn ask_status(target: impl Into<Target>, timeout: Span) -> Result<Status, Me
 }
 
 /// Asks a node for its status and for information about its machine.
-pub fn ask_report(target: impl Into<Target>, timeout: Span) -> Result<Report, MemberError> {
+pub fn ask_report(target: impl Into<Target>, timeout: Nanos) -> Result<Report, MemberError> {
     match ask(target, &ClientRequest::new(1, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
         other => Err(MemberError::from_response(other)),
@@ -64,7 +64,7 @@ pub fn ask_report(target: impl Into<Target>, timeout: Span) -> Result<Report, Me
 }
 
 /// Sends a request that needs no session, and returns the node's first response.
-pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
+pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Nanos) -> Result<ClientResponse, AskError> {
     let target = target.into();
     let is_query = |admin: &Admin| matches!(admin, Admin::Status | Admin::Report | Admin::Roster);
     let may_repeat = match &request.body {
@@ -83,18 +83,18 @@ pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) ->
 /// Calls `attempt` with the remaining time. A balancer may choose a dead or frozen member, so another attempt begins
 /// after a hang-up, and beside a silent one.
 fn reconnecting<T: Send + 'static, E: Send + 'static>(
-    timeout: Span,
-    attempt: impl Fn(Span) -> Result<T, E> + Send + Sync + 'static,
+    timeout: Nanos,
+    attempt: impl Fn(Nanos) -> Result<T, E> + Send + Sync + 'static,
     is_hang_up: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
     let deadline = Clock::default().now() + timeout;
     let remaining = move || deadline.since(Clock::default().now());
     // No attempt begins right at the deadline, where its error would hide that of the first.
-    let delay = Span(timeout.0 / 9 * 2);
+    let delay = Nanos(timeout.0 / 9 * 2);
     let mut race = Race::new(vec![String::new(); 1 + RECONNECTS_MAX], move |_| attempt(remaining())).with_delay(delay);
     let (_, mut result) = race.next().expect("each attempt has a result");
     while result.as_ref().is_err_and(&is_hang_up)
-        && remaining() > Span::ZERO
+        && remaining() > Nanos::ZERO
         && let Some((_, next)) = race.next()
     {
         result = next;
@@ -107,14 +107,14 @@ pub fn ask_member(
     cluster: ClusterId,
     target: impl Into<Target>,
     request: &ClientRequest,
-    timeout: Span,
+    timeout: Nanos,
 ) -> Result<ClientResponse, AskError> {
     DirectConnection::to_member(cluster, &target.into(), timeout).map_err(AskError::NotDelivered)?.ask(request)
 }
 
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. Waits for
 /// a bootstrap until the timeout. The error says which address belongs to which cluster, or why no node answers.
-pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> Result<ClusterId, Unreachable> {
+pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Nanos) -> Result<ClusterId, Unreachable> {
     let mut clock = Clock::default();
     let (deadline, mut attempt) = (clock.now() + timeout, timeout.min(FIRST_TIMEOUT));
     loop {
@@ -142,7 +142,7 @@ struct NotFound {
     awaits_bootstrap: bool,
 }
 
-fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Span) -> Result<ClusterId, NotFound> {
+fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Nanos) -> Result<ClusterId, NotFound> {
     let (mut choice, mut errors, mut awaits_bootstrap) =
         (ClusterChoice::new(addresses), MemberErrors::default(), false);
     let identify = move |address: &str| {
@@ -178,12 +178,12 @@ pub struct DirectConnection {
 
 impl DirectConnection {
     /// Connects to a node. Fails unless the node belongs to `cluster`.
-    pub fn to_member(cluster: ClusterId, target: &Target, timeout: Span) -> Result<Self, MemberError> {
+    pub fn to_member(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<Self, MemberError> {
         Self::identify(cluster, target, timeout).map(|(connection, _)| connection)
     }
 
     /// Like [`DirectConnection::to_member`], and also returns who has answered. Behind a balancer, that varies.
-    pub fn identify(cluster: ClusterId, target: &Target, timeout: Span) -> Result<(Self, NodeId), MemberError> {
+    pub fn identify(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<(Self, NodeId), MemberError> {
         let target = target.clone();
         let attempt = move |timeout| {
             let mut connection = Self::open(&target, timeout)?;
@@ -199,7 +199,7 @@ impl DirectConnection {
     }
 
     /// Sets the deadline for all further requests to `timeout` from now.
-    pub fn set_timeout(&mut self, timeout: Span) {
+    pub fn set_timeout(&mut self, timeout: Nanos) {
         self.deadline = self.clock.now() + timeout;
     }
 
@@ -208,7 +208,7 @@ impl DirectConnection {
         self.clock.now() >= self.deadline
     }
 
-    fn open(Target { address, tls }: &Target, timeout: Span) -> Result<Self, MemberError> {
+    fn open(Target { address, tls }: &Target, timeout: Nanos) -> Result<Self, MemberError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
         let socket = connect_until(address, &mut clock, deadline)?;
@@ -300,7 +300,7 @@ impl DirectConnection {
 }
 
 /// Resolves the host name, and tries the resulting IP addresses in order until one accepts the connection.
-pub fn connect(address: impl Into<Address>, timeout: Span) -> io::Result<TcpStream> {
+pub fn connect(address: impl Into<Address>, timeout: Nanos) -> io::Result<TcpStream> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
     connect_until(&address.into(), &mut clock, deadline)

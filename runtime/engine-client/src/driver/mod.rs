@@ -42,7 +42,7 @@ use crate::{
 use bytes::Bytes;
 use inputs::Inputs;
 use iosdb_core::{
-    ClusterId, Revision, Span, Time,
+    ClusterId, Revision, Nanos, Time,
     client::{
         Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
         WatchEnd, WatchId,
@@ -300,7 +300,7 @@ impl Driver {
         &mut self,
         execution_mode: impl Into<ExecutionMode>,
         payload: Bytes,
-        timeout: Span,
+        timeout: Nanos,
     ) -> io::Result<Outcome> {
         let deadline = self.now() + timeout;
         let operation = self.submit(execution_mode, payload, deadline);
@@ -798,11 +798,11 @@ mod tests {
         let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut driver = Driver::new(&["members:7200".to_owned()], DriverOptions::default()).unwrap();
         driver.open_connection(0, EndpointId(0), vec![closed_port, listener.local_addr().unwrap()]);
-        let deadline = driver.now() + Span::secs(20);
+        let deadline = driver.now() + Nanos::secs(20);
         while listener.accept().is_err() {
             let now = driver.now();
             assert!(now < deadline, "no connection arrived");
-            driver.turn(Some(now + Span::millis(2))).unwrap();
+            driver.turn(Some(now + Nanos::millis(2))).unwrap();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Asks several addresses so that a silent one delays the others only briefly.
 
-use iosdb_core::{Span, Time, client::ClientOptions};
+use iosdb_core::{Nanos, Time, client::ClientOptions};
 use iosdb_net::clock::{Clock, until};
 use std::{
     collections::VecDeque,
@@ -22,7 +22,7 @@ pub struct Race<T> {
     results: Receiver<(String, T)>,
     clock: Clock,
     deadline: Time,
-    delay: Span,
+    delay: Nanos,
 }
 
 impl<T: Send + 'static> Race<T> {
@@ -42,12 +42,12 @@ impl<T: Send + 'static> Race<T> {
     }
 
     /// Sets the time after which the next address is asked.
-    pub(super) fn with_delay(self, delay: Span) -> Self {
+    pub(super) fn with_delay(self, delay: Nanos) -> Self {
         Self { delay, ..self }
     }
 
     /// Asks all remaining addresses now, and ends the race after `time` at the latest.
-    pub fn finish_within(&mut self, time: Span) {
+    pub fn finish_within(&mut self, time: Nanos) {
         self.deadline = self.deadline.min(self.clock.now() + time);
         while !self.unasked.is_empty() {
             self.ask_next();

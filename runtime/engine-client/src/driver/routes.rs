@@ -86,7 +86,7 @@ impl Routes {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use iosdb_core::{Index, Revision, Sequence, Span};
+    use iosdb_core::{Index, Revision, Sequence, Nanos};
 
     fn session(index: u64) -> SessionId {
         SessionId { index: Index(index), position: 0 }
@@ -94,7 +94,7 @@ mod tests {
 
     fn write(index: u64) -> ClientRequest {
         let (session, sequence, acked) = (session(index), Sequence(1), Sequence(0));
-        ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload: Bytes::new() })
+        ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload: Bytes::new() })
     }
 
     fn written(index: u64) -> ClientResponse {

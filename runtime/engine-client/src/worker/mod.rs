@@ -18,7 +18,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span, Time,
+    Revision, Nanos, Time,
     client::{ClientOptions, ExecutionMode, Outcome},
 };
 use iosdb_net::clock::Clock;
@@ -33,7 +33,7 @@ use std::{
 };
 
 /// How long the thread may take to release the client's locks and end its session after the [`Worker`] is dropped.
-const DROP_TIMEOUT: Span = Span::secs(5);
+const DROP_TIMEOUT: Nanos = Nanos::secs(5);
 
 /// The callers' handle to the background thread. Dropping the handle closes the client in the background.
 pub struct Worker<T: Tasks = ()> {
@@ -108,7 +108,7 @@ impl<T: Tasks> Worker<T> {
         &self,
         execution_mode: ExecutionMode,
         payload: Bytes,
-        timeout: Span,
+        timeout: Nanos,
     ) -> impl Future<Output = CallResult> {
         let deadline = Clock::default().now() + timeout;
         // The refresh of a lease must not wait behind other calls.
@@ -162,12 +162,12 @@ impl<T: Tasks> Worker<T> {
     }
 
     /// Finishes all calls, releases what the tasks hold, and ends the session. Takes at most `timeout`.
-    pub async fn close(&self, timeout: Span) {
+    pub async fn close(&self, timeout: Nanos) {
         self.start_closing(timeout);
         self.thread.closed().await;
     }
 
-    fn start_closing(&self, timeout: Span) {
+    fn start_closing(&self, timeout: Nanos) {
         let deadline = Clock::default().now() + timeout;
         let mut queue = self.shared.queue();
         queue.close_deadline.get_or_insert(deadline);
@@ -254,7 +254,7 @@ mod tests {
         let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
         let worker = <Worker>::start(&[silent.local_addr().unwrap().to_string()], options, None).unwrap();
         // The first call stays in the driver after its future is dropped.
-        let mut first = Box::pin(write(&worker, Span::secs(600)));
+        let mut first = Box::pin(write(&worker, Nanos::secs(600)));
         poll_once(first.as_mut());
         while !worker.shared.queue().calls.is_empty() {
             std::thread::yield_now();
@@ -263,7 +263,7 @@ mod tests {
         (worker, silent)
     }
 
-    fn write(worker: &Worker, timeout: Span) -> impl Future<Output = CallResult> {
+    fn write(worker: &Worker, timeout: Nanos) -> impl Future<Output = CallResult> {
         worker.call(ExecutionMode::Write, Bytes::from_static(b"w"), timeout)
     }
 
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn dropped_futures_leave_the_queue() {
         let (worker, _silent) = full_worker();
-        let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(write(&worker, Span::secs(600)))).collect();
+        let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(write(&worker, Nanos::secs(600)))).collect();
         waiting.iter_mut().for_each(|future| poll_once(future.as_mut()));
         assert_eq!(worker.shared.queue().calls.len(), 1000);
         drop(waiting);
@@ -284,17 +284,17 @@ mod tests {
     #[test]
     fn queued_call_times_out_as_not_done() {
         let (worker, _silent) = full_worker();
-        let result = block_on(write(&worker, Span::millis(20)));
+        let result = block_on(write(&worker, Nanos::millis(20)));
         assert!(matches!(result, Ok(Outcome::NotDone { why: WhyNotDone::Deadline { .. } })), "{result:?}");
     }
 
     #[test]
     fn closing_ends_queued_calls_and_refuses_new_ones() {
         let (worker, _silent) = full_worker();
-        let mut queued = pin!(write(&worker, Span::secs(600)));
+        let mut queued = pin!(write(&worker, Nanos::secs(600)));
         poll_once(queued.as_mut());
-        block_on(worker.close(Span::millis(20)));
-        for result in [block_on(queued), block_on(write(&worker, Span::secs(600)))] {
+        block_on(worker.close(Nanos::millis(20)));
+        for result in [block_on(queued), block_on(write(&worker, Nanos::secs(600)))] {
             assert!(matches!(result, Err(CallError::NotDone(WhyNotDone::Closed))), "{result:?}");
         }
     }

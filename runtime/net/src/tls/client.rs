@@ -9,7 +9,7 @@ use super::{
     verify::{ServerVerifier, Side},
 };
 use crate::{NATIVE_ALPN, clock::Clock, names::host_of};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use rustls::{
     ClientConfig, ClientConnection,
     client::Resumption,
@@ -22,7 +22,7 @@ use std::{
 };
 
 /// Minimum interval between reloads of the files. New connections trigger the reloads.
-const READ_INTERVAL: Span = Span::secs(1);
+const READ_INTERVAL: Nanos = Nanos::secs(1);
 
 /// The TLS files of a client of Ios, in PEM format. Clones are cheap.
 ///

@@ -1,15 +1,15 @@
 //! Closes client connections whose certificate has expired, is revoked, or comes from a CA that is no longer trusted.
 
 use super::Clients;
-use iosdb_core::{ConnectionId, Input, Span, Time};
+use iosdb_core::{ConnectionId, Input, Nanos, Time};
 use iosdb_net::clock::{CpuBudget, unix_seconds};
 use std::collections::VecDeque;
 
 /// Interval between scans of the whole connection table for certificates that need rechecking.
-const SCAN_INTERVAL: Span = Span::secs(1);
+const SCAN_INTERVAL: Nanos = Nanos::secs(1);
 /// No further check begins in a loop iteration once the checks have taken this much CPU time. The limit keeps an
 /// iteration short: after a certificate reload, all TLS connections need a check, and each check verifies a chain.
-const CPU_TIME_PER_ITERATION: Span = Span::millis(2);
+const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
 
 #[derive(Default)]
 pub(super) struct CertificateChecks {

@@ -7,7 +7,7 @@ use super::*;
 use crate::seam::{Diagnostics, MemberStatus};
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Span, View,
+    ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Nanos, View,
     message::{Body, ClientRequest, Host, Report, Role, Status, Storage, Utilization},
     wire::{FrameReader, Framed, SmallPayloads},
 };
@@ -32,7 +32,7 @@ pub struct Fixture {
     pub inputs: VecDeque<Input>,
     pub status: Status,
     pub lag: Option<u64>,
-    pub behind_for: Span,
+    pub behind_for: Nanos,
     pub storage: Storage,
 }
 
@@ -56,7 +56,7 @@ fn status() -> Status {
         time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
-        timeout: Span::millis(500),
+        timeout: Nanos::millis(500),
     }
 }
 
@@ -101,7 +101,7 @@ impl Fixture {
             inputs: VecDeque::new(),
             status: status(),
             lag: Some(0),
-            behind_for: Span::ZERO,
+            behind_for: Nanos::ZERO,
             storage: Storage::Writable,
         };
         fixture.clients.open();
@@ -191,7 +191,7 @@ impl Fixture {
 
     fn diagnostics(&self) -> Diagnostics {
         let mut latencies = Latencies::default();
-        latencies.reads.record(Span::micros(1500));
+        latencies.reads.record(Nanos::micros(1500));
         let ClientUsage { connections, memory, refusals, .. } = self.clients.usage();
         let report = Report {
             quotas: Default::default(),

@@ -40,7 +40,7 @@ use crate::{
 use certificate_checks::CertificateChecks;
 use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
-    ConnectionId, Input, Span, Time,
+    ConnectionId, Input, Nanos, Time,
     fair::{FairQueue, Tenant},
     message::{ClientResponse, Refusals},
     wire::Encoder,
@@ -59,7 +59,7 @@ use table::Table;
 /// failures might come from different clients.
 const HANDSHAKE_LOG_BURST: u32 = 10;
 /// How long to keep flushing responses after the node has stopped.
-const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
+const SHUTDOWN_TIMEOUT: Nanos = Nanos::millis(500);
 /// Maximum number of readiness events taken from one poll.
 pub(crate) const EVENTS_PER_POLL: usize = 1024;
 

@@ -3,9 +3,9 @@
 
 use super::table::ClientLimits;
 use crate::host_info::anonymous_bytes;
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 
-const SAMPLE_INTERVAL: Span = Span::millis(5);
+const SAMPLE_INTERVAL: Nanos = Nanos::millis(5);
 /// Clients that together hold less are not the cause of a shortage.
 const HELD_BYTES_MIN: usize = 64 << 10;
 /// Clients begin to lose half of their memory this far below the budget, because one iteration can allocate as much.

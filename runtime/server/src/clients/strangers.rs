@@ -10,7 +10,7 @@ use super::{
     native::Native,
 };
 use crate::gateway::{Gateway, Scope};
-use iosdb_core::{Caller, ConnectionId, Span, Time, fair::FairQueue, message::Refusal, wire::FrameError};
+use iosdb_core::{Caller, ConnectionId, Nanos, Time, fair::FairQueue, message::Refusal, wire::FrameError};
 use iosdb_net::LogLimiter;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub(super) const READ_BYTES_MIN: usize = 256;
 pub(super) const BYTES_PER_TURN: usize = 4 * READ_BYTES;
 /// No further read begins in a loop iteration once the reads have taken this much CPU time. Bytes alone are a poor
 /// measure, because a step of a handshake takes between 0.1 and 15 ms, depending on the keys and the certificates.
-pub(super) const CPU_TIME_PER_ITERATION: Span = Span::millis(2);
+pub(super) const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
 /// The longest payload of a native request that is collected.
 const PAYLOAD_BYTES_MAX: usize = 8 << 10;
 /// Strangers together may hold a sixteenth of the memory for clients.

@@ -32,7 +32,7 @@ use crate::{
     metrics::Counter,
 };
 use iosdb_core::{
-    ConnectionId, Span, Time,
+    ConnectionId, Nanos, Time,
     fair::{Shares, Tenant},
     message::{Refusals, Utilization},
 };
@@ -51,17 +51,17 @@ pub(crate) const SURPLUS_MAX: usize = 64;
 const MONITORING_MAX: usize = 64;
 const MONITORING_DIVISOR: usize = 8;
 /// A connection is evicted only after this much silence, so that a busy client is not evicted between two requests.
-const EVICT_AFTER: Span = Span::secs(1);
+const EVICT_AFTER: Nanos = Nanos::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
-const SEARCH_INTERVAL: Span = Span::millis(100);
+const SEARCH_INTERVAL: Nanos = Nanos::millis(100);
 
 /// How long a new connection may take to send its first request. Also the lifetime of a surplus connection. With TLS
 /// this time is doubled, to allow for the handshake.
-const IDENTIFY_TIMEOUT: Span = Span::secs(5);
+const IDENTIFY_TIMEOUT: Nanos = Nanos::secs(5);
 /// An HTTP client must read some of its pending output within this time.
-const SEND_TIMEOUT: Span = Span::secs(30);
+const SEND_TIMEOUT: Nanos = Nanos::secs(30);
 /// How long a client may take to close a connection after its last response.
-const CLOSE_TIMEOUT: Span = Span::secs(1);
+const CLOSE_TIMEOUT: Nanos = Nanos::secs(1);
 /// The kernel aborts a connection if the client reads no data for this long, or answers no keepalive probe.
 const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this long without traffic, TCP keepalive checks whether an HTTP client still exists.
@@ -90,13 +90,13 @@ pub struct ClientLimits {
     /// Maximum number of concurrent etcd calls per thread, including streams.
     pub calls: usize,
     /// A native connection with no request or response for this long is closed; zero means never.
-    pub idle: Span,
+    pub idle: Nanos,
     /// Maximum bytes of a value: etcd's `--max-request-bytes`. The store has its own copy of this limit.
     pub request_bytes: usize,
     /// Maximum number of compares in an etcd transaction, and of operations in each branch.
     pub transaction_operations: usize,
     /// How often an idle etcd watch gets a notification, if it asks for that.
-    pub progress_interval: Span,
+    pub progress_interval: Nanos,
     /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
     /// the clients.
     pub threads: usize,
@@ -111,10 +111,10 @@ impl Default for ClientLimits {
             resident_memory: u64::MAX,
             sessions: 1024,
             calls: 1 << 16,
-            idle: Span::secs(3600),
+            idle: Nanos::secs(3600),
             request_bytes: 3 << 19,
             transaction_operations: 128,
-            progress_interval: Span::secs(5),
+            progress_interval: Nanos::secs(5),
             threads: 0,
         }
     }
@@ -407,7 +407,7 @@ impl Table {
             _ if !connection.is_identified() => {
                 Some((connection.identify_deadline, "it sent no complete request in time"))
             }
-            Protocol::Native(_) if idle_limit == Span::ZERO => None,
+            Protocol::Native(_) if idle_limit == Nanos::ZERO => None,
             Protocol::Native(_) => after(idle_limit, "it was idle for too long"),
             _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
             Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response has been sent"),

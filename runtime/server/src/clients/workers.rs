@@ -20,7 +20,7 @@ use crate::{
     source::Source,
 };
 use iosdb_core::{
-    ConnectionId, Input, Span, Time,
+    ConnectionId, Input, Nanos, Time,
     message::{Body, ClientResponse},
 };
 use iosdb_net::clock::{Clock, unix_ns, until};
@@ -45,7 +45,7 @@ const INPUT_OVERHEAD_BYTES: usize = 128;
 /// How often a blocked thread wakes up to run its timers, or to check that the other thread is alive.
 const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a worker publishes its metrics while it is active.
-const METRICS_INTERVAL: Span = Span::millis(100);
+const METRICS_INTERVAL: Nanos = Nanos::millis(100);
 
 /// A message from the event loop to a worker.
 enum Order {

@@ -10,7 +10,7 @@ mod monitor;
 pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
-    NodeId, Span,
+    NodeId, Nanos,
     message::{
         Certificate, Expiry, Host, Introduction, MemberState, Relation, Report, Role, Status, Storage, Utilization,
     },
@@ -19,11 +19,11 @@ use iosdb_core::{
 /// By how many entries a member may lag and still be up to date. This equals the largest possible window.
 pub const LAG_MAX: u64 = 4096;
 /// A member is reported once it has been behind for this long, so that a burst does not take it out of service.
-const BEHIND_GRACE: Span = Span::secs(2);
+const BEHIND_GRACE: Nanos = Nanos::secs(2);
 /// A disk slows all clients down if its p99 sync latency exceeds this.
-pub(crate) const SLOW_SYNC: Span = Span::millis(25);
+pub(crate) const SLOW_SYNC: Nanos = Nanos::millis(25);
 /// A disk without progress for this long has stalled.
-pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
+pub(crate) const STALL_TIMEOUT: Nanos = Nanos::secs(10);
 /// The percentage of a limit above which a warning begins.
 const WARN_PERCENT: u64 = 80;
 /// This many unplanned elections in ten minutes cause a warning. A healthy cluster elects only after a failure.
@@ -287,7 +287,7 @@ fn behind(report: &Report) -> Option<String> {
     match report.lag {
         Some(_) if report.is_catching_up => Some("it is behind, and is still catching up with the leader".to_owned()),
         Some(_) => (report.behind_for > BEHIND_GRACE).then(|| {
-            format!("it has been too far behind to answer reads for {}s", report.behind_for.0 / Span::secs(1).0)
+            format!("it has been too far behind to answer reads for {}s", report.behind_for.0 / Nanos::secs(1).0)
         }),
         None => describe_if(repairing(report).is_none(), "it is behind, and waits for a snapshot"),
     }

@@ -3,13 +3,13 @@
 
 use super::{ALL, BEHIND, BOOTSTRAPPING, Condition, LEARNER, NO_LEADER, PEER_UNREACHABLE, REFUSED};
 use iosdb_core::{
-    Index, Span, Time,
+    Index, Nanos, Time,
     message::{Refusals, Report},
 };
 use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
 
-const CHECK_INTERVAL: Span = Span::secs(1);
+const CHECK_INTERVAL: Nanos = Nanos::secs(1);
 /// A refusal counts as recent for this many checks. These checks span a minute, so that every Prometheus scrape sees
 /// the refusal.
 const RECENT_CHECKS: usize = 60;
@@ -72,8 +72,8 @@ impl Monitor {
     }
 
     /// How long writes have been pending while the applied index stayed at `applied`.
-    pub(crate) fn commit_wait(&self, now: Time, applied: Index) -> Span {
-        self.commit_wait_start.filter(|(index, _)| *index == applied).map_or(Span::ZERO, |(_, since)| now.since(since))
+    pub(crate) fn commit_wait(&self, now: Time, applied: Index) -> Nanos {
+        self.commit_wait_start.filter(|(index, _)| *index == applied).map_or(Nanos::ZERO, |(_, since)| now.since(since))
     }
 
     /// Checks all conditions. `total` counts the refusals since the member started.
@@ -90,7 +90,7 @@ impl Monitor {
     }
 
     /// Each condition, and for how long it has held, if that is longer than in a normal start or election.
-    pub(crate) fn confirmed(&self) -> impl Iterator<Item = (&'static Condition, Option<Span>)> {
+    pub(crate) fn confirmed(&self) -> impl Iterator<Item = (&'static Condition, Option<Nanos>)> {
         let checks_min = |condition: &Condition| if PART_OF_A_START.contains(&condition.name) { 5 } else { 2 };
         ALL.iter().zip(&self.states).map(move |(it, state)| {
             let checks = Some(state.consecutive_checks).filter(|checks| *checks >= checks_min(it));

@@ -1,7 +1,7 @@
 //! The state of a data directory, shared by the threads that write to it and the thread that watches it.
 
 use super::{files::OpenFile, watch::has_stalled};
-use iosdb_core::{FileId, Span, Time, message::Storage};
+use iosdb_core::{FileId, Nanos, Time, message::Storage};
 use iosdb_net::LogLimiter;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use std::{
 
 /// How long a disk is reported as full after an operation failed for lack of space. This is longer than the interval
 /// at which blocked operations are retried.
-const FULL_REPORT_DURATION: Span = Span::secs(5);
+const FULL_REPORT_DURATION: Nanos = Nanos::secs(5);
 
 /// Whether the directory accepts writes, and which files belong to it. Shared by all disk threads of a member.
 #[derive(Debug, Default)]

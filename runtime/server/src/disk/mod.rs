@@ -33,7 +33,7 @@ use crate::{
     metrics::{Gauge, Histogram, Registry, duration_histogram, seconds},
 };
 use health::DiskHealth;
-use iosdb_core::{DiskAction, DiskResult, FileId, OpId, ReadDisk, Span, Time, message::Storage};
+use iosdb_core::{DiskAction, DiskResult, FileId, OpId, ReadDisk, Nanos, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use mio::Waker;
 use std::{
@@ -53,7 +53,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 type Job = (OpId, DiskAction);
 /// The result of an operation. For a write, it includes the duration.
-type Completion = (OpId, DiskResult, Option<Span>);
+type Completion = (OpId, DiskResult, Option<Nanos>);
 
 /// The workers of a data directory and their outstanding operations.
 ///

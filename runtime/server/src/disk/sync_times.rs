@@ -2,7 +2,7 @@
 //! journal records that have gathered.
 
 use crate::{conditions::SLOW_SYNC, recent::Recent};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted in one extra bucket.
 const BOUNDS_US: [u64; 14] =
@@ -12,7 +12,7 @@ const BOUNDS_US: [u64; 14] =
 const SAMPLES_PER_WINDOW: u64 = 2048;
 
 /// After this long without a slow group commit, earlier slow ones stop affecting the percentile.
-const SLOW_EXPIRY: Span = Span::secs(300);
+const SLOW_EXPIRY: Nanos = Nanos::secs(300);
 
 /// Group commits, counted by duration.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,7 +31,7 @@ pub struct SyncTimes {
 
 impl SyncTimes {
     /// Counts a group commit. Its duration is rounded up to whole microseconds.
-    pub fn record(&mut self, duration: Span) {
+    pub fn record(&mut self, duration: Nanos) {
         self.recent.record(duration);
         let us = duration.0.div_ceil(1000);
         self.counts[BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
@@ -56,7 +56,7 @@ impl SyncTimes {
     /// The 99th percentile of the last few thousand group commits, or zero if there are none. With 3 to 99 samples, 1%
     /// is less than one sample, but the slowest sample is ignored anyway. The result is rounded up to the upper bound
     /// of its bucket, but never above the longest recent duration.
-    pub fn p99(&self) -> Span {
+    pub fn p99(&self) -> Nanos {
         let recent_count = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
         let count: u64 = (0..self.counts.len()).map(recent_count).sum();
         let longest_us = self.longest_us[0].max(self.longest_us[1]);
@@ -66,7 +66,7 @@ impl SyncTimes {
             slower_count -= recent_count(*bucket);
             slower_count <= outliers_max
         });
-        Span::micros(bound.map_or(longest_us, |(_, bound)| longest_us.min(*bound)))
+        Nanos::micros(bound.map_or(longest_us, |(_, bound)| longest_us.min(*bound)))
     }
 
     /// Total number of group commits.
@@ -83,29 +83,29 @@ mod tests {
     fn a_few_slow_commits_do_not_mark_an_idle_disk_as_slow_for_ever() {
         let mut times = SyncTimes::default();
         let p99_at = |times: &mut SyncTimes, seconds| {
-            times.expire(Time::ZERO + Span::secs(seconds));
+            times.expire(Time::ZERO + Nanos::secs(seconds));
             times.p99()
         };
-        [1, 50, 50].into_iter().for_each(|ms| times.record(Span::millis(ms)));
-        assert_eq!(p99_at(&mut times, 1000), Span::millis(50));
-        assert_eq!(p99_at(&mut times, 1299), Span::millis(50));
-        assert_eq!(p99_at(&mut times, 1300), Span::ZERO);
-        times.record(Span::millis(1));
-        assert_eq!((p99_at(&mut times, 2000), times.count()), (Span::millis(1), 4));
+        [1, 50, 50].into_iter().for_each(|ms| times.record(Nanos::millis(ms)));
+        assert_eq!(p99_at(&mut times, 1000), Nanos::millis(50));
+        assert_eq!(p99_at(&mut times, 1299), Nanos::millis(50));
+        assert_eq!(p99_at(&mut times, 1300), Nanos::ZERO);
+        times.record(Nanos::millis(1));
+        assert_eq!((p99_at(&mut times, 2000), times.count()), (Nanos::millis(1), 4));
     }
 
     #[test]
     fn the_percentile_covers_only_recent_group_commits() {
         let mut times = SyncTimes::default();
-        assert_eq!(times.p99(), Span::ZERO);
-        times.record(Span::micros(30));
-        assert_eq!(times.p99(), Span::micros(30));
-        (0..98).for_each(|_| times.record(Span::micros(70)));
-        times.record(Span::secs(3));
-        assert_eq!(times.p99(), Span::micros(100), "1% of group commits may be slower");
-        times.record(Span::secs(2));
-        assert_eq!(times.p99(), Span::secs(3), "two outliers exceed 1%; past the last bucket, the maximum is used");
-        (0..2 * SAMPLES_PER_WINDOW).for_each(|_| times.record(Span::micros(400)));
-        assert_eq!(times.p99(), Span::micros(400));
+        assert_eq!(times.p99(), Nanos::ZERO);
+        times.record(Nanos::micros(30));
+        assert_eq!(times.p99(), Nanos::micros(30));
+        (0..98).for_each(|_| times.record(Nanos::micros(70)));
+        times.record(Nanos::secs(3));
+        assert_eq!(times.p99(), Nanos::micros(100), "1% of group commits may be slower");
+        times.record(Nanos::secs(2));
+        assert_eq!(times.p99(), Nanos::secs(3), "two outliers exceed 1%; past the last bucket, the maximum is used");
+        (0..2 * SAMPLES_PER_WINDOW).for_each(|_| times.record(Nanos::micros(400)));
+        assert_eq!(times.p99(), Nanos::micros(400));
     }
 }

@@ -39,7 +39,7 @@ use crate::{
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time,
+    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Nanos, Time,
     message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
@@ -64,13 +64,13 @@ use std::{
 const WAKES_PER_ITERATION: usize = 64;
 /// Time budget for the requests of clients in one loop iteration. The others wait for the next, and meanwhile no client
 /// is read. This bounds what a request costs before it reaches a queue of the node.
-const REQUEST_TIME_PER_ITERATION: Span = Span::millis(10);
+const REQUEST_TIME_PER_ITERATION: Nanos = Nanos::millis(10);
 /// The clock is read after this many inputs.
 const INPUTS_PER_READING: usize = 8;
 /// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
-const WAKE_TIME_PER_ITERATION: Span = Span::millis(5);
+const WAKE_TIME_PER_ITERATION: Nanos = Nanos::millis(5);
 /// How long a leader that shuts down waits for its successor. A service manager does not wait for a slow election.
-const HANDOVER_TIMEOUT: Span = Span::secs(8);
+const HANDOVER_TIMEOUT: Nanos = Nanos::secs(8);
 /// After this many bytes of answers, the loop stops feeding the node and sends the answers. One read from a socket
 /// can contain many short requests that have long answers, and the loop learns that a client reads slowly only by
 /// sending to that client.
@@ -79,7 +79,7 @@ const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// answers takes about as long as a sync.
 const DISK_FIRST_CONNECTIONS: usize = 64;
 /// After the watches are counted, the next count waits this long for each. So probes take a small share of the time.
-const COUNT_PAUSE_PER_WATCH: Span = Span::micros(10);
+const COUNT_PAUSE_PER_WATCH: Nanos = Nanos::micros(10);
 
 /// Why the event loop ended.
 #[derive(Debug)]

@@ -5,7 +5,7 @@
 
 use super::EventLoop;
 use iosdb_core::{
-    Caller, ConnectionId, Input, NodeId, NodeSet, Output, Span, Time,
+    Caller, ConnectionId, Input, NodeId, NodeSet, Output, Nanos, Time,
     fair::Tenant,
     message::{Admin, ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, SurveyMessage},
     rights::Action,
@@ -20,7 +20,7 @@ const FIRST_CONNECTION: u64 = ConnectionId::FIRST_LOCAL - NodeId::LIMIT as u64;
 const WAITING_MAX: usize = 128;
 const WAITING_PER_TENANT_MAX: usize = 32;
 /// After this time, an unanswered request makes room for new ones.
-const TIMEOUT: Span = Span::secs(30);
+const TIMEOUT: Nanos = Nanos::secs(30);
 
 pub(super) struct Relay {
     client: (ConnectionId, u64),

@@ -14,7 +14,7 @@ use crate::{
 };
 use file::EventFile;
 use iosdb_core::{
-    Node, NodeId, Note, Roster, Span, StepDown, Time, UnixTime,
+    Node, NodeId, Note, Roster, Nanos, StepDown, Time, UnixTime,
     message::{Admin, Report, Status},
     service::Service,
 };
@@ -29,9 +29,9 @@ const INFO: &str = "info";
 const OK: &str = "ok";
 
 /// A shorter wait, for a leader or for a request, is no event.
-const NOTICEABLE: Span = Span::secs(1);
+const NOTICEABLE: Nanos = Nanos::secs(1);
 /// The shortest time between two events whose cause may repeat with every request or connection.
-const REPEAT_INTERVAL: Span = Span::secs(30);
+const REPEAT_INTERVAL: Nanos = Nanos::secs(30);
 
 pub(crate) struct EventLog {
     file: EventFile,
@@ -95,10 +95,10 @@ impl EventLog {
     }
 
     fn record(&mut self, kind: &str, level: &str, text: String) {
-        self.record_past(Span::ZERO, kind, level, text);
+        self.record_past(Nanos::ZERO, kind, level, text);
     }
 
-    fn record_past(&mut self, age: Span, kind: &str, level: &str, text: String) {
+    fn record_past(&mut self, age: Nanos, kind: &str, level: &str, text: String) {
         let time_ms = (UnixTime::from_nanos(unix_ns()) - age).0;
         self.file.push(MemberEvent { time_ms, member: String::new(), kind: kind.into(), level: level.into(), text });
     }
@@ -125,7 +125,7 @@ impl EventLog {
 
     /// Call this after each check of `monitor`.
     pub(crate) fn check(&mut self, now: Time, monitor: &Monitor, report: &Report) {
-        let delay = self.next_check.replace(monitor.deadline()).map_or(Span::ZERO, |due| now.since(due));
+        let delay = self.next_check.replace(monitor.deadline()).map_or(Nanos::ZERO, |due| now.since(due));
         if delay >= NOTICEABLE {
             let text = format!("did not run for {}: it was suspended, or short of processor or memory", rounded(delay));
             self.record_past(delay, "pause", WARNING, text);
@@ -137,7 +137,7 @@ impl EventLog {
     }
 
     /// `state` is the age and the description of a condition that holds.
-    fn observe_condition(&mut self, now: Time, condition: &Condition, state: Option<(Span, String)>) {
+    fn observe_condition(&mut self, now: Time, condition: &Condition, state: Option<(Nanos, String)>) {
         let name = condition.name;
         let has_own_event = name == NO_LEADER.name && self.vacancy.previous.is_some()
             || name == PEER_UNREACHABLE.name && self.links.values().any(Option::is_some);
@@ -318,8 +318,8 @@ fn describe_change(old: &Roster, new: &Roster) -> String {
     if changes.is_empty() { "see `ios cluster show` for its settings".into() } else { changes.join(", ") }
 }
 
-fn rounded(span: Span) -> String {
-    match span.0 / Span::secs(1).0 {
+fn rounded(span: Nanos) -> String {
+    match span.0 / Nanos::secs(1).0 {
         ..10 => format!("{:.1}s", span.0 as f64 / 1e9),
         seconds @ ..120 => format!("{seconds}s"),
         seconds @ ..3600 => format!("{}m{}s", seconds / 60, seconds % 60),

@@ -6,16 +6,16 @@ use crate::{
     server::{listen, new_poll, system_error},
     source::Source,
 };
-use iosdb_core::{NodeId, Span, Time, message::Introduction};
+use iosdb_core::{NodeId, Nanos, Time, message::Introduction};
 use iosdb_net::{BoundSocket, clock::Clock, names::is_loopback, tls::Certificates};
 use mio::Poll;
 use std::collections::BTreeMap;
 
 /// Members dial once a second. If the whole machine was down, their kernels pause for up to two seconds.
-const LISTENING_TIME: Span = Span::millis(2500);
-const LISTENING_TIME_ON_LOOPBACK: Span = Span::millis(1250);
+const LISTENING_TIME: Nanos = Nanos::millis(2500);
+const LISTENING_TIME_ON_LOOPBACK: Nanos = Nanos::millis(1250);
 /// Ends the wait for a name that does not resolve.
-const DIALING_TIME_MAX: Span = Span::secs(30);
+const DIALING_TIME_MAX: Nanos = Nanos::secs(30);
 const CALLERS_MAX: usize = 256;
 
 pub(super) struct Callers {

@@ -17,7 +17,7 @@
 //!
 //! Here, a [reservation](iosdb_core::Reservation) counts as a member.
 
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{NodeId, Nanos, Time};
 use iosdb_net::names::host_of;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use std::{
 };
 
 /// Grace period during which a member may still connect after its removal is complete.
-const GRACE_PERIOD: Span = Span::secs(3);
+const GRACE_PERIOD: Nanos = Nanos::secs(3);
 
 pub(super) struct Admission {
     /// The addresses in this member's configuration file.
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn former_host_is_refused_after_the_grace_period() {
         for new_members in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
-            let (mut admission, completed_at) = (voter(), Time(1) + Span::secs(999));
+            let (mut admission, completed_at) = (voter(), Time(1) + Nanos::secs(999));
             admission.set_changing(Time(1), false);
             admission.set_members(&new_members);
             for (now, is_changing, expected) in

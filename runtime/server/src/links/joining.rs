@@ -2,7 +2,7 @@
 
 use super::peer_stream::{LinkEvent, PeerStream};
 use crate::source::poll;
-use iosdb_core::{Addresses, Options, Roster, Span, message::SurveyMessage};
+use iosdb_core::{Addresses, Options, Roster, Nanos, message::SurveyMessage};
 use iosdb_net::{
     Pipe, ReadBuffer,
     clock::Clock,
@@ -13,7 +13,7 @@ use mio::{Events, Poll, Token, net::TcpStream};
 use std::{error::Error, net::SocketAddr, time::Duration};
 
 /// The time to resolve a name, and the time for one address to answer.
-const TIMEOUT: Span = Span::secs(3);
+const TIMEOUT: Nanos = Nanos::secs(3);
 
 /// Asks `members` for their rosters. Also returns why the others gave none. Blocks.
 pub fn ask_for_rosters(
@@ -56,7 +56,7 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
     let (mut buffer, mut question) = (ReadBuffer::default(), Some(SurveyMessage::RosterAsk));
     let (deadline, mut is_connected) = (clock.now() + TIMEOUT, false);
     while clock.now() < deadline {
-        let wait = if is_connected && stream.pipe.is_readable() { Span::ZERO } else { deadline.since(clock.now()) };
+        let wait = if is_connected && stream.pipe.is_readable() { Nanos::ZERO } else { deadline.since(clock.now()) };
         poll(&mut poller, &mut events, Some(Duration::from_nanos(wait.0)))?;
         events.iter().for_each(|event| stream.pipe.ready(event));
         is_connected = is_connected || stream.pipe.finish_connect()?;

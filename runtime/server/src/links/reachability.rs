@@ -5,14 +5,14 @@
 //! again. *Reached* means that the member has sent a Hello: an open port is not enough, because it might belong to
 //! another program.
 
-use iosdb_core::{NodeId, NodeSet, Span, Time};
+use iosdb_core::{NodeId, NodeSet, Nanos, Time};
 use iosdb_net::LogLimiter;
 use std::collections::BTreeMap;
 
 /// How long a member may be unreachable before that is logged.
-const GRACE_PERIOD: Span = Span::secs(10);
+const GRACE_PERIOD: Nanos = Nanos::secs(10);
 /// Longest interval between two log lines about the same outage.
-const LOG_INTERVAL_MAX: Span = Span::secs(3600);
+const LOG_INTERVAL_MAX: Nanos = Nanos::secs(3600);
 
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
@@ -122,7 +122,7 @@ mod tests {
 
     /// Seconds at which lines were logged, if [`Reachability::warn`] is called every second.
     fn logged_at(reachability: &mut Reachability, seconds: std::ops::Range<u64>) -> Vec<u64> {
-        let is_logged = |at: &u64| !reachability.warn(START + Span::secs(*at)).is_empty();
+        let is_logged = |at: &u64| !reachability.warn(START + Nanos::secs(*at)).is_empty();
         seconds.filter(is_logged).collect()
     }
 
@@ -140,7 +140,7 @@ mod tests {
             logged_at(&mut tracker, 0..20_000),
             [10, 20, 40, 80, 160, 320, 640, 1280, 2560, 5120, 8720, 12_320, 15_920, 19_520]
         );
-        tracker.record_hello(START + Span::secs(20_000), PEER);
+        tracker.record_hello(START + Nanos::secs(20_000), PEER);
         assert_eq!((tracker.deadline(), logged_at(&mut tracker, 20_000..30_000)), (None, vec![]));
     }
 
@@ -149,14 +149,14 @@ mod tests {
         let mut tracker = with_one_peer();
         for round in 0..100 {
             assert!(logged_at(&mut tracker, round * 10..round * 10 + 9).is_empty());
-            tracker.record_hello(START + Span::secs(round * 10 + 9), PEER);
-            tracker.record_failure(START + Span::secs(round * 10 + 10), PEER, "closed by the other end");
+            tracker.record_hello(START + Nanos::secs(round * 10 + 9), PEER);
+            tracker.record_failure(START + Nanos::secs(round * 10 + 10), PEER, "closed by the other end");
         }
         let mut lines = 0;
         for round in 100..1000 {
             lines += logged_at(&mut tracker, round * 12..round * 12 + 11).len();
-            tracker.record_hello(START + Span::secs(round * 12 + 11), PEER);
-            tracker.record_failure(START + Span::secs(round * 12 + 12), PEER, "closed by the other end");
+            tracker.record_hello(START + Nanos::secs(round * 12 + 11), PEER);
+            tracker.record_failure(START + Nanos::secs(round * 12 + 12), PEER, "closed by the other end");
         }
         assert!((5..20).contains(&lines), "{lines}");
     }

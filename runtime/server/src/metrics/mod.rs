@@ -24,7 +24,7 @@ pub use prometheus_client::{
 };
 
 use crate::seam::Diagnostics;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text},
     metrics::{MetricType, TypedMetric, gauge},
@@ -107,7 +107,7 @@ impl Registry {
 }
 
 /// A duration in seconds, the unit that Prometheus expects.
-pub(crate) fn seconds(span: Span) -> f64 {
+pub(crate) fn seconds(span: Nanos) -> f64 {
     span.0 as f64 / 1e9
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn seconds(span: Span) -> f64 {
 /// the alert could never fire.
 pub(crate) fn duration_histogram() -> Histogram {
     let latencies = iosdb_core::Histogram::default();
-    let bounds = [Span::micros(25), Span::micros(50)].into_iter().chain(latencies.buckets().map(|(bound, _)| bound));
+    let bounds = [Nanos::micros(25), Nanos::micros(50)].into_iter().chain(latencies.buckets().map(|(bound, _)| bound));
     Histogram::new(bounds.map(seconds))
 }
 

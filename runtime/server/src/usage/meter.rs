@@ -8,14 +8,14 @@
 use super::{Summary, Vocabulary, levels, shortened, sketch::Sketch};
 use hashbrown::HashTable;
 use iosdb_core::{
-    Caller, CallerRef, ConnectionId, Principal, Span, Time,
+    Caller, CallerRef, ConnectionId, Principal, Nanos, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
 };
 use std::{collections::BTreeMap, mem, sync::Arc};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The totals cover the current window and the one before it.
-const WINDOW: Span = Span::secs(5);
+const WINDOW: Nanos = Nanos::secs(5);
 /// The meter follows all requests of a client until the client has sent this many in the current window. After that,
 /// the meter follows one request in [`SAMPLE_WEIGHT`].
 const UNSAMPLED_MAX: u64 = 1000;
@@ -29,7 +29,7 @@ const LEVELS_MAX: usize = 3;
 /// The maximum number of requests that are followed at a time.
 const FOLLOWED_MAX: usize = 16_384;
 /// A request gets no response if its client disconnects. Such a request is forgotten after this time.
-const FOLLOW_TIMEOUT: Span = Span::secs(15);
+const FOLLOW_TIMEOUT: Nanos = Nanos::secs(15);
 
 /// The recorded details of a request.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(super) struct Counts {
 
 /// The counts for the period of length `span` that ends now. Each client is represented by one of its recent requests.
 pub(crate) struct Totals {
-    pub(super) span: Span,
+    pub(super) span: Nanos,
     pub(super) clients: Vec<(Arc<Sample>, Counts)>,
     pub(super) prefixes: Vec<(Box<[u8]>, Counts)>,
 }

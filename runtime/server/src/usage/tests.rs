@@ -3,7 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, ConnectionId, NodeId, Revision, Span, Time,
+    Caller, ConnectionId, NodeId, Revision, Nanos, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
 };
 use iosdb_gateway::messages::iospb::{TopResponse, Traffic};
@@ -19,7 +19,7 @@ fn summarize(request: &[u8]) -> Option<Summary<'_>> {
 }
 
 fn at(ms: u64) -> Time {
-    Time::ZERO + Span::millis(ms)
+    Time::ZERO + Nanos::millis(ms)
 }
 
 /// Counts a request and its response on the connection of `port`. The response is sent at the time 2 ms. It is

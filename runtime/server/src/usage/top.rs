@@ -10,7 +10,7 @@ use crate::{
     survey::Parts,
 };
 use bytes::Bytes;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -88,7 +88,7 @@ fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
 }
 
 /// Converts the counts of a period of length `span` to rates per minute.
-fn rates(counts: &Counts, span: Span) -> Traffic {
+fn rates(counts: &Counts, span: Nanos) -> Traffic {
     // Divide by at least one second. Otherwise a single request right after the member's start would look like a flood.
     let span_ms = (span.0 / 1_000_000).max(1000);
     let per_minute = |count: u64| count.saturating_mul(60_000) / span_ms;

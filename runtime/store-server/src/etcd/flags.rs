@@ -2,7 +2,7 @@
 
 use super::table::{Flag, Treatment};
 use iosdb_config::{ConfigError, closest_name, read_file};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use std::{collections::BTreeMap, path::Path, str::FromStr, time::Duration};
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -158,7 +158,7 @@ impl Flags {
     }
 
     /// A duration as Go writes it. A whole number alone has the unit `bare_unit`.
-    pub(super) fn duration(&self, name: &str, bare_unit: &str) -> Result<Span, ConfigError> {
+    pub(super) fn duration(&self, name: &str, bare_unit: &str) -> Result<Nanos, ConfigError> {
         let text = self.text(name);
         let unit = if text.parse::<u64>().is_ok() { bare_unit } else { "" };
         let why = || format!("{text:?} is not a duration such as 500ms or 1h30m");
@@ -181,7 +181,7 @@ fn scalar(value: &Yaml) -> Option<String> {
     }
 }
 
-pub(super) fn parse_duration(mut text: &str) -> Option<Span> {
+pub(super) fn parse_duration(mut text: &str) -> Option<Nanos> {
     const UNITS: [(&str, f64); 7] =
         [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.), ("m", 60.), ("h", 3600.)];
     let mut seconds = 0.;
@@ -191,5 +191,5 @@ pub(super) fn parse_duration(mut text: &str) -> Option<Span> {
         seconds += number.parse::<f64>().ok()? * length;
         text = &rest[unit.len()..];
     }
-    Some(Span(i64::try_from(Duration::try_from_secs_f64(seconds).ok()?.as_nanos()).ok()?.cast_unsigned()))
+    Some(Nanos(i64::try_from(Duration::try_from_secs_f64(seconds).ok()?.as_nanos()).ok()?.cast_unsigned()))
 }

@@ -20,17 +20,17 @@ pub use table::help;
 use iosdb_config::{
     ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables,
 };
-use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Span, message::is_wildcard};
+use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Nanos, message::is_wildcard};
 use iosdb_gateway::BCRYPT_COSTS;
 use iosdb_server::ClientLimits;
 use std::path::PathBuf;
 
 /// With `--auto-compaction-mode revision`, etcd compacts at this interval. Ios keeps revisions at least this long.
-const REVISION_MODE_TIME: Span = Span::secs(300);
+const REVISION_MODE_TIME: Nanos = Nanos::secs(300);
 const REQUEST_BYTES_VARIABLE: &str = "IOS_NODE_MAX_REQUEST_BYTES";
 const BCRYPT_COST_DEFAULT: u32 = 10;
-const PROGRESS_INTERVAL_MIN: Span = Span::millis(100);
-const PROGRESS_INTERVAL_DEFAULT: Span = Span::secs(600);
+const PROGRESS_INTERVAL_MIN: Nanos = Nanos::millis(100);
+const PROGRESS_INTERVAL_DEFAULT: Nanos = Nanos::secs(600);
 
 impl Flags {
     pub fn data(&self) -> PathBuf {
@@ -112,7 +112,7 @@ impl Flags {
             true if self.text(RETENTION) != "0" => match self.number(RETENTION) {
                 Ok(revisions) => (REVISION_MODE_TIME, revisions),
                 // etcd takes the nanoseconds of a duration for revisions, so it never compacts.
-                Err(error) => self.duration(RETENTION, "h").map(|_| (Span::ZERO, 0)).or(Err(error))?,
+                Err(error) => self.duration(RETENTION, "h").map(|_| (Nanos::ZERO, 0)).or(Err(error))?,
             },
             _ => (self.duration(RETENTION, "h")?, 0),
         };
@@ -146,7 +146,7 @@ impl Flags {
         })?;
         file.history_revisions = Some(revisions);
         file.limits.progress_interval = match self.duration("watch-progress-notify-interval", "ns")? {
-            Span::ZERO => PROGRESS_INTERVAL_DEFAULT,
+            Nanos::ZERO => PROGRESS_INTERVAL_DEFAULT,
             interval => interval.max(PROGRESS_INTERVAL_MIN),
         };
         Ok(file)

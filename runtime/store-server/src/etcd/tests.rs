@@ -134,10 +134,10 @@ fn a_member_with_tls_dials_plaintext_only_by_a_list_that_knows_of_its_move() {
 fn tokens_last_as_long_as_the_flags_and_the_store_allow() {
     let ttl = |line: &str| translate(line).unwrap().2.token_ttl.unwrap();
     let jwt = |more| ttl(&format!("--auth-token jwt,priv-key=Cargo.toml{more}"));
-    let fixed = |seconds| TokenTtl::fixed(Span::secs(seconds), &fs::read("Cargo.toml").unwrap());
+    let fixed = |seconds| TokenTtl::fixed(Nanos::secs(seconds), &fs::read("Cargo.toml").unwrap());
     assert_eq!(["", ",ttl=1s", ",ttl=48h"].map(jwt), [300, 1, 86_400].map(fixed));
     assert_ne!(jwt(""), ttl("--auth-token jwt,priv-key=src/lib.rs"));
-    assert_eq!(ttl("--auth-token-ttl 1"), TokenTtl::Idle(Span::secs(2)));
+    assert_eq!(ttl("--auth-token-ttl 1"), TokenTtl::Idle(Nanos::secs(2)));
 }
 
 #[test]

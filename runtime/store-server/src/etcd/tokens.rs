@@ -2,7 +2,7 @@
 
 use super::{Flags, flags::parse_duration};
 use iosdb_config::ConfigError;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::TokenTtl;
 use iosdb_store::auth::VALID_TOKEN_TTLS;
 use std::{fs::File, io::Read};
@@ -16,8 +16,8 @@ impl Flags {
     fn wanted_token_ttl(&self) -> Result<Option<TokenTtl>, ConfigError> {
         match self.list(FLAG).next() {
             Some("simple") => {
-                let ttl = Span::secs(self.number::<u32>("auth-token-ttl")?.into());
-                Ok((ttl > Span::ZERO).then_some(TokenTtl::Idle(ttl)))
+                let ttl = Nanos::secs(self.number::<u32>("auth-token-ttl")?.into());
+                Ok((ttl > Nanos::ZERO).then_some(TokenTtl::Idle(ttl)))
             }
             Some("jwt") => self.jwt_ttl().map(Some),
             _ => Err(self.error(FLAG, "must begin with simple or jwt")),
@@ -37,7 +37,7 @@ impl Flags {
             .map_err(|error| self.error(FLAG, format!("cannot read {key}: {error}")))?;
         let ttl = option("ttl").unwrap_or(JWT_TTL_DEFAULT);
         let why = || self.error(FLAG, format!("the ttl {ttl:?} is not a duration such as 10m"));
-        parse_duration(ttl).filter(|ttl| *ttl > Span::ZERO).map(|ttl| TokenTtl::fixed(ttl, &content)).ok_or_else(why)
+        parse_duration(ttl).filter(|ttl| *ttl > Nanos::ZERO).map(|ttl| TokenTtl::fixed(ttl, &content)).ok_or_else(why)
     }
 
     pub(super) fn token_ttl(&self) -> Result<Option<TokenTtl>, ConfigError> {

@@ -4,7 +4,7 @@ use super::{
     Window,
     labels::{Label, client_note_label, family, note_label},
     model::{
-        CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Span,
+        CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Nanos,
         Verdict, Write, WriteStatus,
     },
     text::Commentary,
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome as Answer;
-use iosdb_core::{Index, NodeId, NodeSet, Note, OpId, Span as Length, Time, View, journal::Fact};
+use iosdb_core::{Index, NodeId, NodeSet, Note, OpId, Nanos as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
 /// Maximum number of characters in a displayed text. A longer text is truncated, and a suffix says how many characters
@@ -586,7 +586,7 @@ impl Builder {
     }
 
     fn add_span(&mut self, lane: u8, what: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
-        self.diagram.spans.push(Span { lane, what, from, to, text, view });
+        self.diagram.spans.push(Nanos { lane, what, from, to, text, view });
     }
 }
 

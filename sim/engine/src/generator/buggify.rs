@@ -10,7 +10,7 @@ use crate::scenario::{
 };
 use EventKind::{Receives, Sends};
 use MessageKind as Kind;
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 
 /// The events after which a member waits for something, each with about how often it occurs in a run.
 const MOMENTS: &[(EventKind, u64)] = &[
@@ -92,7 +92,7 @@ fn refusals(draw: &mut Draw, scenario: &mut Scenario) {
             return Disconnect { client: ClientId(draw.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }
                 .into();
         }
-        let fault_duration = Some(Span(timeout(draw, scenario).0 / 4)).into();
+        let fault_duration = Some(Nanos(timeout(draw, scenario).0 / 4)).into();
         FillDisk { node: Target::It, blocked: Blocked(draw.coin()), fault_duration }.into()
     });
 }
@@ -126,9 +126,9 @@ fn at_moments(draw: &mut Draw, scenario: &mut Scenario, count_max: u64, action: 
 }
 
 /// A time between the shortest and the longest that a member waits for an answer.
-fn timeout(draw: &mut Draw, scenario: &Scenario) -> Span {
+fn timeout(draw: &mut Draw, scenario: &Scenario) -> Nanos {
     let options = &scenario.cluster.options;
-    Span(draw.log_uniform_nanos(options.heartbeat.0, options.election_timeout.0 * 2))
+    Nanos(draw.log_uniform_nanos(options.heartbeat.0, options.election_timeout.0 * 2))
 }
 
 fn add_override(scenario: &mut Scenario, kind: Kind, nth: Option<u32>, effect: Delivery) {

@@ -11,7 +11,7 @@ use crate::{
     world::fault_budget::has_honest_intersection,
 };
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Epoch, NodeId, NodeSet, Participant, QuorumSpec, Setting, Span, Time, View,
+    Configuration, ConfigurationDraft, Epoch, NodeId, NodeSet, Participant, QuorumSpec, Setting, Nanos, Time, View,
 };
 
 /// Adds configuration changes to the plan. A `calm` scenario is one that gets no faults.
@@ -29,7 +29,7 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
         let action = Change { node: target(draw, scenario), settings }.into();
         let condition = if draw.one_in(3) { after_election(draw) } else { Condition::At(Time(time)) };
         scenario.plan.push(Line { condition, action });
-        time = (time + draw.log_uniform_nanos(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
+        time = (time + draw.log_uniform_nanos(Nanos::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
     if !has_late_epoch_end {
         retried_change(draw, scenario);
@@ -60,7 +60,7 @@ fn retried_change(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let condition = Condition::At(Time(draw.uniform_nanos(run / 20, run / 3)));
     let until = Epoch(if draw.one_in(4) { 2 } else { 1 });
-    let retry = Retry { until, every: Span(draw.log_uniform_nanos(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
+    let retry = Retry { until, every: Nanos(draw.log_uniform_nanos(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
     let action = Reconfigure { retry, settings: settings(draw, scenario) }.into();
     scenario.plan.push(Line { condition, action });
 }
@@ -88,10 +88,10 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
         };
         let flap = Some(Flap {
             times: draw.range(10, 40) as u32,
-            gap: Span(draw.log_uniform_nanos(timeout / 16, timeout / 2)),
+            gap: Nanos(draw.log_uniform_nanos(timeout / 16, timeout / 2)),
         });
         let action =
-            Members { nodes: new_members, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
+            Members { nodes: new_members, fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } }.into();
         scenario.plan.push(Line { condition: Condition::At(Time(time)), action });
         time = (time + draw.log_uniform_nanos(timeout / 2, timeout * 8)).min(run * 9 / 10);
     }
@@ -114,7 +114,7 @@ fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let (node, at) = (*draw.pick(&non_stable_members), draw.uniform_nanos(run / 20, run / 2));
     let flap = Some(Flap { times: 20, gap: timeout });
     let action =
-        Replace { node: Target::Node(node), fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }
+        Replace { node: Target::Node(node), fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } }
             .into();
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     if draw.one_in(3) {
@@ -129,13 +129,13 @@ fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, l
     let timeout = cluster.options.election_timeout;
     cluster.options.participant = Participant::Forward;
     workload.reads = Percent(50);
-    let effect = Delivery::Duplicate(Span(lost_at + draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
+    let effect = Delivery::Duplicate(Nanos(lost_at + draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
     let (to, kind) = (Some(Endpoint::Node(node)), Some(MessageKind::ReadIndex));
     overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(Endpoint::Node);
     let sides = Sides::new(vec![vec![Endpoint::Node(node)], others.collect()], true);
     for nth in 1..=3 {
-        let condition = when(NodeSelector::Node(node), EventKind::Enters, nth, Span::ZERO);
+        let condition = when(NodeSelector::Node(node), EventKind::Enters, nth, Nanos::ZERO);
         let fault_duration = Some(timeout.times(3)).into();
         plan.push(Line { condition, action: Partition { sides: sides.clone(), fault_duration }.into() });
     }
@@ -144,9 +144,9 @@ fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, l
 /// A member crashes when it enters an epoch, or soon after. Sometimes all members crash with it.
 fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(1, 3) {
-        let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_uniform_nanos(10_000, Span::millis(4).0)) };
+        let delay = if draw.coin() { Nanos::ZERO } else { Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(4).0)) };
         let condition = when(NodeSelector::Any, EventKind::Enters, draw.range(1, 5) as u32, delay);
-        let restart_after = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
+        let restart_after = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
         let power = Power(!draw.one_in(3));
         let action = match draw.one_in(3) {
             true => CrashAll { power, restart_after }.into(),
@@ -175,13 +175,13 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     (cluster.options.participant_read, cluster.options.explicit_commit) = (true, false);
     cluster.clients = cluster.clients.max(cluster.nodes);
     (workload.reads, workload.participant) = (Percent(50), Percent(100));
-    (workload.ops, workload.think) = (workload.ops.max(200), (Span::ZERO, Span::millis(4)));
+    (workload.ops, workload.think) = (workload.ops.max(200), (Nanos::ZERO, Nanos::millis(4)));
     let (timeout, members) = (cluster.options.election_timeout.0, cluster.members());
     let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], ..Settings::default() };
     let lagging_member = *draw.pick(&members);
     // The change comes while the clients are active, and before delayed heartbeats make the leader time out.
-    let after = Span(draw.uniform_nanos(timeout / 4, timeout * 3 / 4));
-    let effect = Delivery::Delay(Span(draw.log_uniform_nanos(timeout / 4, timeout / 2)));
+    let after = Nanos(draw.uniform_nanos(timeout / 4, timeout * 3 / 4));
+    let effect = Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout / 4, timeout / 2)));
     let by_snapshot = draw.coin();
     if by_snapshot {
         (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (draw.range(1, 4), 4096);
@@ -202,14 +202,14 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
         overrides.extend(delayed_messages.map(delay_override));
         if by_snapshot {
             let (kind, view) = (Some(MessageKind::Heartbeat), Some(View { round: 1, node: leader }));
-            let effect = Delivery::Delay(Span(timeout * 2));
+            let effect = Delivery::Delay(Nanos(timeout * 2));
             overrides.insert(0, Override::Message { from, to, kind, view, index: None, nth: None, effect });
         }
     }
     true
 }
 
-fn when(who: NodeSelector, event: EventKind, nth: u32, delay: Span) -> Condition {
+fn when(who: NodeSelector, event: EventKind, nth: u32, delay: Nanos) -> Condition {
     Condition::Event(Trigger { who, event, index: None, view: None, peer: None, nth, before: false, delay })
 }
 
@@ -220,7 +220,7 @@ fn target(draw: &mut Draw, scenario: &Scenario) -> Target {
 
 /// A condition that fires soon after a leader has taken over.
 fn after_election(draw: &mut Draw) -> Condition {
-    let delay = Span(draw.log_uniform_nanos(10_000, Span::millis(20).0));
+    let delay = Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(20).0));
     when(NodeSelector::Any, EventKind::OpensWindow, draw.range(1, 4) as u32, delay)
 }
 

@@ -5,7 +5,7 @@ use crate::{
     choice::round_to_two_digits,
     scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Scenario, Workload},
 };
-use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, journal::segment_bytes_min};
+use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Nanos, journal::segment_bytes_min};
 
 /// Whether the cluster starts with three or five members, and with the quorum and the modes that are shipped. Some
 /// faults change those later, so the share is well above one half.
@@ -25,17 +25,17 @@ pub(super) fn cluster(draw: &mut Draw, seed: u64) -> Cluster {
     cluster.clients = draw.log_uniform(1, 6) as u8;
     cluster.known_members = if draw.one_in(4) { 1 } else { cluster.known_members };
     if draw.one_in(3) {
-        cluster.session_ttl = Span(draw.log_uniform_nanos(Span::millis(200).0, Span::millis(1500).0));
+        cluster.session_ttl = Nanos(draw.log_uniform_nanos(Nanos::millis(200).0, Nanos::millis(1500).0));
     }
     if substream.coin() {
         cluster.history_bytes = substream.log_uniform(200, 20_000);
     }
-    cluster.client_retry = Span(draw.log_uniform_nanos(Span::millis(40).0, Span::millis(500).0));
-    let deadline = draw.log_uniform_nanos(Span::millis(200).0, Span::secs(8).0);
-    cluster.client_deadline = Span(deadline.max(cluster.client_retry.0));
+    cluster.client_retry = Nanos(draw.log_uniform_nanos(Nanos::millis(40).0, Nanos::millis(500).0));
+    let deadline = draw.log_uniform_nanos(Nanos::millis(200).0, Nanos::secs(8).0);
+    cluster.client_deadline = Nanos(deadline.max(cluster.client_retry.0));
 
     let options = &mut cluster.options;
-    options.heartbeat = Span(draw.log_uniform_nanos(Span::millis(16).0, Span::millis(60).0));
+    options.heartbeat = Nanos(draw.log_uniform_nanos(Nanos::millis(16).0, Nanos::millis(60).0));
     options.election_timeout = options.heartbeat.times(*draw.pick(&[4, 4, 5, 5, 6, 8, 12]));
     options.max_batch = if draw.one_in(3) { 1 } else { draw.log_uniform(1, 64) as usize };
     options.max_batch_bytes = if draw.one_in(4) { draw.log_uniform(1, 256) as usize } else { 4 << 10 };
@@ -51,10 +51,10 @@ pub(super) fn cluster(draw: &mut Draw, seed: u64) -> Cluster {
     let journal = &mut options.journal;
     journal.segment_records = draw.log_uniform(16, 128) as u32;
     journal.segment_bytes = segment_bytes_min(journal.segment_records) + draw.log_uniform(1 << 12, 1 << 16);
-    journal.seal_idle = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(20).0));
+    journal.seal_idle = Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(20).0));
     options.scrub_pause = match substream.one_in(4) {
-        true => Span(substream.log_uniform_nanos(Span::millis(3).0, Span::millis(20).0)),
-        false => Span::ZERO,
+        true => Nanos(substream.log_uniform_nanos(Nanos::millis(3).0, Nanos::millis(20).0)),
+        false => Nanos::ZERO,
     };
     options.check_replay = substream.one_in(6);
     cluster
@@ -77,7 +77,7 @@ fn draw_modes(draw: &mut Draw, cluster: &mut Cluster) {
     };
     let options = &mut cluster.options;
     options.elect_at_bootstrap = draw.coin();
-    options.batch_interval = if draw.one_in(3) { Span(draw.log_uniform_nanos(100_000, 5_000_000)) } else { Span::ZERO };
+    options.batch_interval = if draw.one_in(3) { Nanos(draw.log_uniform_nanos(100_000, 5_000_000)) } else { Nanos::ZERO };
     options.explicit_commit = draw.one_in(3);
     options.thrifty = draw.coin();
     options.participant =
@@ -134,10 +134,10 @@ fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
 
 /// Draws the workload. In three of four seeds, clients spread their operations over the run. In the others, they send
 /// operations as fast as they can.
-pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span, ops: u64) -> Workload {
+pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Nanos, ops: u64) -> Workload {
     let in_flight = if draw.one_in(3) { 1 } else { draw.log_uniform(1, 16) };
     let pace = run.0 * u64::from(cluster.clients) * in_flight / ops;
-    let think_max = if draw.one_in(4) { Span::millis(1).0 } else { pace.max(1) };
+    let think_max = if draw.one_in(4) { Nanos::millis(1).0 } else { pace.max(1) };
     Workload {
         ops: ops as u32,
         keys: draw.log_uniform(1, 16) as u32,
@@ -154,7 +154,7 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span, ops: u64) 
         cas: Percent(*draw.pick(&[0, 10, 40])),
         multi: Percent(*draw.pick(&[0, 5, 30])),
         value: draw.log_uniform(1, 200) as u32,
-        think: (Span::ZERO, Span(round_to_two_digits(think_max))),
+        think: (Nanos::ZERO, Nanos(round_to_two_digits(think_max))),
         in_flight: in_flight as u8,
         ..Workload::default()
     }
@@ -164,7 +164,7 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span, ops: u64) 
 /// check, as under real load.
 pub(super) fn pipeline(draw: &mut Draw, Scenario { cluster, workload, client_network, run, .. }: &mut Scenario) {
     let rounds = draw.range(12, 24).div_ceil(cluster.clients.into());
-    let think = Span(round_to_two_digits(run.0 / rounds * 2 / 5));
+    let think = Nanos(round_to_two_digits(run.0 / rounds * 2 / 5));
     (workload.in_flight, workload.think) = (draw.range(8, 20) as u8, (think, think));
     workload.ops = rounds as u32 * u32::from(cluster.clients) * u32::from(workload.in_flight);
     client_network.delay.1 = client_network.delay.0;
@@ -174,27 +174,27 @@ pub(super) fn pipeline(draw: &mut Draw, Scenario { cluster, workload, client_net
 
 /// Draws the properties of links. Normal delays stay well below the election timeout, because a run without a leader
 /// would test little.
-pub(super) fn links(draw: &mut Draw, timeout: Span, has_faults: bool) -> Links {
+pub(super) fn links(draw: &mut Draw, timeout: Nanos, has_faults: bool) -> Links {
     let delay_min = draw.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
-    let mut links = Links { delay: (Span(delay_min), Span(delay_min * draw.range(1, 4))), ..Links::default() };
+    let mut links = Links { delay: (Nanos(delay_min), Nanos(delay_min * draw.range(1, 4))), ..Links::default() };
     if has_faults {
         for probability in [&mut links.drop, &mut links.duplicate, &mut links.reorder, &mut links.late] {
             *probability = if draw.coin() { draw.log_uniform(1_000, 200_000) as u32 } else { 0 };
         }
         let late = draw.log_uniform_nanos(timeout.0, timeout.0 * 8);
-        links.late_by = (Span(late / 2), Span(late));
+        links.late_by = (Nanos(late / 2), Nanos(late));
     }
     links
 }
 
-pub(super) fn disk(draw: &mut Draw, timeout: Span, has_faults: bool) -> Disk {
+pub(super) fn disk(draw: &mut Draw, timeout: Nanos, has_faults: bool) -> Disk {
     let latency_min = draw.log_uniform_nanos(20_000, timeout.0 / 80);
-    let mut disk = Disk { latency: (Span(latency_min), Span(latency_min * draw.range(1, 4))), ..Disk::default() };
+    let mut disk = Disk { latency: (Nanos(latency_min), Nanos(latency_min * draw.range(1, 4))), ..Disk::default() };
     disk.lost = *draw.pick(&[0, 100_000, 500_000, 900_000, 1_000_000]);
     disk.torn = *draw.pick(&[0, 200_000, 500_000, 1_000_000]);
     if has_faults {
         disk.slow = draw.log_uniform(1_000, 100_000) as u32;
-        disk.slow_by = (Span(timeout.0 / 20), Span(draw.log_uniform_nanos(timeout.0 / 10, timeout.0 * 2)));
+        disk.slow_by = (Nanos(timeout.0 / 20), Nanos(draw.log_uniform_nanos(timeout.0 / 10, timeout.0 * 2)));
     }
     disk
 }

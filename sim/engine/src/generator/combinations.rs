@@ -9,7 +9,7 @@ use crate::scenario::{
     Action, Condition, Endpoint, FaultDuration, Flap, Line, Scenario, Target,
     faults::{Change, Clog, Crash, Cut, Damage, Isolate, Members, Power, Rot, RotPart, Transfer},
 };
-use iosdb_core::{NodeId, NodeSet, Span, Time};
+use iosdb_core::{NodeId, NodeSet, Nanos, Time};
 
 /// Adds up to three groups of overlapping procedures.
 pub(super) fn combinations(draw: &mut Draw, scenario: &mut Scenario) {
@@ -58,8 +58,8 @@ fn change_members(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
     let has_removal = scenario.plan.iter().any(|line| matches!(line.action, Action::Members(_)));
     let nodes = if has_removal && draw.coin() { all } else { all.without(any_member(draw, scenario)) };
-    let flap = Some(Flap { times: draw.range(2, 8) as u32, gap: Span(draw.log_uniform_nanos(500_000, 20_000_000)) });
-    add(scenario, at, Members { nodes, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } });
+    let flap = Some(Flap { times: draw.range(2, 8) as u32, gap: Nanos(draw.log_uniform_nanos(500_000, 20_000_000)) });
+    add(scenario, at, Members { nodes, fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } });
 }
 
 /// A member restarts with damage, and repairs the damage from its peers. Half of the time, the member's messages are
@@ -71,17 +71,17 @@ fn repair(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
         let timeout = scenario.cluster.options.election_timeout.0;
         let peers = scenario.cluster.members().into_iter().filter(|peer| *peer != damaged);
         let links = peers.map(|peer| (Endpoint::Node(damaged), Endpoint::Node(peer))).collect();
-        let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 16, timeout))).into();
+        let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout / 16, timeout))).into();
         add(scenario, at, Clog { links, fault_duration });
     }
     let part = *draw.pick(&[RotPart::Body, RotPart::Segment, RotPart::Snapshot]);
     add(scenario, at, Rot { node, part, index: None, damage: Damage::Whole });
-    add(scenario, at + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Span::micros(50)) });
+    add(scenario, at + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Nanos::micros(50)) });
 }
 
 fn interruption(draw: &mut Draw, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let duration = Some(Span(draw.log_uniform_nanos(timeout / 16, timeout * 4)));
+    let duration = Some(Nanos(draw.log_uniform_nanos(timeout / 16, timeout * 4)));
     let node = if draw.coin() { Target::Leader } else { Target::Node(any_member(draw, scenario)) };
     let (from, to) = (any_member(draw, scenario), any_member(draw, scenario));
     match draw.range(0, 3) {

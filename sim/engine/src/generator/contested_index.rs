@@ -14,7 +14,7 @@ use crate::{
     },
     world::{Moment, workload::Registry},
 };
-use iosdb_core::{Span, View};
+use iosdb_core::{Nanos, View};
 
 /// Number of leaders that are interrupted at the index.
 const LEADERS: u64 = 3;
@@ -31,7 +31,7 @@ pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &m
     for _ in 0..LEADERS {
         let mut dry_run = scenario.clone();
         dry_run.run = last_interrupted
-            .map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
+            .map_or(Nanos(scenario.run.0 / 3), |moment| Nanos(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
         let moments = moments(registry, &dry_run);
         let proposals = moments.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
         let next = match last_interrupted {
@@ -42,7 +42,7 @@ pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &m
         };
         let Some(moment) = next else { break };
         interrupt(draw, scenario, &moment);
-        scenario.run = scenario.run.max(Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
+        scenario.run = scenario.run.max(Nanos(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
         last_interrupted = Some(moment);
     }
 }
@@ -53,7 +53,7 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);
     let mut delay_messages = |kind: MessageKind, view: Option<View>| {
-        let effect = Delivery::Delay(Span(draw.log_uniform_nanos(timeout / 2, timeout * TAIL_TIMEOUTS)));
+        let effect = Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout / 2, timeout * TAIL_TIMEOUTS)));
         scenario.overrides.push(Override::Message {
             from: None,
             to: None,
@@ -74,9 +74,9 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
         peer: None,
         nth: 1,
         before: false,
-        delay: Span::micros(1),
+        delay: Nanos::micros(1),
     };
-    let fault_duration = Some(Span(draw.log_uniform_nanos(timeout * 3 / 2, timeout * 4))).into();
+    let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout * 3 / 2, timeout * 4))).into();
     let action: Action = Isolate { node: Target::It, fault_duration }.into();
     scenario.plan.push(Line { condition: Condition::Event(trigger), action });
 }

@@ -6,13 +6,13 @@ use crate::scenario::{
     Action, ClientId, Condition, Line, Scenario,
     faults::{Inspect, PauseClient},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// Shortens each period with probability one third.
 pub(super) fn shorten_durations(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
-    let mut shorten = |duration: &mut Span, millis_min| {
+    let mut shorten = |duration: &mut Nanos, millis_min| {
         if draw.one_in(3) {
-            *duration = Span(draw.log_uniform_nanos(Span::millis(millis_min).0, Span::secs(1).0));
+            *duration = Nanos(draw.log_uniform_nanos(Nanos::millis(millis_min).0, Nanos::secs(1).0));
         }
     };
     let durations = &mut cluster.options.durations;
@@ -26,7 +26,7 @@ pub(super) fn shorten_durations(draw: &mut Draw, Scenario { cluster, workload, .
         shorten(&mut cluster.gateway_limits.stall_timeout, 200);
         shorten(&mut cluster.gateway_limits.wait_timeout, 20);
         match draw.range(0, 9) {
-            0 => (cluster.retention.time, cluster.retention.small_bytes) = (Span::millis(draw.range(500, 2000)), 1000),
+            0 => (cluster.retention.time, cluster.retention.small_bytes) = (Nanos::millis(draw.range(500, 2000)), 1000),
             1 => cluster.retention.store_bytes = draw.log_uniform(16_000, 64_000),
             _ => {}
         }
@@ -38,7 +38,7 @@ pub(super) fn stall_stream(draw: &mut Draw, scenario: &mut Scenario) {
     let (etcd, timeout, run) = (scenario.workload.etcd, scenario.cluster.gateway_limits.stall_timeout, scenario.run.0);
     if etcd.buffer_bytes > 0 && etcd.watch_requests > 0 && timeout.0 < run / 2 {
         let pause =
-            PauseClient { client: ClientId(etcd.clients - 1), fault_duration: Some(Span(run / 4) + timeout).into() };
+            PauseClient { client: ClientId(etcd.clients - 1), fault_duration: Some(Nanos(run / 4) + timeout).into() };
         add(scenario, draw.uniform_nanos(run / 4, run / 2), pause);
     }
 }

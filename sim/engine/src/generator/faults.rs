@@ -14,7 +14,7 @@ use crate::{
     },
     world::fault_budget::has_honest_intersection,
 };
-use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time, View};
+use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Nanos, Time, View};
 
 /// Enables a leader lease whose bound on clock error equals the worst drift of the scenario's clocks. That drift is
 /// often far worse than that of real hardware.
@@ -39,7 +39,7 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     });
     let errors = scenario.clocks.iter().map(|(_, ppm)| *ppm).chain(planned_skews).map(i32::unsigned_abs);
     let clock_error_ppm = errors.max().unwrap_or(0);
-    let duration = Span(duration.max(heartbeat.0 * 2));
+    let duration = Nanos(duration.max(heartbeat.0 * 2));
     scenario.cluster.lease = Some(Lease { duration, clock_error_ppm });
 }
 
@@ -56,7 +56,7 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
     for leader in &nodes {
         let mut add_line = |delay: u64, action: Action| {
             let (who, event) = (NodeSelector::Node(*leader), EventKind::Leads);
-            let delay = Span(delay);
+            let delay = Nanos(delay);
             let trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
             plan.push(Line { condition: Condition::Event(trigger), action });
         };
@@ -69,7 +69,7 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
         }
         let (at, duration) = (
             draw.log_uniform_nanos(timeout / 8, timeout * 2),
-            Some(Span(draw.log_uniform_nanos(timeout, timeout * 4))),
+            Some(Nanos(draw.log_uniform_nanos(timeout, timeout * 4))),
         );
         if draw.coin() {
             let successor = others.swap_remove(draw.range(0, others.len() as u64 - 1) as usize);
@@ -80,7 +80,7 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
             );
             let power = draw.coin();
             for other in others {
-                let downtime = Some(Span(draw.log_uniform_nanos(50_000, 2_000_000)));
+                let downtime = Some(Nanos(draw.log_uniform_nanos(50_000, 2_000_000)));
                 add_line(at, Crash { node: Target::Node(other), power: Power(power), restart_after: downtime }.into());
             }
         }
@@ -90,13 +90,13 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
     workload.reads = Percent(*draw.pick(&[50, 90, 98]));
     workload.ops = 200;
     let pace = run.0 * u64::from(cluster.clients) * u64::from(workload.in_flight) / 200;
-    workload.think = (Span::ZERO, Span(round_to_two_digits(pace.max(10))));
+    workload.think = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(10))));
 }
 
 /// Chooses the stable members, whose faults end for the liveness phase: either all members, or a minimal set that
 /// contains a quorum of each phase.
 pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
-    let within = Span::secs(30);
+    let within = Nanos::secs(30);
     let mut stable = cluster.members();
     if draw.coin() {
         // An empty `nodes` list means that all members are stable.
@@ -135,14 +135,14 @@ impl RandomFaults<'_> {
         &mut self,
         is_enabled: bool,
         count_max: u64,
-        mut fault: impl FnMut(&mut Draw, &Cluster, Span) -> Action,
+        mut fault: impl FnMut(&mut Draw, &Cluster, Nanos) -> Action,
     ) {
         let run = self.scenario.run.0;
         for _ in 0..if is_enabled { self.draw.range(1, count_max) } else { 0 } {
             // Bootstrap needs every member, so a fault during it often leaves a run without a leader.
             let earliest = if self.draw.one_in(4) { 0 } else { run / 8 };
             let at = Time(self.draw.uniform_nanos(earliest, run * 9 / 10));
-            let duration = Span(self.draw.log_uniform_nanos(Span::millis(2).0, run / 2));
+            let duration = Nanos(self.draw.log_uniform_nanos(Nanos::millis(2).0, run / 2));
             self.lines.push((at, fault(self.draw, &self.scenario.cluster, duration)));
         }
     }
@@ -189,7 +189,7 @@ fn nth_event(draw: &mut Draw, count: u64) -> u32 {
 }
 
 /// A crash at a protocol event, in the middle of the node's step.
-fn crash_mid_step(draw: &mut Draw, run: Span) -> Line {
+fn crash_mid_step(draw: &mut Draw, run: Nanos) -> Line {
     let is_client_kind = |kind: &MessageKind| matches!(kind, MessageKind::Request | MessageKind::Response);
     let peer_kinds: Vec<MessageKind> =
         MessageKind::NAMES.map(|(kind, _)| kind).into_iter().filter(|kind| !is_client_kind(kind)).collect();
@@ -207,9 +207,9 @@ fn crash_mid_step(draw: &mut Draw, run: Span) -> Line {
         peer: None,
         nth: if event == EventKind::Outputs { nth_event(draw, 1500) } else { draw.log_uniform(1, 30) as u32 },
         before: draw.coin(),
-        delay: if draw.one_in(4) { Span(draw.log_uniform_nanos(10_000, 10_000_000)) } else { Span::ZERO },
+        delay: if draw.one_in(4) { Nanos(draw.log_uniform_nanos(10_000, 10_000_000)) } else { Nanos::ZERO },
     };
-    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, run.0 / 4)));
+    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(draw.coin()), restart_after: downtime }.into(),
@@ -226,9 +226,9 @@ fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
         peer: None,
         nth: nth_event(draw, 100),
         before: false,
-        delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
+        delay: Nanos(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
     };
-    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
+    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
@@ -246,9 +246,9 @@ fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
         peer: None,
         nth: draw.log_uniform(1, 15) as u32,
         before: false,
-        delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
+        delay: Nanos(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
     };
-    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
+    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
@@ -270,9 +270,9 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
             peer: None,
             nth,
             before: true,
-            delay: Span::ZERO,
+            delay: Nanos::ZERO,
         };
-        let duration = Some(Span(draw.log_uniform_nanos(timeout, timeout * 4)));
+        let duration = Some(Nanos(draw.log_uniform_nanos(timeout, timeout * 4)));
         let action = match draw.range(0, 3) {
             0 => Crash { node: Target::It, power: Power(draw.coin()), restart_after: duration }.into(),
             1 => Pause { node: Target::It, fault_duration: duration.into() }.into(),
@@ -286,7 +286,7 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
 /// leader must fill the gap, while the old one still has a batch there, and clients that wait for it.
 pub(super) fn gap(draw: &mut Draw, scenario: &mut Scenario) {
     let (timeout, index) = (scenario.cluster.options.election_timeout.0, draw.range(4, 12));
-    let effect = Delivery::Delay(Span(draw.log_uniform_nanos(timeout * 2, timeout * 4)));
+    let effect = Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout * 2, timeout * 4)));
     for node in scenario.cluster.members() {
         let (kind, view) = (Some(MessageKind::Accept), Some(View { round: 1, node }));
         scenario.overrides.push(Override::Message {
@@ -299,7 +299,7 @@ pub(super) fn gap(draw: &mut Draw, scenario: &mut Scenario) {
             effect,
         });
     }
-    let fault_duration = Some(Span(draw.log_uniform_nanos(timeout * 2, timeout * 3))).into();
+    let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout * 2, timeout * 3))).into();
     let condition = when(NodeSelector::Any, EventKind::Chooses, Some(index + 1), 1, 0);
     scenario.plan.push(Line { condition, action: Isolate { node: Target::It, fault_duration }.into() });
 }
@@ -326,8 +326,8 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     for _ in 0..draw.range(1, 2) {
         let lie_at = draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
-        let power_loss_at = (lie_at + draw.log_uniform_nanos(Span::millis(1).0, timeout * 8)).min(scenario.run.0);
-        let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, timeout * 4)));
+        let power_loss_at = (lie_at + draw.log_uniform_nanos(Nanos::millis(1).0, timeout * 8)).min(scenario.run.0);
+        let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
         let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: downtime }.into();
         let lie = Lie { node: Target::Node(node) }.into();
         for (at, action) in [(lie_at, lie), (power_loss_at, crash)] {
@@ -356,13 +356,13 @@ pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let copied_at = draw.uniform_nanos(run / 10, run * 6 / 10);
     add_line(copied_at, CopyDisk { node: target }.into());
     let mut at = copied_at;
-    let gap = |draw: &mut Draw| draw.log_uniform_nanos(Span::millis(1).0, run / 8);
+    let gap = |draw: &mut Draw| draw.log_uniform_nanos(Nanos::millis(1).0, run / 8);
     for _ in 0..if undetectable { 0 } else { draw.range(1, 3) } {
         at += gap(draw);
-        let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(50).0)));
+        let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(50).0)));
         add_line(at, Crash { node: target, power: Power(draw.coin()), restart_after: downtime }.into());
     }
-    add_line(at + Span::millis(60).0 + gap(draw), RestoreDisk { node: target }.into());
+    add_line(at + Nanos::millis(60).0 + gap(draw), RestoreDisk { node: target }.into());
 }
 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
@@ -382,7 +382,7 @@ pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
     }
     if draw.coin() {
         let at = Time(draw.uniform_nanos(scenario.run.0 / 2, scenario.run.0 * 9 / 10));
-        let action = CrashAll { power: Power(draw.coin()), restart_after: Some(Span::millis(5)) }.into();
+        let action = CrashAll { power: Power(draw.coin()), restart_after: Some(Nanos::millis(5)) }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
 }
@@ -405,7 +405,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
         PreVoteReply,
     ]);
     let timeout = scenario.cluster.options.election_timeout.0;
-    let copy_delay = Span(draw.log_uniform_nanos(timeout / 2, timeout * 4));
+    let copy_delay = Nanos(draw.log_uniform_nanos(timeout / 2, timeout * 4));
     scenario.overrides.push(Override::Message {
         from: None,
         to: None,
@@ -416,7 +416,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
         effect: Delivery::Duplicate(copy_delay),
     });
     if scenario.cluster.nodes > 1 {
-        scenario.run = scenario.run.max(Span(timeout * 10));
+        scenario.run = scenario.run.max(Nanos(timeout * 10));
         interrupted_leaders(draw, scenario);
     }
 }
@@ -429,10 +429,10 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     }
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash_at = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
+    let crash_at = at + Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(50).0));
     let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable, Damage::Misdirected, Damage::Older]);
     let rot = Rot { node, part: RotPart::Segment, index: None, damage }.into();
-    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
+    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
     for (at, action) in
         [(at, rot), (crash_at, Crash { node, power: Power(draw.coin()), restart_after: downtime }.into())]
     {
@@ -453,7 +453,7 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
     use RotPart::{Body, Identity, Slot, Snapshot};
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash_at = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
+    let crash_at = at + Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(50).0));
     for _ in 0..draw.log_uniform(1, 6) {
         let part = *draw.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
         let damage = *draw.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
@@ -462,10 +462,10 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
         let action = Rot { node, part, index, damage }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    if scenario.cluster.options.scrub_pause != Span::ZERO && draw.coin() {
+    if scenario.cluster.options.scrub_pause != Nanos::ZERO && draw.coin() {
         return;
     }
-    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
+    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
     let action = Crash { node, power: Power(draw.coin()), restart_after: downtime }.into();
     scenario.plan.push(Line { condition: Condition::At(crash_at), action });
 }

@@ -7,7 +7,7 @@ use crate::scenario::{
     Target, Trigger,
     faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
 };
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{NodeId, Nanos, Time};
 
 /// Adds transfers in one of the circumstances that this module covers. An unreachable old leader is most dangerous if
 /// leaders serve reads under a lease, so clusters with leader leases get that case most often.
@@ -47,22 +47,22 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
             view: None,
             index: None,
             nth: None,
-            effect: Delivery::Delay(Span(draw.log_uniform_nanos(timeout / 16, timeout))),
+            effect: Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout / 16, timeout))),
         });
     }
     for _ in 0..draw.range(1, 4) {
         let mut time = draw.uniform_nanos(run / 8, run * 7 / 8);
         let part = *draw.pick(&[RotPart::Snapshot, RotPart::Snapshot, RotPart::Segment]);
         plan_at(scenario, time, Rot { node, part, index: None, damage: Damage::Whole });
-        let restart_after = draw.log_uniform_nanos(50_000, Span::millis(5).0);
+        let restart_after = draw.log_uniform_nanos(50_000, Nanos::millis(5).0);
         plan_at(
             scenario,
             time + 1_000,
-            Crash { node, power: Power(draw.coin()), restart_after: Some(Span(restart_after)) },
+            Crash { node, power: Power(draw.coin()), restart_after: Some(Nanos(restart_after)) },
         );
         time += restart_after;
         for _ in 0..draw.range(4, 12) {
-            time += draw.log_uniform_nanos(Span::millis(1).0, timeout / 4);
+            time += draw.log_uniform_nanos(Nanos::millis(1).0, timeout / 4);
             plan_at(scenario, time, Transfer { node: Target::Leader, to: Some(successor) });
         }
     }
@@ -77,12 +77,12 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
         let begin = draw.uniform_nanos(run / 8, run * 7 / 8);
         let spared_member = *draw.pick(&nodes);
         for node in nodes.iter().copied().filter(|node| *node != spared_member) {
-            let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 4, timeout * 2))).into();
+            let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout / 4, timeout * 2))).into();
             plan_at(scenario, begin, FillDisk { node: Target::Node(node), blocked: Blocked(true), fault_duration });
         }
         let mut time = begin;
         for _ in 0..draw.range(1, 4) {
-            time += draw.log_uniform_nanos(Span::millis(1).0, timeout);
+            time += draw.log_uniform_nanos(Nanos::millis(1).0, timeout);
             let to = draw.coin().then(|| *draw.pick(&nodes));
             plan_at(scenario, time, Transfer { node: Target::Leader, to });
         }
@@ -107,14 +107,14 @@ fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
             groups[0].push(Endpoint::Client(0));
             groups[1].extend((1..clients).map(Endpoint::Client));
         }
-        let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 4, timeout * 4)));
+        let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout / 4, timeout * 4)));
         let action = match draw.one_in(3) {
             true => Pause { node: Target::It, fault_duration: fault_duration.into() }.into(),
             false => {
                 Partition { sides: Sides::new(groups, draw.one_in(4)), fault_duration: fault_duration.into() }.into()
             }
         };
-        let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_uniform_nanos(10_000, Span::millis(8).0)) };
+        let delay = if draw.coin() { Nanos::ZERO } else { Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(8).0)) };
         let trigger = Trigger {
             who: NodeSelector::Node(*leader),
             event: EventKind::Sends(MessageKind::Transfer),

@@ -6,12 +6,12 @@ use crate::scenario::{
     Action, Cluster, Endpoint, FaultDuration, Flap, Order, RankedBy, Scenario,
     faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
 };
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{NodeId, Nanos, Time};
 
 /// Draws a partition. With probability 1/16 it has no end of its own: it lasts until the liveness phase, the final
 /// phase of a run, which heals only the links among the scenario's stable members. Any other partition is temporary,
 /// and with probability 1/4 it occurs several times.
-pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
+pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Nanos) -> Action {
     let fault_duration = fault_duration(draw, duration);
     let mut endpoints: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     for last in (1..endpoints.len()).rev() {
@@ -36,7 +36,7 @@ pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
     }
 }
 
-fn fault_duration(draw: &mut Draw, duration: Span) -> FaultDuration {
+fn fault_duration(draw: &mut Draw, duration: Nanos) -> FaultDuration {
     if draw.one_in(16) {
         return FaultDuration::default();
     }
@@ -45,8 +45,8 @@ fn fault_duration(draw: &mut Draw, duration: Span) -> FaultDuration {
     }
     let times = draw.log_uniform(2, 16) as u32;
     let fault_time =
-        Span(draw.log_uniform_nanos(Span::millis(2).0, (duration.0 / u64::from(times)).max(Span::millis(4).0)));
-    let gap = Span(draw.log_uniform_nanos(Span::millis(1).0, fault_time.0.max(Span::millis(2).0)));
+        Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, (duration.0 / u64::from(times)).max(Nanos::millis(4).0)));
+    let gap = Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, fault_time.0.max(Nanos::millis(2).0)));
     FaultDuration { time: Some(fault_time), flap: Some(Flap { times, gap }) }
 }
 
@@ -80,7 +80,7 @@ fn pairs(endpoints: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (us
 }
 
 /// Clogs a few links, or all links to or from one member. Client links can be clogged too.
-pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action {
+pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Nanos) -> Action {
     let fault_duration = fault_duration(draw, duration);
     let mut endpoints: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     let hub = endpoints.swap_remove(draw.range(0, endpoints.len() as u64 - 1) as usize);
@@ -108,12 +108,12 @@ pub(crate) fn order(draw: &mut Draw, scenario: &mut Scenario) -> Vec<(Time, Acti
     if draw.one_in(3) {
         let from = draw.range(0, nodes - 1);
         let to = (from + draw.range(1, nodes - 1)) % nodes;
-        let by = Span(draw.log_uniform_nanos(Span::millis(1).0, timeout));
+        let by = Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, timeout));
         scenario.order = Order::SlowLink { from: NodeId(from as u8), to: NodeId(to as u8), by };
         return Vec::new();
     }
     let by = if draw.coin() { RankedBy::Links } else { RankedBy::Nodes };
-    scenario.order = Order::Priorities { by, step: Span(draw.log_uniform_nanos(Span::millis(1).0, timeout / 3)) };
+    scenario.order = Order::Priorities { by, step: Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, timeout / 3)) };
     (0..draw.range(0, 4)).map(|_| (Time(draw.uniform_nanos(0, scenario.run.0 * 9 / 10)), Rerank {}.into())).collect()
 }
 

@@ -15,12 +15,12 @@ use crate::scenario::{
         Power, Rot, RotPart, Sides, Stop, Transfer,
     },
 };
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 
 const BURSTS: u64 = 5;
-const BURST: Span = Span::secs(20);
+const BURST: Nanos = Nanos::secs(20);
 /// From the start of one burst to the start of the next.
-const PERIOD: Span = Span::secs(12 * 60);
+const PERIOD: Nanos = Nanos::secs(12 * 60);
 const CLIENTS: u8 = 4;
 const ETCD_CLIENTS: u8 = 2;
 
@@ -36,12 +36,12 @@ pub(super) fn long(draw: &mut Draw, seed: u64) -> Scenario {
         cluster,
         run: PERIOD.times(BURSTS),
         // Long enough for every session to expire.
-        liveness: Liveness::Core { nodes: Vec::new(), within: Span::secs(300) },
+        liveness: Liveness::Core { nodes: Vec::new(), within: Nanos::secs(300) },
         ..Scenario::default()
     };
     for burst in 0..BURSTS {
         for within in [BURST, BURST, PERIOD] {
-            let at = PERIOD.0 * burst + draw.uniform_nanos(Span::secs(1).0, within.0 * 3 / 4);
+            let at = PERIOD.0 * burst + draw.uniform_nanos(Nanos::secs(1).0, within.0 * 3 / 4);
             let fault = short_fault(draw, &scenario.cluster);
             add(&mut scenario, at, fault);
         }
@@ -52,22 +52,22 @@ pub(super) fn long(draw: &mut Draw, seed: u64) -> Scenario {
 
 fn clients(draw: &mut Draw, cluster: &Cluster) -> Workload {
     let ops = draw.range(1000, 2000);
-    let think = Span::millis(BURST.0 * BURSTS * 2 * u64::from(CLIENTS) / ops / 1_000_000);
+    let think = Nanos::millis(BURST.0 * BURSTS * 2 * u64::from(CLIENTS) / ops / 1_000_000);
     Workload {
         burst: BURST,
-        quiet: Span(PERIOD.0 - BURST.0),
+        quiet: Nanos(PERIOD.0 - BURST.0),
         keys: draw.range(200, 400) as u32,
         reads: Percent(30),
         stale: Percent(30),
-        think: (Span::ZERO, think),
+        think: (Nanos::ZERO, think),
         in_flight: 1,
         watches: 1,
         lockers: draw.range(0, 2) as u8,
         claim: *draw.pick(&[ClaimKind::Lock, ClaimKind::Election, ClaimKind::Contender]),
         // Some holders refresh their lease for the whole hour.
-        lease: *draw.pick(&[Span::ZERO, Span::ZERO, Span::secs(60)]),
+        lease: *draw.pick(&[Nanos::ZERO, Nanos::ZERO, Nanos::secs(60)]),
         users: draw.coin(),
-        archive: if draw.one_in(4) { Span::secs(2) } else { Span::ZERO },
+        archive: if draw.one_in(4) { Nanos::secs(2) } else { Nanos::ZERO },
         etcd: EtcdWorkload {
             clients: ETCD_CLIENTS,
             calls: 200,
@@ -82,7 +82,7 @@ fn clients(draw: &mut Draw, cluster: &Cluster) -> Workload {
 }
 
 fn short_fault(draw: &mut Draw, cluster: &Cluster) -> Action {
-    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(100).0, Span::secs(10).0)));
+    let duration = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(100).0, Nanos::secs(10).0)));
     let node = Target::Node(NodeId(draw.range(1, u64::from(cluster.nodes) - 1) as u8));
     match draw.range(0, 7) {
         0 | 1 => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
@@ -106,8 +106,8 @@ fn outlast_lifetimes(draw: &mut Draw, scenario: &mut Scenario) {
     add(scenario, in_a_burst(draw), PauseClient { client: ClientId(ETCD_CLIENTS - 1), fault_duration });
     // The snapshot for a backup, which a member with a full disk keeps in memory.
     let (at, node) = (in_a_burst(draw), Target::Node(NodeId(0)));
-    add(scenario, at, FillDisk { node, blocked: Blocked(true), fault_duration: Some(Span::secs(2)).into() });
-    add(scenario, at + Span::millis(1).0, Inspect { node });
+    add(scenario, at, FillDisk { node, blocked: Blocked(true), fault_duration: Some(Nanos::secs(2)).into() });
+    add(scenario, at + Nanos::millis(1).0, Inspect { node });
     // The rights that members without a leader trust. The longer outage begins while requests are in progress.
     let outage = if draw.one_in(4) { PERIOD } else { scenario.cluster.options.durations.local_rights + BURST };
     let alone = scenario.cluster.members().into_iter().map(|id| vec![Endpoint::Node(id)]).collect();

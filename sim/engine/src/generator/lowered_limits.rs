@@ -12,12 +12,12 @@ use crate::{
         fields::Record,
     },
 };
-use iosdb_core::{Configuration, Limits, Options, Span};
+use iosdb_core::{Configuration, Limits, Options, Nanos};
 use iosdb_store::WorkLimits;
 
 /// The maximum link delay at which one round trip per entry or event still fits into the liveness phase. That is the
 /// phase after the faults have ended, in which the cluster must make progress.
-const FAST_DELAY_MAX: Span = Span::millis(3);
+const FAST_DELAY_MAX: Nanos = Nanos::millis(3);
 /// The widest window that can be retransmitted one proposal at a time within the liveness phase.
 const NARROW_WINDOW_MAX: u64 = 8;
 /// The most concurrent operations that can be served one at a time without starving a client.
@@ -40,7 +40,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
         use_random_requests(scenario);
     }
     let window = configurations.iter().map(Configuration::window).max().expect("epoch 0 has a configuration");
-    let session_ttl = configurations.iter().map(Configuration::session_ttl).fold(Span::ZERO, Span::max);
+    let session_ttl = configurations.iter().map(Configuration::session_ttl).fold(Nanos::ZERO, Nanos::max);
     for limit in LOWERED {
         let Scenario { cluster, workload, .. } = &*scenario;
         let operations = (u32::from(cluster.clients) * u32::from(workload.in_flight)).min(workload.ops);
@@ -51,7 +51,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             Cost::Retransmissions => window <= NARROW_WINDOW_MAX,
             Cost::Refusals => operations <= FEW_OPERATIONS_MAX,
             Cost::SessionExpiry if workload.etcd.clients > 0 && operations > FEW_OPERATIONS_MAX => false,
-            Cost::SessionExpiry => cluster.session_ttl.max(session_ttl) <= Span::secs(2),
+            Cost::SessionExpiry => cluster.session_ttl.max(session_ttl) <= Nanos::secs(2),
             Cost::WatchRoundTrips => scenario.client_network.delay.1 <= FAST_DELAY_MAX && workload.lockers == 0,
             Cost::ShortReplies => has_short_replies,
             Cost::RefusedCalls => operations <= FEW_OPERATIONS_MAX,
@@ -135,7 +135,7 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
         let at = draw.uniform_nanos(run / 4, run * 3 / 4);
         let command = Command::parse("get k0").expect("the command is valid");
         (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, command: command.clone(), expect: None }));
-        add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Span::millis(50)).into() });
+        add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Nanos::millis(50)).into() });
     }
 }
 
@@ -175,7 +175,7 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
     let groups = [minority, majority].map(|group| group.iter().copied().map(Endpoint::Node).collect()).to_vec();
     let partition = |oneway, duration| Partition {
         sides: Sides::new(groups.clone(), oneway),
-        fault_duration: Some(Span(duration)).into(),
+        fault_duration: Some(Nanos(duration)).into(),
     };
     let (at, lag) = (draw.uniform_nanos(run / 20, run / 3), draw.uniform_nanos(run / 8, run / 3));
     if draw.coin() {
@@ -183,7 +183,7 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
         add(scenario, at, partition(true, lag + draw.log_uniform_nanos(timeout / 16, timeout)));
     } else {
         add(scenario, at, partition(false, lag + timeout));
-        add(scenario, at + lag, Pause { node: Target::Leader, fault_duration: Some(Span(timeout * 4)).into() });
+        add(scenario, at + lag, Pause { node: Target::Leader, fault_duration: Some(Nanos(timeout * 4)).into() });
     }
 }
 
@@ -193,7 +193,7 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
 fn concurrent_backups(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let at = draw.uniform_nanos(run / 2, run * 3 / 4);
-    add(scenario, at, Isolate { node: Target::Leader, fault_duration: Some(Span(timeout / 2)).into() });
+    add(scenario, at, Isolate { node: Target::Leader, fault_duration: Some(Nanos(timeout / 2)).into() });
     for delay in [timeout / 16, timeout * 3 / 8, timeout * 3 / 8 + 1_000] {
         add(scenario, at + delay, Inspect { node: Target::Leader });
     }
@@ -204,7 +204,7 @@ fn lose_responses(draw: &mut Draw, scenario: &mut Scenario) {
     let members = scenario.cluster.members().into_iter().map(Endpoint::Node).collect();
     let clients = (0..scenario.cluster.clients).map(Endpoint::Client).collect();
     let (sides, run) = (Sides::new(vec![members, clients], true), scenario.run.0);
-    let fault_duration = Some(Span(run / 16)).into();
+    let fault_duration = Some(Nanos(run / 16)).into();
     add(scenario, draw.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
 }
 

@@ -53,7 +53,7 @@ use faults::{
     wipe_non_stable_member,
 };
 use handovers::handovers;
-use iosdb_core::{Participant, Span};
+use iosdb_core::{Participant, Nanos};
 use links::queue_capacity;
 use overload::{add_burst, overloaded};
 use points::faults_at_points;
@@ -72,7 +72,7 @@ const SLOW_ONE_IN: u64 = 80;
 const ROLES_ONE_IN: u64 = 4;
 
 /// During an election, a client with the shipped backoff causes more events than all members.
-const SLOW_BACKOFF: Span = Span::millis(50);
+const SLOW_BACKOFF: Nanos = Nanos::millis(50);
 
 /// The scenario of a seed. It depends on `registry`, because some faults are aimed at the events of a dry run.
 pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
@@ -128,7 +128,7 @@ fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
             workload: Workload {
                 ops: 20_000,
                 keys: 64,
-                think: (Span::ZERO, Span::micros(100)),
+                think: (Nanos::ZERO, Nanos::micros(100)),
                 in_flight: 32,
                 ..Workload::default()
             },
@@ -263,7 +263,7 @@ fn swarm(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
             cluster.options.journal = Default::default();
         }
     }
-    let run = Span(draw.log_uniform_nanos(Span::millis(1000).0, Span::millis(2400).0));
+    let run = Nanos(draw.log_uniform_nanos(Nanos::millis(1000).0, Nanos::millis(2400).0));
     let ops = draw.log_uniform(25, 199);
     let mut scenario =
         Scenario { seed, workload: workload(draw, &cluster, run, ops), run, cluster, ..Scenario::default() };
@@ -460,12 +460,12 @@ fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
     // A gateway has two sessions, which count as two clients.
     let gateway_sessions = if workload.etcd.clients > 0 { 2 * u64::from(cluster.nodes) } else { 0 };
     let replication_rounds = (2 * (u64::from(cluster.clients) + gateway_sessions)).div_ceil(cluster.window * batch);
-    cluster.client_retry = cluster.client_retry.max(Span(attempt_ns * 2));
+    cluster.client_retry = cluster.client_retry.max(Nanos(attempt_ns * 2));
     cluster.client_deadline =
-        cluster.client_deadline.max(cluster.client_retry).max(Span(attempt_ns * (1 + replication_rounds)));
+        cluster.client_deadline.max(cluster.client_retry).max(Nanos(attempt_ns * (1 + replication_rounds)));
     // Sessions must outlast slow links: if the leader is not a stable member, its links can stay slow permanently.
-    let ttl_min = if has_slow_links { Span::secs(2) } else { Span::ZERO };
-    cluster.session_ttl = cluster.session_ttl.max(Span(attempt_ns * (1 + replication_rounds) * 2)).max(ttl_min);
+    let ttl_min = if has_slow_links { Nanos::secs(2) } else { Nanos::ZERO };
+    cluster.session_ttl = cluster.session_ttl.max(Nanos(attempt_ns * (1 + replication_rounds) * 2)).max(ttl_min);
 }
 
 #[cfg(test)]

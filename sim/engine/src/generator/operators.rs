@@ -10,7 +10,7 @@ use crate::scenario::{
     Action, Condition, Override, Scenario, Target, Trigger,
     faults::{AutoReplace, CloneMember, Rot, SetDate, Shift},
 };
-use iosdb_core::{Index, NodeSet, Span, backup::RESTORE_GAP};
+use iosdb_core::{Index, NodeSet, Nanos, backup::RESTORE_GAP};
 
 pub(super) fn add_operators(scenario: &mut Scenario) {
     let draw = &mut Draw::substream(scenario.seed, Substream::Operators);
@@ -26,7 +26,7 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
     }
     if draw.one_in(4) {
         scenario.cluster.wall_clocks = true;
-        scenario.workload.archive = Span::millis((scenario.run.0 / Span::millis(30).0).clamp(20, 150));
+        scenario.workload.archive = Nanos::millis((scenario.run.0 / Nanos::millis(30).0).clamp(20, 150));
         scenario.workload.archive_faults = !draw.one_in(3);
     }
     scenario.workload.undo = draw.coin();
@@ -61,7 +61,7 @@ fn lose_disk(draw: &mut Draw, scenario: &mut Scenario) {
     add(
         scenario,
         at,
-        AutoReplace { node: Target::Node(node), after: Span(draw.log_uniform_nanos(timeout / 8, timeout * 4)) },
+        AutoReplace { node: Target::Node(node), after: Nanos(draw.log_uniform_nanos(timeout / 8, timeout * 4)) },
     );
 }
 
@@ -71,8 +71,8 @@ fn set_date(draw: &mut Draw, scenario: &mut Scenario) {
     let (at, members, hits_all) = (time_after_start(draw, scenario), scenario.cluster.members(), draw.coin());
     let nodes =
         members.iter().copied().filter(|_| hits_all || draw.coin()).collect::<NodeSet>().with(*draw.pick(&members));
-    let by = Shift { backward: draw.coin(), by: Span::secs(draw.log_uniform(1, 3600)) };
-    let fault_duration = Some(Span(draw.log_uniform_nanos(scenario.run.0 / 16, scenario.run.0))).into();
+    let by = Shift { backward: draw.coin(), by: Nanos::secs(draw.log_uniform(1, 3600)) };
+    let fault_duration = Some(Nanos(draw.log_uniform_nanos(scenario.run.0 / 16, scenario.run.0))).into();
     add(scenario, at, SetDate { by, nodes, fault_duration });
 }
 

@@ -16,7 +16,7 @@ use crate::scenario::{
     Target, Workload,
     faults::{Component, Crash, CrashAll, Disconnect, Load, Members, Power, Rate, Throttle, Writes},
 };
-use iosdb_core::{NodeId, Options, QuorumSpec, Span, Time};
+use iosdb_core::{NodeId, Options, QuorumSpec, Nanos, Time};
 
 /// A steady load has more writes only if its values cannot be larger.
 const WRITES_MAX: u64 = 250;
@@ -24,14 +24,14 @@ const WRITES_MAX: u64 = 250;
 /// The sizes and the timeout of one seed.
 #[derive(Clone, Copy)]
 struct Scale {
-    timeout: Span,
+    timeout: Nanos,
     /// Bytes that the bottleneck moves in an election timeout.
     capacity_bytes: u64,
     value_bytes: u64,
 }
 
 impl Scale {
-    fn draw(draw: &mut Draw, timeout: Span) -> Self {
+    fn draw(draw: &mut Draw, timeout: Nanos) -> Self {
         let capacity_bytes = draw.log_uniform(48 << 10, 128 << 10);
         Self {
             timeout,
@@ -47,13 +47,13 @@ impl Scale {
 
     /// A load that keeps the bottleneck busy for `timeouts` election timeouts. The starts of its writes are spread
     /// across the duration `over`.
-    fn load(self, timeouts: u64, over: Span) -> Action {
+    fn load(self, timeouts: u64, over: Nanos) -> Action {
         let writes = (self.capacity_bytes * timeouts / self.value_bytes) as u32;
         Load { writes: Writes { writes, value: self.value_bytes as u32, over } }.into()
     }
 }
 
-fn line_at(time: Span, action: Action) -> Line {
+fn line_at(time: Nanos, action: Action) -> Line {
     Line { condition: Condition::At(Time(time.0)), action }
 }
 
@@ -62,15 +62,15 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     let cluster = cluster_for_overload(draw, seed);
     let timeout = cluster.options.election_timeout;
     let mut scale = Scale::draw(draw, timeout);
-    let delay = Span(draw.log_uniform_nanos(50_000, timeout.0 / 100));
+    let delay = Nanos(draw.log_uniform_nanos(50_000, timeout.0 / 100));
     let network = Links { delay: (delay, delay.times(2)), ..Links::default() };
     let mut scenario = Scenario {
         seed,
         client_network: network.clone(),
         network,
-        disk: Disk { latency: (Span(delay.0 / 2), delay), ..Disk::default() },
-        workload: Workload { ops: 12, think: (Span::ZERO, timeout.times(4)), ..Workload::default() },
-        liveness: Liveness::Core { nodes: Vec::new(), within: timeout.times(200).max(Span::secs(30)) },
+        disk: Disk { latency: (Nanos(delay.0 / 2), delay), ..Disk::default() },
+        workload: Workload { ops: 12, think: (Nanos::ZERO, timeout.times(4)), ..Workload::default() },
+        liveness: Liveness::Core { nodes: Vec::new(), within: timeout.times(200).max(Nanos::secs(30)) },
         cluster,
         ..Scenario::default()
     };
@@ -86,12 +86,12 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
         scenario.run = begin + timeout.times(4);
         usual_faults(draw, &mut scenario);
     } else {
-        let midway = begin + Span(draw.uniform_nanos(timeout.0 / 4, timeout.0 * 3));
+        let midway = begin + Nanos(draw.uniform_nanos(timeout.0 / 4, timeout.0 * 3));
         fault_under_load(draw, scale, midway, &mut scenario);
     }
     let (load, load_timeouts) = if draw.one_in(6) {
         let timeouts = draw.log_uniform(2, 8);
-        (scale.load(timeouts, Span::ZERO), timeouts)
+        (scale.load(timeouts, Nanos::ZERO), timeouts)
     } else {
         let (timeouts, excess) = if scenario.plan.is_empty() { (11, draw.log_uniform(2, 10)) } else { (22, 2) };
         // The cost of a run grows with the number of writes.
@@ -142,7 +142,7 @@ fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     let (other_rate, processor_rate) = (higher_rate(2), higher_rate(16));
     scenario.client_network.bandwidth = higher_rate(16);
     if processor_rate > 0 {
-        scenario.processor = Processor { message: Span(scale.timeout.0 / 2000), throughput: processor_rate };
+        scenario.processor = Processor { message: Nanos(scale.timeout.0 / 2000), throughput: processor_rate };
     }
     (scenario.network.bandwidth, scenario.disk.throughput) =
         if draw.one_in(3) { (other_rate, rate) } else { (rate, other_rate) };
@@ -150,9 +150,9 @@ fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
 }
 
 /// Sometimes adds one fault in the middle of the load.
-fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
+fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Nanos, scenario: &mut Scenario) {
     let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
-    let (power, duration) = (Power(draw.coin()), Span(draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
+    let (power, duration) = (Power(draw.coin()), Nanos(draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
     let action = match draw.range(0, 10) {
         0 => Crash { node: Target::Leader, power, restart_after: draw.coin().then_some(duration) }.into(),
         1 => Crash { node: draw.fault_target(nodes), power, restart_after: Some(duration) }.into(),
@@ -166,7 +166,7 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut 
         4 if nodes > 3 && scenario.cluster.quorum == QuorumSpec::Majority => {
             scenario.cluster.spares = 1;
             let fault_duration =
-                FaultDuration { time: Some(Span::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
+                FaultDuration { time: Some(Nanos::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
             Members { nodes: (0..nodes).map(NodeId).collect(), fault_duration }.into()
         }
         // The client retries all its pending writes.
@@ -198,10 +198,10 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
     let scale = Scale::draw(draw, timeout);
     let scale = Scale { value_bytes: scale.value_bytes.min(8000), ..scale };
-    let begin = Span(draw.uniform_nanos(run / 10, run * 6 / 10));
+    let begin = Nanos(draw.uniform_nanos(run / 10, run * 6 / 10));
     let (what, duration) = (
         *draw.pick(&[Component::Disk, Component::Links, Component::Links]),
-        Span(draw.uniform_nanos(run / 10, run / 2)),
+        Nanos(draw.uniform_nanos(run / 10, run / 2)),
     );
     for node in scenario.cluster.members() {
         if !draw.one_in(3) {
@@ -214,7 +214,7 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
             scenario.plan.push(line_at(begin, throttle.into()));
         }
     }
-    let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Span::ZERO } else { duration });
+    let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Nanos::ZERO } else { duration });
     scenario.plan.push(line_at(begin, scale.load(timeouts, over)));
     // The burst enlarges the state, and a snapshot of that state must still fit in a small number of blocks.
     let options = &mut scenario.cluster.options;

@@ -14,7 +14,7 @@ use crate::{
     },
     world::{Moment, workload::Registry},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// Maximum number of points in a plan.
 const POINTS_MAX: u64 = 4;
@@ -44,7 +44,7 @@ fn fault_at_point(draw: &mut Draw, scenario: &Scenario, run: &[Moment]) -> Line 
         peer: None,
         nth,
         before: draw.coin(),
-        delay: Span::ZERO,
+        delay: Nanos::ZERO,
     };
     Line { condition: Condition::Event(trigger), action: fault(draw, scenario) }
 }
@@ -52,7 +52,7 @@ fn fault_at_point(draw: &mut Draw, scenario: &Scenario, run: &[Moment]) -> Line 
 /// A fault of the node at which the event happens. Its duration is on the scale of an election timeout.
 fn fault(draw: &mut Draw, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, timeout * 4)));
+    let duration = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
     let node = Target::It;
     match draw.range(0, 5) {
         0..=1 => Crash { node, power: Power(true), restart_after: duration }.into(),

@@ -13,7 +13,7 @@ use crate::{
     scenario::{Cluster, Scenario, Workload},
     world::workload::Registry,
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// The messages of a cluster grow with the square of its size. Larger ones are left to the profile `service`.
 const NODES_MAX: u8 = 5;
@@ -24,20 +24,20 @@ pub(super) fn protocol(registry: &Registry, draw: &mut Draw, seed: u64) -> Scena
     let mut cluster =
         std::iter::repeat_with(|| cluster(draw, seed)).find(|it| it.nodes <= NODES_MAX).expect("the draws never end");
     cluster.clients = cluster.clients.min(2);
-    cluster.client_retry = Span::millis(draw.range(10, 20) * 10);
+    cluster.client_retry = Nanos::millis(draw.range(10, 20) * 10);
     (cluster.client_backoff, cluster.wall_clocks, cluster.capacities) = (SLOW_BACKOFF, draw.one_in(4), draw.one_in(4));
     let options = &mut cluster.options;
-    (options.heartbeat, options.election_timeout) = (Span::millis(50), Span::millis(200));
-    (options.elect_at_bootstrap, options.scrub_pause) = (true, Span::ZERO);
+    (options.heartbeat, options.election_timeout) = (Nanos::millis(50), Nanos::millis(200));
+    (options.elect_at_bootstrap, options.scrub_pause) = (true, Nanos::ZERO);
     (options.queue_max, options.reads_max) = (1024, 1024);
     options.snapshot_interval = options.snapshot_interval.next_multiple_of(8);
     options.snapshot_block = options.snapshot_block.max(1024);
-    let (run, ops) = (Span::millis(draw.range(8, 12) * 100), draw.range(30, 60));
+    let (run, ops) = (Nanos::millis(draw.range(8, 12) * 100), draw.range(30, 60));
     let drawn = workload(draw, &cluster, run, ops);
     let workload = Workload { keys: drawn.keys.min(4), value: drawn.value.min(16), ..drawn };
     let mut scenario = Scenario { seed, cluster, workload, run, ..Scenario::default() };
     draw_machines(draw, &kinds, &mut scenario);
-    scenario.client_network.delay = (Span::micros(200), Span::millis(1));
+    scenario.client_network.delay = (Nanos::micros(200), Nanos::millis(1));
     if draw.range(1, 5) <= 3 {
         pipeline(draw, &mut scenario);
     }

@@ -14,7 +14,7 @@ use crate::scenario::{
     NodeSelector, Override, Percent, Scenario, Target, Trigger,
     faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
-use iosdb_core::{Index, NodeId, Participant, Span, Time};
+use iosdb_core::{Index, NodeId, Participant, Nanos, Time};
 
 /// Whether the clients never retry a request. If so, the generator must not add a fault that loses a request or a
 /// connection.
@@ -38,7 +38,7 @@ pub(super) fn add_rare_fault(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 pub(super) fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay: u64) -> Condition {
-    let delay = Span(delay);
+    let delay = Nanos(delay);
     Condition::Event(Trigger { who, event, index, view: None, peer: None, nth, before: false, delay })
 }
 
@@ -70,7 +70,7 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
         let restart_after = draw.log_uniform_nanos(100_000, 20_000_000);
         let power = Power(draw.coin());
         let mut crash = |delay, node, restart_after| {
-            add_line(delay, Crash { node, power, restart_after: Some(Span(restart_after)) }.into())
+            add_line(delay, Crash { node, power, restart_after: Some(Nanos(restart_after)) }.into())
         };
         crash(delay, Target::Node(node), restart_after);
         let (soon, later) = (draw.log_uniform_nanos(1_000, timeout), draw.log_uniform_nanos(timeout, timeout * 4));
@@ -101,14 +101,14 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
         _ => {}
     }
     let copy_delay = draw.log_uniform_nanos(timeout / 16, timeout / 2);
-    override_all(scenario, reply, None, Delivery::Duplicate(Span(copy_delay)));
-    override_all(scenario, request, None, Delivery::Delay(Span(copy_delay - copy_delay / 4)));
+    override_all(scenario, reply, None, Delivery::Duplicate(Nanos(copy_delay)));
+    override_all(scenario, request, None, Delivery::Delay(Nanos(copy_delay - copy_delay / 4)));
     for _ in 0..draw.range(1, 3) {
         let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
         let mut nth = 0;
         for _ in 0..draw.range(2, 8) {
             nth += draw.log_uniform(1, 8) as u32;
-            let restart_after = Some(Span(draw.log_uniform_nanos(copy_delay / 64, copy_delay / 2)));
+            let restart_after = Some(Nanos(draw.log_uniform_nanos(copy_delay / 64, copy_delay / 2)));
             let action = Crash { node: Target::It, power: Power(draw.one_in(4)), restart_after }.into();
             let condition = when(
                 NodeSelector::Node(node),
@@ -136,7 +136,7 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    let delay = Span(draw.log_uniform_nanos(timeout, timeout * 4));
+    let delay = Nanos(draw.log_uniform_nanos(timeout, timeout * 4));
     for kind in [Prepare, Heartbeat, Accept, Chosen] {
         override_all(scenario, kind, Some(node), Delivery::Delay(delay));
     }
@@ -174,12 +174,12 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     scenario
         .plan
         .push(Line { condition: when(NodeSelector::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
-    override_all(scenario, MessageKind::HeartbeatAck, None, Delivery::Delay(Span(timeout.0 / 10)));
+    override_all(scenario, MessageKind::HeartbeatAck, None, Delivery::Delay(Nanos(timeout.0 / 10)));
     scenario.run = scenario.run.max(timeout.times(20));
     let Scenario { cluster, workload, .. } = scenario;
     (workload.reads, workload.participant, workload.stale) = (Percent(90), Percent(0), Percent(0));
     (workload.ops, workload.in_flight) = (100 * u32::from(cluster.clients), 1);
-    workload.think = (Span::ZERO, Span(timeout.0 / 20));
+    workload.think = (Nanos::ZERO, Nanos(timeout.0 / 20));
 }
 
 /// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually be
@@ -204,16 +204,16 @@ pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     plan.retain(|line| keeps_connections_intact(&line.action));
     plan.extend((0..cluster.clients).map(|client| Line {
         condition: Condition::At(Time::ZERO),
-        action: faults::PauseClient { client: ClientId(client), fault_duration: Some(Span::millis(100)).into() }.into(),
+        action: faults::PauseClient { client: ClientId(client), fault_duration: Some(Nanos::millis(100)).into() }.into(),
     }));
     for client in (0..cluster.clients).map(ClientId) {
         let condition = when(NodeSelector::Any, EventKind::NotesRead, None, draw.log_uniform(1, 16) as u32, 0);
-        let fault_duration = Some(Span(draw.log_uniform_nanos(Span::millis(10).0, Span::millis(200).0))).into();
+        let fault_duration = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(10).0, Nanos::millis(200).0))).into();
         plan.push(Line { condition, action: faults::PauseClient { client, fault_duration }.into() });
     }
-    *liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) };
+    *liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) };
     (cluster.client_retry, cluster.client_deadline) = (Cluster::NO_RETRY, Cluster::NO_RETRY.times(2));
-    cluster.session_ttl = Span::secs(240);
+    cluster.session_ttl = Nanos::secs(240);
 }
 
 /// Sets how every message of this kind is delivered. With `to`, only messages to that member are affected.

@@ -10,7 +10,7 @@ use crate::scenario::{
     Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger,
     faults::{Crash, Damage, Isolate, Power, Rot, RotPart},
 };
-use iosdb_core::{Index, NodeId, Seal, Span, Time};
+use iosdb_core::{Index, NodeId, Seal, Nanos, Time};
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
 pub(super) fn repairs(draw: &mut Draw, scenario: &mut Scenario) {
@@ -30,10 +30,10 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
     };
     let mut at = draw.uniform_nanos(run / 10, run / 3);
     let isolated = nodes.remove(draw.range(0, nodes.len() as u64 - 1) as usize);
-    let fault_duration = Some(Span(draw.log_uniform_nanos(timeout * 2, run)));
+    let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout * 2, run)));
     add_line(at, Isolate { node: Target::Node(isolated), fault_duration: fault_duration.into() }.into());
     for turn in 0..draw.range(2, 8) as usize {
-        at += draw.log_uniform_nanos(Span::millis(4).0, timeout * 4);
+        at += draw.log_uniform_nanos(Nanos::millis(4).0, timeout * 4);
         if at >= run {
             break;
         }
@@ -47,7 +47,7 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
                 add_line(at, Rot { node, part: RotPart::Body, index: None, damage }.into());
             }
         }
-        let restart_after = Some(Span(draw.log_uniform_nanos(50_000, Span::millis(20).0)));
+        let restart_after = Some(Nanos(draw.log_uniform_nanos(50_000, Nanos::millis(20).0)));
         add_line(at + 1_000, Crash { node, power: Power(draw.coin()), restart_after }.into());
     }
 }
@@ -61,14 +61,14 @@ fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(1, 6) {
         index += draw.log_uniform(1, 32);
         let mut add_line = |delay: u64, action: Action| {
-            let (who, event, delay) = (NodeSelector::Node(node), EventKind::Accepts, Span(delay));
+            let (who, event, delay) = (NodeSelector::Node(node), EventKind::Accepts, Nanos(delay));
             let trigger =
                 Trigger { who, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });
         };
         let damage = *draw.pick(&[Damage::Bit, Damage::Whole, Damage::Zero]);
         add_line(0, Rot { node: Target::It, part: RotPart::Body, index: Some(Index(index)), damage }.into());
-        let restart_after = Some(Span(draw.log_uniform_nanos(50_000, Span::millis(20).0)));
+        let restart_after = Some(Nanos(draw.log_uniform_nanos(50_000, Nanos::millis(20).0)));
         add_line(
             draw.log_uniform_nanos(1_000, 100_000),
             Crash { node: Target::It, power: Power(draw.coin()), restart_after }.into(),

@@ -5,7 +5,7 @@ use crate::scenario::{
     Action, Roles, Scenario, Target, check,
     faults::{Change, Component, Crash, Isolate, Power, Reconfigure, Retry, Settings, SlowDown, Stop},
 };
-use iosdb_core::{Epoch, NodeId, Role, Span};
+use iosdb_core::{Epoch, NodeId, Role, Nanos};
 
 /// Clusters of up to this size may get more machines, as readers.
 const GROWING_NODES_MAX: u8 = 5;
@@ -19,7 +19,7 @@ pub(super) fn add_roles(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     if !super::has_default_settings(scenario.seed) && !draw.one_in(8) {
         let wait = draw.log_uniform_nanos(timeout / 8, timeout * 4).min(check::TIME_MAX.0);
-        scenario.cluster.options.durations.handover_wait = Span(wait);
+        scenario.cluster.options.durations.handover_wait = Nanos(wait);
     }
     if scenario.cluster.spares == 0 && scenario.cluster.nodes <= GROWING_NODES_MAX && draw.coin() {
         change_if_valid(scenario, |Scenario { cluster, .. }| {
@@ -36,7 +36,7 @@ pub(super) fn add_roles(draw: &mut Draw, scenario: &mut Scenario) {
     }
     for _ in 0..draw.range(0, 2) {
         let (at, asks_once) = (draw.uniform_nanos(run / 10, run * 8 / 10), draw.one_in(3));
-        let retry = Retry { until: Epoch(draw.range(1, 3) as u32), every: Span(timeout / 4).max(Retry::EVERY_MIN) };
+        let retry = Retry { until: Epoch(draw.range(1, 3) as u32), every: Nanos(timeout / 4).max(Retry::EVERY_MIN) };
         change_if_valid(scenario, |scenario| {
             let settings = Settings { roles: Some(roles(draw, scenario, true)), ..Settings::default() };
             match asks_once {
@@ -70,7 +70,7 @@ fn interrupted_switch(draw: &mut Draw, scenario: &mut Scenario) {
     let at = draw.uniform_nanos(run / 10, run * 8 / 10);
     add(scenario, at, Change { node: Target::Leader, settings: Settings { roles, ..Settings::default() } });
     for id in readers {
-        let fault_duration = Some(Span(draw.uniform_nanos(timeout / 2, timeout * 4))).into();
+        let fault_duration = Some(Nanos(draw.uniform_nanos(timeout / 2, timeout * 4))).into();
         add(scenario, at + 1_000, Isolate { node: Target::Node(id), fault_duration });
     }
 }
@@ -107,8 +107,8 @@ fn roles(draw: &mut Draw, scenario: &Scenario, is_switch: bool) -> Roles {
 }
 
 fn fault(draw: &mut Draw, node: Target, timeout: u64) -> Action {
-    let time = Some(Span(draw.log_uniform_nanos(timeout / 8, timeout * 4)));
-    let (by, fault_duration) = (Span(draw.log_uniform_nanos(timeout / 8, timeout * 2)), time.into());
+    let time = Some(Nanos(draw.log_uniform_nanos(timeout / 8, timeout * 4)));
+    let (by, fault_duration) = (Nanos(draw.log_uniform_nanos(timeout / 8, timeout * 2)), time.into());
     match draw.range(0, 4) {
         0 => Crash { node, power: Power(draw.coin()), restart_after: time }.into(),
         1 => Stop { node, restart_after: time }.into(),

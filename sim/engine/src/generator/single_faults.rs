@@ -12,7 +12,7 @@ use crate::scenario::{
         Jump, Miscount, Outbid, Pause, PauseClient, Power, Ppm, Round, Shift, Skew, SlowDown, Stop, Transfer,
     },
 };
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{NodeId, Nanos, Time};
 
 /// Adds random faults of every kind. Add new kinds at the end, so that the other faults of each seed stay the same.
 pub(super) fn single_faults(random: &mut RandomFaults<'_>) {
@@ -41,11 +41,11 @@ fn crashes(random: &mut RandomFaults<'_>) {
 /// A crash, a stop, or a leadership transfer. If only one node goes down, then with probability 1/16 no restart is
 /// scheduled. The node then stays down permanently, unless it is a stable member (one that must work in the liveness
 /// phase). A stable member stays down only until that phase begins.
-fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
+fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Nanos) -> Action {
     let nodes = cluster.nodes;
     let duration = if draw.one_in(16) { None } else { Some(duration) };
     if draw.one_in(6) {
-        CrashAll { power, restart_after: duration.or(Some(Span::millis(50))) }.into()
+        CrashAll { power, restart_after: duration.or(Some(Nanos::millis(50))) }.into()
     } else if draw.one_in(4) {
         Stop { node: if draw.coin() { Target::Leader } else { draw.fault_target(nodes) }, restart_after: duration }
             .into()
@@ -77,7 +77,7 @@ fn slowdowns(random: &mut RandomFaults<'_>) {
     random.add_several(random.kinds.slow, 3, |draw, cluster, duration| {
         let node = draw.fault_target(cluster.nodes);
         let what = if draw.coin() { Component::Disk } else { Component::Links };
-        let by = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(200).0));
+        let by = Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(200).0));
         SlowDown { node, what, by, fault_duration: Some(duration).into() }.into()
     });
 }
@@ -128,16 +128,16 @@ fn clock_jumps(random: &mut RandomFaults<'_>) {
         let at = Time(draw.uniform_nanos(0, run * 9 / 10));
         let node = Target::Node(NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
         let forward_shift =
-            Shift { backward: false, by: Span(draw.log_uniform_nanos(Span::millis(1).0, Span::secs(20).0)) };
-        let distance = Span(draw.log_uniform_nanos(Span::millis(1).0, run / 2));
-        let fault_time = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(200).0));
+            Shift { backward: false, by: Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, Nanos::secs(20).0)) };
+        let distance = Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, run / 2));
+        let fault_time = Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(200).0));
         let backward = |by, fault_duration| Jump { node, by: Shift { backward: true, by }, fault_duration };
         let jump = match draw.range(0, 5) {
             0..=1 => Jump { node, by: forward_shift, fault_duration: FaultDuration::default() },
             2..=3 => backward(distance, draw.coin().then_some(fault_time).into()),
             4 => {
                 let times = draw.log_uniform(2, 16) as u32;
-                let flap = Flap { times, gap: Span(draw.log_uniform_nanos(Span::millis(1).0, fault_time.0)) };
+                let flap = Flap { times, gap: Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, fault_time.0)) };
                 let fault_duration = FaultDuration { time: Some(fault_time), flap: Some(flap) };
                 Jump { node, by: Shift { backward: draw.coin(), by: distance }, fault_duration }
             }

@@ -14,7 +14,7 @@ use crate::{
         faults::{Component, Crash, Isolate, Pause, Power, SlowDown, Stop, Transfer},
     },
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// A cluster that stays slow for longer than the promised bounds, and loses its leader meanwhile.
 pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
@@ -23,7 +23,7 @@ pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
         cluster = Cluster { nodes: *draw.pick(&[3, 5]), ..Cluster::default() };
     }
     let timeout = cluster.options.election_timeout;
-    let mut scenario = Scenario { seed, cluster, run: Span::FOREVER, ..Scenario::default() };
+    let mut scenario = Scenario { seed, cluster, run: Nanos::FOREVER, ..Scenario::default() };
     let start = if draw.coin() { 0 } else { draw.uniform_nanos(timeout.0, timeout.0 * 4) };
     for _ in 0..draw.range(1, 2) {
         if draw.one_in(4) {
@@ -33,9 +33,9 @@ pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
         slow_members(draw, &mut scenario, start, None);
     }
     let step = Tolerance::slow(&scenario).step;
-    scenario.run = Span(start) + step.times(16);
+    scenario.run = Nanos(start) + step.times(16);
     let at = start + draw.uniform_nanos(step.0 * 3, step.0 * 6);
-    let (node, after) = (Target::Leader, draw.coin().then(|| Span(draw.uniform_nanos(timeout.0, step.0 * 2))));
+    let (node, after) = (Target::Leader, draw.coin().then(|| Nanos(draw.uniform_nanos(timeout.0, step.0 * 2))));
     match draw.range(0, 4) {
         0 => add(&mut scenario, at, Transfer { node, to: None }),
         1 => add(&mut scenario, at, Stop { node, restart_after: after }),
@@ -46,7 +46,7 @@ pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
     (cluster.client_retry, cluster.client_deadline, cluster.session_ttl) = (step, step.times(8), step.times(16));
     let ops = draw.log_uniform(16, 300);
     scenario.workload = workload(draw, &scenario.cluster, scenario.run, ops);
-    scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) + step.times(8) };
+    scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) + step.times(8) };
     extend_timeouts(&mut scenario, true);
     scenario
 }
@@ -55,18 +55,18 @@ pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
 pub(super) fn add_slow_period(draw: &mut Draw, scenario: &mut Scenario) {
     let half = scenario.run.0 / 2;
     let (start, duration) = (draw.uniform_nanos(half / 8, half), draw.uniform_nanos(half / 4, half * 3 / 4));
-    slow_members(draw, scenario, start, Some(Span(duration)));
+    slow_members(draw, scenario, start, Some(Nanos(duration)));
 }
 
 /// Draws up to the limits of the promise, which are a round trip of 2 s and a sync of 5 s with default settings.
-fn slow_members(draw: &mut Draw, scenario: &mut Scenario, start: u64, duration: Option<Span>) {
+fn slow_members(draw: &mut Draw, scenario: &mut Scenario, start: u64, duration: Option<Nanos>) {
     let timeout = scenario.cluster.options.election_timeout.0;
     // A round trip passes each of its two members twice.
     let (what, longest) = *draw.pick(&[(Component::Links, timeout), (Component::Disk, timeout * 10)]);
     let slowest = draw.log_uniform_nanos(timeout / 6, longest).min(duration.map_or(u64::MAX, |duration| duration.0));
     let quickest = slowest / draw.pick(&[1, 1, 2, 20]);
     for node in scenario.cluster.members() {
-        let by = Span(round_to_two_digits(draw.range(quickest, slowest)));
+        let by = Nanos(round_to_two_digits(draw.range(quickest, slowest)));
         add(scenario, start, SlowDown { node: Target::Node(node), what, by, fault_duration: duration.into() });
     }
 }
@@ -75,8 +75,8 @@ fn slow_members(draw: &mut Draw, scenario: &mut Scenario, start: u64, duration: 
 fn slow_processors(draw: &mut Draw, scenario: &mut Scenario, start: u64) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let pause = draw.log_uniform_nanos(timeout / 6, timeout * 3 / 2);
-    let flap = Flap { times: 200, gap: Span(draw.uniform_nanos(pause / 8, pause)) };
-    let (fault_duration, spread) = (FaultDuration { time: Some(Span(pause)), flap: Some(flap) }, draw.range(0, 1));
+    let flap = Flap { times: 200, gap: Nanos(draw.uniform_nanos(pause / 8, pause)) };
+    let (fault_duration, spread) = (FaultDuration { time: Some(Nanos(pause)), flap: Some(flap) }, draw.range(0, 1));
     for node in scenario.cluster.members() {
         let at = start + draw.uniform_nanos(1, pause) * spread;
         add(scenario, at, Pause { node: Target::Node(node), fault_duration });

@@ -12,7 +12,7 @@ use crate::scenario::{
     Action, Condition, Line, Links, Order, Scenario, Target,
     faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
 };
-use iosdb_core::{NodeId, NodeSet, Span, Time};
+use iosdb_core::{NodeId, NodeSet, Nanos, Time};
 
 /// The minimum length of the run, in election timeouts.
 const RUN_TIMEOUTS_MIN: u64 = 32;
@@ -32,7 +32,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     // Clients spread their operations over the whole run.
     let in_flight_total = u64::from(scenario.cluster.clients) * u64::from(scenario.workload.in_flight);
     let pace = run * in_flight_total / u64::from(scenario.workload.ops) * 3 / 2;
-    scenario.workload.think = (Span::ZERO, Span(round_to_two_digits(pace.max(1))));
+    scenario.workload.think = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(1))));
 
     let targets_non_stable = |action: &Action| {
         !action.empties_disk() && matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node))
@@ -57,7 +57,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
             .nth(draw.range(0, non_stable.len() as u64 - 1) as usize)
             .expect("the position is within the set");
         let (at, node) = (draw.uniform_nanos(healed_at, run), Target::Node(node));
-        let duration = Some(Span(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4)));
+        let duration = Some(Nanos(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4)));
         add_line(
             at,
             match draw.range(0, 2) {

@@ -6,7 +6,7 @@ use crate::scenario::{
     Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target,
     faults::{Change, Isolate, Reject, Settings},
 };
-use iosdb_core::{Delegate, NodeId, Span, View};
+use iosdb_core::{Delegate, NodeId, Nanos, View};
 
 /// The usual view of the first leader.
 const FIRST_VIEW: Option<View> = Some(View { round: 1, node: NodeId(0) });
@@ -50,11 +50,11 @@ fn at_a_delegate(Scenario { cluster, plan, overrides, .. }: &mut Scenario) {
         let action = Change { node: Target::It, settings: Settings::default() }.into();
         plan.push(Line { condition: when(NodeSelector::Any, EventKind::OpensWindow, None, nth, 1_000), action });
     }
-    let action = Isolate { node: Target::It, fault_duration: Some(Span(timeout * 2)).into() }.into();
+    let action = Isolate { node: Target::It, fault_duration: Some(Nanos(timeout * 2)).into() }.into();
     plan.push(Line { condition: when(NodeSelector::Any, EventKind::Proposes, Some(1), 1, timeout / 16), action });
 }
 
 fn delay(kind: MessageKind, to: Option<NodeId>, view: Option<View>, index: Option<u64>, nanos: u64) -> Override {
-    let (to, kind, effect) = (to.map(Endpoint::Node), Some(kind), Delivery::Delay(Span(nanos)));
+    let (to, kind, effect) = (to.map(Endpoint::Node), Some(kind), Delivery::Delay(Nanos(nanos)));
     Override::Message { from: None, to, kind, view, index, nth: None, effect }
 }

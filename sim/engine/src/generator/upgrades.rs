@@ -7,9 +7,9 @@ use crate::{
     },
     subject::RAISE,
 };
-use iosdb_core::{Span, Time, service::Access};
+use iosdb_core::{Nanos, Time, service::Access};
 
-const DOWNTIME: Span = Span::millis(10);
+const DOWNTIME: Nanos = Nanos::millis(10);
 
 /// Adds an operator to a generated scenario. The cluster is first raised to the version of the program that it begins
 /// with. Any request may be refused or lost, so each is repeated.

@@ -5,13 +5,13 @@ use crate::scenario::{
     Action, Endpoint, Scenario, Target,
     faults::{Crash, Power},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 const ZONES: [&str; 3] = ["east", "west", "north"];
 /// In election timeouts. The oracle `survival` allows eight for an election.
 const LONG_LOSS_TIMEOUTS: u64 = 11;
 /// A run that a long loss would make longer than this gets a short one.
-const RUN_MAX: Span = Span::secs(10);
+const RUN_MAX: Nanos = Nanos::secs(10);
 
 pub(super) fn lose_zone(draw: &mut Draw, scenario: &mut Scenario) {
     // Runs without crashes check that nothing fails.
@@ -26,7 +26,7 @@ pub(super) fn lose_zone(draw: &mut Draw, scenario: &mut Scenario) {
     let (lost, power) = (scenario.sites.members(zone), Power(draw.coin()));
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
     let mut at = draw.uniform_nanos(run / 10, run);
-    let mut length = Span(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4));
+    let mut length = Nanos(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4));
     let longer = scenario.run + timeout.times(LONG_LOSS_TIMEOUTS + 1);
     if draw.coin() && longer <= RUN_MAX {
         // It comes after the other faults, so that its own outcome shows. The clients go on at their pace.

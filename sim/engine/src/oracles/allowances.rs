@@ -10,14 +10,14 @@ use crate::{
     oracle::{Oracle, Violation},
 };
 use iosdb_core::{
-    ConnectionId, Index, Input, NodeId, Output, Span, Time,
+    ConnectionId, Index, Input, NodeId, Output, Nanos, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::{Action, Right, UserLimits},
     service::Rights as _,
 };
 use std::{collections::BTreeMap, num::NonZeroU32};
 
-const BURST: Span = Span::secs(1);
+const BURST: Nanos = Nanos::secs(1);
 
 #[derive(Debug, Default)]
 pub struct Allowances {
@@ -51,7 +51,7 @@ impl Usage {
             self.read_until = now;
         }
         let [rate, watches_max] = [limits.requests_per_second, limits.watches].map(|it| it.map(NonZeroU32::get));
-        let cost = rate.map_or(Span::ZERO, |rate| Span(BURST.0 / u64::from(rate)));
+        let cost = rate.map_or(Nanos::ZERO, |rate| Nanos(BURST.0 / u64::from(rate)));
         self.sent_until = self.sent_until.max(now) + cost;
         self.watches += u32::from(matches!(body, Body::Watch { .. }));
         if let (Body::Read { .. }, None) = (body, refusal) {
@@ -125,7 +125,7 @@ mod tests {
     fn detects_an_early_and_a_missing_refusal() {
         let limits = UserLimits { requests_per_second: NonZeroU32::new(2), ..UserLimits::default() };
         let read = Body::Read { mode: ReadMode::Leader, payload: Default::default() };
-        let refused = Some(&Refusal::RateLimited { limit: 2, retry_after: Span::ZERO });
+        let refused = Some(&Refusal::RateLimited { limit: 2, retry_after: Nanos::ZERO });
         let passes = |answers: &[Option<&Refusal>]| {
             let mut usage = Usage::default();
             answers.iter().all(|answer| usage.count(Time::ZERO, limits, &read, *answer).is_ok())

@@ -22,7 +22,7 @@ use crate::{
     scenario::Scenario,
 };
 use iosdb_core::{
-    Span, Time,
+    Nanos, Time,
     client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId},
     message::{Body, ClientRequest, ClientResponse, Refusal, RequestKey},
 };
@@ -32,7 +32,7 @@ use std::{
 };
 
 /// The longest `retry_after` that a client obeys. If a member asks for a longer delay, the client waits only this long.
-const RETRY_AFTER_MAX: Span = Span::secs(5);
+const RETRY_AFTER_MAX: Nanos = Nanos::secs(5);
 
 type Verdict = Result<(), &'static str>;
 
@@ -91,22 +91,22 @@ struct ClientCheck {
     session_request: (u64, Time),
     /// When the last successful registration or keep-alive was first sent.
     session_active_at: Time,
-    session_ttl: Span,
+    session_ttl: Nanos,
     /// The shortest lifetime with which a session was offered.
-    offered_ttl: Span,
+    offered_ttl: Nanos,
 }
 
 /// The parts of an input that the check needs after the client has consumed the input.
 #[derive(Clone, Copy, Debug)]
 enum InputSummary {
     Disconnected(EndpointId),
-    Registered { ttl: Span },
+    Registered { ttl: Nanos },
     Done { tag: u64 },
     Written,
     Referral,
     Expired,
     Denied,
-    Refused { request: RequestKey, retry_after: Span },
+    Refused { request: RequestKey, retry_after: Nanos },
     Other,
 }
 
@@ -131,8 +131,8 @@ impl ClientCheck {
             retry_not_before: BTreeMap::new(),
             session_request: (0, Time::ZERO),
             session_active_at: Time::ZERO,
-            session_ttl: Span::ZERO,
-            offered_ttl: Span::FOREVER,
+            session_ttl: Nanos::ZERO,
+            offered_ttl: Nanos::FOREVER,
         }
     }
 
@@ -155,8 +155,8 @@ impl ClientCheck {
     }
 
     /// The shortest backoff after this many failures. Jitter removes up to half of the delay.
-    fn backoff_min(&self, failures: u32) -> Span {
-        Span(self.options.backoff_min.times(1 << (failures - 1).min(32)).min(self.options.backoff_max).0 / 2)
+    fn backoff_min(&self, failures: u32) -> Nanos {
+        Nanos(self.options.backoff_min.times(1 << (failures - 1).min(32)).min(self.options.backoff_max).0 / 2)
     }
 
     fn record_input(&mut self, now: Time, input: &ClientInput) -> InputSummary {
@@ -184,7 +184,7 @@ impl ClientCheck {
                 Refusal::Denied(_) => InputSummary::Denied,
                 Refusal::NotLeader { leader: Some(_) } | Refusal::Deposed { leader: Some(_) } => InputSummary::Other,
                 Refusal::Overloaded { retry_after } => InputSummary::Refused { request, retry_after },
-                _ => InputSummary::Refused { request, retry_after: Span::ZERO },
+                _ => InputSummary::Refused { request, retry_after: Nanos::ZERO },
             },
             _ => InputSummary::Other,
         }
@@ -285,6 +285,6 @@ impl ClientCheck {
 
     /// Whether `percent` of the session's lifetime has passed since its last registration or keep-alive.
     fn is_session_idle_for(&self, now: Time, percent: u8) -> bool {
-        now.since(self.session_active_at) >= Span(self.session_ttl.0 / 100 * u64::from(percent))
+        now.since(self.session_active_at) >= Nanos(self.session_ttl.0 / 100 * u64::from(percent))
     }
 }

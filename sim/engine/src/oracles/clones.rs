@@ -34,12 +34,12 @@ impl Clones {
 mod tests {
     use super::*;
     use crate::oracles::fixture::{Fixture, violated};
-    use iosdb_core::{NodeId, Span, Time};
+    use iosdb_core::{NodeId, Nanos, Time};
 
     #[test]
     fn healthy_members_must_refuse_a_clone_in_time() {
         let mut fixture = Fixture::new("");
-        fixture.now = Time::ZERO + Span::secs(60);
+        fixture.now = Time::ZERO + Nanos::secs(60);
         let check = |started_at, is_admitted| {
             let kind = Kind::CloneGreets { id: NodeId(0), peer: NodeId(1), started_at, is_admitted };
             violated(Clones.observe(&fixture.event(kind)))

@@ -18,7 +18,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, Note, OpenError, Output, Span,
+    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, Note, OpenError, Output, Nanos,
     Time,
     client::{self, ClientInput, ClientOutput},
     journal::Recovered,
@@ -93,7 +93,7 @@ pub enum Kind<'a> {
     /// A pause or a slowdown of the member begins or ends.
     Slowed(NodeId),
     /// The bytes of a disk operation take this long, even if the fault that limits the disk ends meanwhile.
-    DiskQueued { id: NodeId, delay: Span },
+    DiskQueued { id: NodeId, delay: Nanos },
     /// A clone of the member `id` greets `peer`.
     CloneGreets { id: NodeId, peer: NodeId, started_at: Time, is_admitted: bool },
     /// A clone of the member `id` has stopped because of a message from `peer`. `is_voter` is true if `peer` is a voter
@@ -111,7 +111,7 @@ pub enum Kind<'a> {
     /// The run is over, and all clients have left. `inputs` tell the node so. The gateway still has these sizes.
     ClientsLeft { id: NodeId, local_time: Time, inputs: &'a [Input], gateway: &'a [(&'static str, usize)] },
     Rotted(NodeId),
-    DiskSubmitted { id: NodeId, latency: Span },
+    DiskSubmitted { id: NodeId, latency: Nanos },
     /// A disk of limited throughput reads or writes a part of a snapshot.
     SnapshotOnDisk { id: NodeId, bytes: u64 },
 
@@ -188,7 +188,7 @@ impl<'a> Event<'a> {
     }
 
     /// The duration of `count` election timeouts.
-    pub fn timeouts(&self, count: u64) -> Span {
+    pub fn timeouts(&self, count: u64) -> Nanos {
         self.scenario.cluster.options.election_timeout.times(count)
     }
 

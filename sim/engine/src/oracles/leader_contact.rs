@@ -19,7 +19,7 @@ use crate::{
     scenario::Scenario,
     subject::AnyService,
 };
-use iosdb_core::{Index, Input, Node, NodeId, Note, Options, Output, Span, Time, message::PeerMessage};
+use iosdb_core::{Index, Input, Node, NodeId, Note, Options, Output, Nanos, Time, message::PeerMessage};
 
 pub struct LeaderContacts(Vec<LeaderContact>);
 
@@ -90,7 +90,7 @@ impl LeaderContact {
             }
             Input::Link { peer, up: false } => {
                 if let Some(last) = self.acknowledged.as_mut().filter(|last| last.leader == peer) {
-                    let reconnect_timeout = options.heartbeat.times(2).max(Span(options.election_timeout.0 / 4));
+                    let reconnect_timeout = options.heartbeat.times(2).max(Nanos(options.election_timeout.0 / 4));
                     last.may_suspect_at = last.may_suspect_at.min(now + reconnect_timeout);
                 }
             }

@@ -7,7 +7,7 @@
 
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
-use iosdb_core::{Digest, Index, Learned, NodeId, Note, Output, SessionId, Span, Time};
+use iosdb_core::{Digest, Index, Learned, NodeId, Note, Output, SessionId, Nanos, Time};
 use std::collections::BTreeMap;
 
 /// A lease may be short by one part in this many, in addition to the errors of the simulated clocks.
@@ -30,7 +30,7 @@ pub struct LeaseDuration {
 /// Something that has expired.
 struct Expired {
     name: String,
-    ttl: Span,
+    ttl: Nanos,
     /// The index of the batch that last started its TTL.
     renewed_at: Index,
 }
@@ -121,7 +121,7 @@ impl LeaseDuration {
             }
             event.count(Oracle::Lease);
             let lived = event.now.since(*committed_at);
-            if event.ghost.max_clock_advance(lived) + Span(ttl.0 / TOLERANCE_DIVISOR) < *ttl {
+            if event.ghost.max_clock_advance(lived) + Nanos(ttl.0 / TOLERANCE_DIVISOR) < *ttl {
                 let text = format!(
                     "{name} has a TTL of {ttl}, but expires at {} only {lived} after its renewal at {renewed_at} was \
                      committed",
@@ -149,7 +149,7 @@ mod tests {
             let mut fixture = Fixture::new("cluster session_ttl=2s");
             let mut oracle = LeaseDuration::default();
             let mut step = |millis, notes: Vec<Note>| {
-                fixture.now = Time::ZERO + Span::millis(millis);
+                fixture.now = Time::ZERO + Nanos::millis(millis);
                 let outputs: Vec<Output> = notes.into_iter().map(Output::Note).collect();
                 let kind = Kind::Stepped { id: NodeId(0), local_time: fixture.now, unix_ns: None, outputs: &outputs };
                 violated(oracle.observe(&fixture.event(kind)))

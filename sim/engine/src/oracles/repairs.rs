@@ -13,13 +13,13 @@ use crate::{
     scenario::{Liveness, Scenario},
 };
 use iosdb_core::{
-    Index, NodeSet, Span,
+    Index, NodeSet, Nanos,
     message::{Role, Status},
     service::{Costs, Timed},
 };
 
 /// The longest time to live of a claim's lease.
-pub const LEASE_MAX: Span = Span::millis(1500);
+pub const LEASE_MAX: Nanos = Nanos::millis(1500);
 
 /// Sessions and leases are required to expire only if the phase lasts at least this many times their time to live.
 const EXPIRY_FACTOR: u64 = 4;
@@ -62,7 +62,7 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
         .planned_locks()
         .map(|(_, ttl)| ttl)
         .chain(event.scenario.commands().flat_map(|command| command.granted_ttls()))
-        .fold(LEASE_MAX.max(event.scenario.workload.lease), Span::max);
+        .fold(LEASE_MAX.max(event.scenario.workload.lease), Nanos::max);
     let mut first_commit_index: Option<Index> = None;
     for id in stable.iter() {
         let Some(node) = event.cluster.node(id) else { return Some(format!("{id} is down")) };
@@ -103,7 +103,7 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
 }
 
 /// Whether a session or lease with this time to live must have expired by the end of the phase.
-pub fn must_expire(scenario: &Scenario, ttl: Span) -> bool {
+pub fn must_expire(scenario: &Scenario, ttl: Nanos) -> bool {
     let Liveness::Core { within, .. } = scenario.liveness else { return false };
     ttl.times(EXPIRY_FACTOR) <= within
 }

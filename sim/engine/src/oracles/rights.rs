@@ -213,7 +213,7 @@ mod tests {
     use super::*;
     use crate::{oracles::callers::certified, oracles::fixture::Fixture, world::logins::SETUP};
     use bytes::Bytes;
-    use iosdb_core::{Revision, Sequence, Span, message::ReadMode};
+    use iosdb_core::{Revision, Sequence, Nanos, message::ReadMode};
     use iosdb_store::{Keys, Operation, Watch, encode};
 
     const SESSION: SessionId = SessionId { index: Index(1), position: 0 };
@@ -262,7 +262,7 @@ mod tests {
                 ClientResponse::Events { tag: 1, from: revision, next: revision, payload: payload.clone() },
             ),
             (
-                Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload: get },
+                Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload: get },
                 ClientResponse::Written { session, sequence, revision, payload },
             ),
         ] {

@@ -9,7 +9,7 @@
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
-    Epoch, Index, Node, NodeId, NodeSet, Note, Role, Span, Time,
+    Epoch, Index, Node, NodeId, NodeSet, Note, Role, Nanos, Time,
     message::{self, ClientResponse},
 };
 use std::collections::BTreeMap;
@@ -106,7 +106,7 @@ impl Roles {
             };
             // Half of the time for an election remains, and that of a lease, which a restarted member must wait for.
             let availability = event.availability();
-            let bound = Span(availability.election_bound(event.scenario).0 - availability.step().times(4).0);
+            let bound = Nanos(availability.election_bound(event.scenario).0 - availability.step().times(4).0);
             if member.now.since(*member.overdue_since.get_or_insert(member.now)) > bound {
                 let text = format!("{id} still leads, although {better} has a better role and was ready for {bound}");
                 return event.violation(Oracle::Roles, text);
@@ -143,7 +143,7 @@ impl Roles {
     }
 }
 
-fn first_wait(event: &Event<'_>) -> Span {
+fn first_wait(event: &Event<'_>) -> Nanos {
     event.scenario.cluster.options.durations.handover_wait
 }
 
@@ -158,7 +158,7 @@ mod tests {
         let fixture = Fixture::new("cluster members=4 roles=n0:preferred,n3:reader");
         let mut roles = Roles::new(&fixture.scenario);
         let mut is_allowed = |id: u8, seconds, note: Note| {
-            roles.members[usize::from(id)].now = Time::ZERO + Span::secs(seconds);
+            roles.members[usize::from(id)].now = Time::ZERO + Nanos::secs(seconds);
             violated(roles.observe(&fixture.event(Kind::Note { id: NodeId(id), note: &note }))).is_none()
         };
         assert_eq!([2, 3].map(|id| is_allowed(id, 0, Note::PreVoteStarted { view: View::ZERO })), [true, false]);

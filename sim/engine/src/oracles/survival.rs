@@ -145,14 +145,14 @@ mod tests {
     use super::*;
     use crate::oracles::fixture::{Fixture, violated};
     use iosdb_checker::history::{Data, Verb};
-    use iosdb_core::{NodeId, Span};
+    use iosdb_core::{NodeId, Nanos};
 
     /// Whether the oracle allows a write, an election, a lost write and a long time without a leader.
     fn allows(quorum: &str, lost: &[u8]) -> [bool; 4] {
         let mut fixture = Fixture::new(&format!("cluster quorum={quorum}\nzones east=n0,n1 west=n2"));
         let mut oracle = Survival::new(&fixture.scenario);
         lost.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Stops(NodeId(*id)))).unwrap());
-        fixture.now = Time::ZERO + Span::secs(60);
+        fixture.now = Time::ZERO + Nanos::secs(60);
         let position = fixture.history.invoke(1, 0, vec![Verb::Delete { key: Data::default() }]);
         let answers = vec![Answer::Deleted { found: true }];
         fixture.history.end(2, position, Outcome::Done { revision: None, answers });

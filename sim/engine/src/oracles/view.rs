@@ -60,7 +60,7 @@ pub struct Member<'a> {
     /// Whether a fault affects the member's machine, other than by `disk_delay`.
     pub is_impaired: bool,
     /// What a fault adds to each disk operation.
-    pub disk_delay: iosdb_core::Span,
+    pub disk_delay: iosdb_core::Nanos,
     /// The rate to which a fault limits the member's links, or 0.
     pub link_throttle: u64,
     /// The rate to which a fault limits the member's disk, or 0.

@@ -39,7 +39,7 @@
 use super::{Event, Kind, Verdict, WorkloadState, availability::is_timely};
 use crate::{oracle::Oracle, rate::limits_resources, scenario::Scenario};
 use iosdb_core::{
-    Index, NodeId, Note, Output, Revision, Span, Time, View,
+    Index, NodeId, Note, Output, Revision, Nanos, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
     message::{ClientResponse, Role, Status},
     service::{Timed, Watchable},
@@ -47,7 +47,7 @@ use iosdb_core::{
 use std::collections::BTreeMap;
 
 /// The longest time that a client takes to consume an answer.
-pub const CONSUME_DELAY_MAX: Span = Span::millis(20);
+pub const CONSUME_DELAY_MAX: Nanos = Nanos::millis(20);
 
 /// How long a leader may stay idle while it has work, in election timeouts.
 const IDLE_LEADER_TIMEOUTS: u64 = 2;
@@ -318,7 +318,7 @@ impl Waiters {
         let Some((node, idle_since)) = node.zip(idle_since) else { return Ok(()) };
         let has_executed_all = node.applied() >= event.ghost.chosen_prefix();
         let (due_after, what) = match node.service().next_expiry() {
-            _ if has_executed_all && node.epoch() < event.ghost.last_epoch() => (Span::ZERO, "its epoch had to end"),
+            _ if has_executed_all && node.epoch() < event.ghost.last_epoch() => (Nanos::ZERO, "its epoch had to end"),
             Some(expiry) => {
                 let by_log_time = expiry.since(node.status().log_time);
                 (by_log_time.max(self.ttl_over_at(id, expiry).since(idle_since)), "a lease had to expire")

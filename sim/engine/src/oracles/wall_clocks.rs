@@ -5,18 +5,18 @@
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, Digest, Index, Input, NodeId, NodeSet, Note, Output, Span, Stamp, Time, UnixTime, View, message::PeerMessage,
+    Batch, Digest, Index, Input, NodeId, NodeSet, Note, Output, Nanos, Stamp, Time, UnixTime, View, message::PeerMessage,
 };
 use std::collections::BTreeMap;
 
 /// The true time of day at the start of a run, in January 2027.
-pub const START: Span = Span::secs(1_800_000_000);
+pub const START: Nanos = Nanos::secs(1_800_000_000);
 /// The error of a clock that counts as right.
-pub const JITTER: Span = Span::millis(40);
+pub const JITTER: Nanos = Nanos::millis(40);
 /// A slower reading of a clock only bounds its error.
-const QUICK_ROUND_TRIP: Span = Span::millis(500);
+const QUICK_ROUND_TRIP: Nanos = Nanos::millis(500);
 /// Moves below [`UnixTime::TOLERANCE`] are not reported, and several may lie between two batches.
-const CERTAIN_STEP: Span = Span::secs(10);
+const CERTAIN_STEP: Nanos = Nanos::secs(10);
 
 #[derive(Debug, Default)]
 pub struct ClockCheck {
@@ -107,7 +107,7 @@ impl ClockCheck {
         let Some(&proposal) = self.proposals.get(&digest).filter(|_| has_time) else { return Ok(()) };
         let (time, has_stepped) = stamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
         self.previous = time.is_known().then_some((proposal, time));
-        let is_off = |expected: UnixTime, by: Span| expected.since(time).max(time.since(expected)) > by;
+        let is_off = |expected: UnixTime, by: Nanos| expected.since(time).max(time.since(expected)) > by;
         let (leader, index) = (proposal.view.node, self.applied);
         if let Some(truth) = proposal.true_time.filter(|truth| is_off(*truth, UnixTime::TOLERANCE)) {
             let text = format!("{leader} gives index {index} the time {time}, although most clocks show {truth}");

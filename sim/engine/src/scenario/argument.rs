@@ -4,10 +4,10 @@
 use super::{
     MessageKind, Scenario, check,
     fields::Value,
-    parse::{Words, kind, node, span, unknown_word},
+    parse::{Words, kind, node, duration, unknown_word},
     plan::Endpoint,
 };
-use iosdb_core::{Index, NodeId, Span};
+use iosdb_core::{Index, NodeId, Nanos};
 use std::fmt;
 
 /// An argument of a fault. Arguments follow the fault's name, in the order of the fault's fields.
@@ -30,10 +30,10 @@ pub(crate) trait Argument {
     }
 
     /// The time until the fault has ended for the last time, if this argument sets it.
-    fn length(&self) -> Span {
+    fn length(&self) -> Nanos {
         let FaultDuration { time, flap } = self.fault_duration().unwrap_or_default();
         let (times, gap) = flap.map_or((1, 0), |flap| (flap.times.into(), flap.gap.0));
-        Span(time.map_or(0, |time| time.0.saturating_add(gap).saturating_mul(times)))
+        Nanos(time.map_or(0, |time| time.0.saturating_add(gap).saturating_mul(times)))
     }
 
     /// The duration of the fault, if this argument sets it.
@@ -156,9 +156,9 @@ impl Argument for ClientId {
 }
 
 /// A length of time, written as `TIME`.
-impl Argument for Span {
+impl Argument for Nanos {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        span(rest.next("a length of time")?)
+        duration(rest.next("a length of time")?)
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -261,7 +261,7 @@ impl Argument for Vec<(Endpoint, Endpoint)> {
 /// run heals the node. Without `gap` the pauses between repetitions are as long as the fault.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct FaultDuration {
-    pub time: Option<Span>,
+    pub time: Option<Nanos>,
     pub flap: Option<Flap>,
 }
 
@@ -271,11 +271,11 @@ pub struct Flap {
     /// How many times the fault occurs in total; at least 2.
     pub times: u32,
     /// The pause between two occurrences.
-    pub gap: Span,
+    pub gap: Nanos,
 }
 
-impl From<Option<Span>> for FaultDuration {
-    fn from(time: Option<Span>) -> Self {
+impl From<Option<Nanos>> for FaultDuration {
+    fn from(time: Option<Nanos>) -> Self {
         Self { time, flap: None }
     }
 }
@@ -285,9 +285,9 @@ impl Argument for FaultDuration {
         let (mut time, mut times, mut gap) = (None, None, None);
         while let Some((key, value)) = rest.pair() {
             match key {
-                "for" => time = Some(span(value)?),
+                "for" => time = Some(duration(value)?),
                 "times" => times = Some(Value::read(value)?),
-                "gap" => gap = Some(span(value)?),
+                "gap" => gap = Some(duration(value)?),
                 other => return Err(unknown_word("key", other, ["for", "times", "gap"])),
             }
         }
@@ -312,8 +312,8 @@ impl Argument for FaultDuration {
         let max = check::REPETITIONS_MAX;
         check::require((2..=max).contains(&times), || format!("times={times} is not within 2 to {max}"))?;
         check::time(gap)?;
-        let length = self.time.unwrap_or(Span::ZERO);
-        check::require(length > Span::ZERO && gap > Span::ZERO, || {
+        let length = self.time.unwrap_or(Nanos::ZERO);
+        check::require(length > Nanos::ZERO && gap > Nanos::ZERO, || {
             "a repeated fault needs for=TIME and gap=TIME above zero".into()
         })
     }
@@ -324,10 +324,10 @@ impl Argument for FaultDuration {
 }
 
 /// `[for=TIME]`: the time until the stopped member is restarted. The fault schedules the restart itself.
-impl Argument for Option<Span> {
+impl Argument for Option<Nanos> {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         match rest.pair() {
-            Some(("for", value)) => span(value).map(Some),
+            Some(("for", value)) => duration(value).map(Some),
             Some((key, _)) => Err(unknown_word("key", key, ["for"])),
             None => Ok(None),
         }
@@ -341,7 +341,7 @@ impl Argument for Option<Span> {
         self.map_or(Ok(()), check::time)
     }
 
-    fn length(&self) -> Span {
-        self.unwrap_or(Span::ZERO)
+    fn length(&self) -> Nanos {
+        self.unwrap_or(Nanos::ZERO)
     }
 }

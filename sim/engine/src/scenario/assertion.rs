@@ -4,11 +4,11 @@ use super::{
     Action, Scenario,
     argument::Argument,
     check,
-    parse::{Words, node, span, unknown_word},
+    parse::{Words, node, duration, unknown_word},
     words::{has_client_quotes, quote, word_of},
 };
 use iosdb_checker::history::{Answer, Outcome};
-use iosdb_core::{NodeId, NodeSet, Span};
+use iosdb_core::{NodeId, NodeSet, Nanos};
 use iosdb_store::{Keys, List, Operation, OperationReply, Part, Range, Reply, text::format_reply};
 use std::fmt;
 
@@ -16,7 +16,7 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expectation {
     pub result: Expected,
-    pub within: Option<Span>,
+    pub within: Option<Nanos>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,9 +50,9 @@ const KEYWORDS: [(&str, Expected); 5] = [
     ("missing", Expected::Missing),
 ];
 
-fn read_within(rest: &mut Words<'_>) -> Result<Option<Span>, String> {
+fn read_within(rest: &mut Words<'_>) -> Result<Option<Nanos>, String> {
     match rest.pair() {
-        Some(("within", time)) => span(time).and_then(|time| check::time(time).map(|()| Some(time))),
+        Some(("within", time)) => duration(time).and_then(|time| check::time(time).map(|()| Some(time))),
         Some((key, _)) => Err(unknown_word("key", key, ["within"])),
         None if rest.take("within") => Err("a time limit is written as within=1s".into()),
         None => Ok(None),
@@ -80,7 +80,7 @@ impl Expectation {
 
     /// Refuses a result that the request can never have.
     pub(super) fn check(&self, action: &Action) -> Result<(), String> {
-        check::require(self.within != Some(Span::ZERO), || "within=0s leaves no time for an answer".into())?;
+        check::require(self.within != Some(Nanos::ZERO), || "within=0s leaves no time for an answer".into())?;
         let last = match action {
             Action::Client { command, .. } => command.last_operation(),
             Action::Call { .. } if self.result != Expected::Missing => return Ok(()),
@@ -229,7 +229,7 @@ impl Observed {
 fn has_held(reply: &OperationReply<'_>) -> bool {
     match reply {
         OperationReply::Branch { succeeded, outcomes } => *succeeded && outcomes.iter().all(has_held),
-        OperationReply::Refreshed(ttls) => ttls.items().all(|ttl| ttl > Span::ZERO),
+        OperationReply::Refreshed(ttls) => ttls.items().all(|ttl| ttl > Nanos::ZERO),
         _ => true,
     }
 }
@@ -251,7 +251,7 @@ impl fmt::Display for Expectation {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leaders {
     who: Who,
-    pub within: Option<Span>,
+    pub within: Option<Nanos>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,7 +5,7 @@ use super::{
     Override, QUEUE_MAX, Scenario, Trigger,
 };
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConfigurationError, NodeId, NodeSet, QuorumError, QuorumSpec, Span, Time,
+    Configuration, ConfigurationDraft, ConfigurationError, NodeId, NodeSet, QuorumError, QuorumSpec, Nanos, Time,
 };
 
 /// The location of a validation error.
@@ -20,9 +20,9 @@ pub enum Location {
 }
 
 /// The upper limit of any duration in a scenario. It bounds the cost of a run.
-pub const TIME_MAX: Span = Span::secs(3600);
+pub const TIME_MAX: Nanos = Nanos::secs(3600);
 /// The shortest period of a timer. With less, a run seems to hang.
-const PERIOD_MIN: Span = Span::millis(1);
+const PERIOD_MIN: Nanos = Nanos::millis(1);
 /// The maximum number of operations in a generated workload.
 pub const OPERATIONS_MAX: u32 = 1_000_000;
 /// The maximum number of keys in a generated workload. It also limits the size of a key or value in bytes, and the
@@ -115,7 +115,7 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(in_directive("processor"))?;
     clocks(scenario).map_err(in_directive("clocks"))?;
     workload(scenario).map_err(in_directive("workload"))?;
-    require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
+    require(scenario.run > Nanos::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
     time(scenario.run).map_err(in_directive("run"))?;
     Ok(())
 }
@@ -166,9 +166,9 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
     require(cluster.options.journal.segment_bytes <= 64 << 20, || {
         "segment_bytes: at most 67108864, because simulated disks are in memory".into()
     })?;
-    require(cluster.client_retry > Span::ZERO, || "client_retry must be longer than zero".into())?;
+    require(cluster.client_retry > Nanos::ZERO, || "client_retry must be longer than zero".into())?;
     let backoff_max = cluster.client_options().backoff_max;
-    require((Span(1)..=backoff_max).contains(&cluster.client_backoff), || {
+    require((Nanos(1)..=backoff_max).contains(&cluster.client_backoff), || {
         format!("client_backoff is not within 1ns to {backoff_max}")
     })?;
     cluster.client_options().check().map_err(|error| error.to_string())?;
@@ -181,7 +181,7 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
         ("scrub_pause", options.scrub_pause),
         ("clock_comparison", options.durations.clock_comparison),
     ] {
-        let is_off = name == "scrub_pause" && period == Span::ZERO;
+        let is_off = name == "scrub_pause" && period == Nanos::ZERO;
         require(is_off || period >= PERIOD_MIN, || format!("{name}={period} is shorter than {PERIOD_MIN}"))?;
     }
     [cluster.client_deadline, cluster.session_ttl, options.election_timeout, options.journal.seal_idle]
@@ -189,7 +189,7 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
         .try_for_each(time)
 }
 
-pub(crate) fn time(span: Span) -> Result<(), String> {
+pub(crate) fn time(span: Nanos) -> Result<(), String> {
     require(span <= TIME_MAX, || format!("{span} exceeds the maximum for a time in a scenario, {TIME_MAX}"))
 }
 
@@ -201,7 +201,7 @@ fn per_million(name: &str, chance: u32) -> Result<(), String> {
     require(chance <= 1_000_000, || format!("{name}={chance} is above 1000000; the unit is parts per million"))
 }
 
-fn range(name: &str, (low, high): (Span, Span)) -> Result<(), String> {
+fn range(name: &str, (low, high): (Nanos, Nanos)) -> Result<(), String> {
     require(low <= high, || format!("{name}={low}..{high} begins above its end"))?;
     time(high)
 }
@@ -257,9 +257,9 @@ pub(crate) fn skew(scenario: &Scenario, ppm: i32) -> Result<(), String> {
 
 fn workload(scenario: &Scenario) -> Result<(), String> {
     let workload = &scenario.workload;
-    let is_period = |span| (Span::secs(1)..=TIME_MAX).contains(&span);
+    let is_period = |span| (Nanos::secs(1)..=TIME_MAX).contains(&span);
     let periods = [workload.burst, workload.quiet];
-    require(periods == [Span::ZERO; 2] || periods.into_iter().all(is_period), || {
+    require(periods == [Nanos::ZERO; 2] || periods.into_iter().all(is_period), || {
         format!("burst and quiet go together, and each is within 1s to {TIME_MAX}")
     })?;
     require(workload.ops <= OPERATIONS_MAX, || format!("ops={} is above {OPERATIONS_MAX}", workload.ops))?;
@@ -272,8 +272,8 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas add up to more than 100%".into())?;
     etcd_clients(scenario)?;
     let can_archive =
-        scenario.cluster.wall_clocks && scenario.cluster.clients > 0 && workload.archive >= Span::millis(10);
-    require(workload.archive == Span::ZERO || can_archive, || {
+        scenario.cluster.wall_clocks && scenario.cluster.clients > 0 && workload.archive >= Nanos::millis(10);
+    require(workload.archive == Nanos::ZERO || can_archive, || {
         "archive needs at least 10ms, a client, and wall_clocks=on".into()
     })?;
     time(workload.archive)?;

@@ -2,7 +2,7 @@
 
 use super::{Action, Operation, Scenario, Verb, check::require, fields::Value, parse::unknown_word};
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Span, message::ReadMode, service::Access};
+use iosdb_core::{LeaseId, Revision, Nanos, message::ReadMode, service::Access};
 use iosdb_store::{
     Keys, List, Operation as StoreOperation, Put, Target, Transaction, Watch, split_rewrites,
     text::{self, InvalidCommand, VERBS, split_before},
@@ -124,7 +124,7 @@ impl Command {
     }
 
     /// The time to live of each lease that it can grant.
-    pub(crate) fn granted_ttls(&self) -> impl Iterator<Item = Span> {
+    pub(crate) fn granted_ttls(&self) -> impl Iterator<Item = Nanos> {
         self.operations().filter_map(|it| if let StoreOperation::Grant { ttl, .. } = it { Some(ttl) } else { None })
     }
 }

@@ -1,7 +1,7 @@
 //! The settings of a scenario that sets nothing: those of a real member and a real client.
 
 use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention};
-use iosdb_core::{ConfigurationDraft, JournalOptions, Options, Participant, Role, Span, client::ClientOptions};
+use iosdb_core::{ConfigurationDraft, JournalOptions, Options, Participant, Role, Nanos, client::ClientOptions};
 use iosdb_store::WorkLimits;
 
 impl Default for Cluster {
@@ -38,7 +38,7 @@ impl Default for Cluster {
             client_retry: client.try_timeout,
             client_backoff: client.backoff_min,
             // The default of `ios --timeout`.
-            client_deadline: Span::secs(5),
+            client_deadline: Nanos::secs(5),
             client_in_flight: client.in_flight_max,
             client_operations: client.operations_max,
             watch_credit: client.watch_credit,
@@ -62,11 +62,11 @@ impl Cluster {
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,
                 reads_max: 1024,
-                scrub_pause: Span::ZERO,
+                scrub_pause: Nanos::ZERO,
                 ..default.options
             },
             quick_start: false,
-            client_retry: Span::millis(300),
+            client_retry: Nanos::millis(300),
             ..default
         }
     }

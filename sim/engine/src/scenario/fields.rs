@@ -4,7 +4,7 @@
 
 use super::{ClaimKind, Cluster, Disk, Links, Processor, Reach, Roles, Workload, parse::node};
 use crate::scenario::faults::Writes;
-use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Span};
+use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Nanos};
 
 /// The value of a `key=value` pair.
 pub trait Value: PartialEq + Sized {
@@ -43,7 +43,7 @@ impl Value for Percent {
     }
 }
 
-impl Value for Span {
+impl Value for Nanos {
     fn read(text: &str) -> Result<Self, String> {
         if text.contains('.')
             && let Ok(span) = iosdb_core::units::duration(text)
@@ -58,10 +58,10 @@ impl Value for Span {
 }
 
 /// An inclusive range; a single value is read as both the minimum and the maximum.
-impl Value for (Span, Span) {
+impl Value for (Nanos, Nanos) {
     fn read(text: &str) -> Result<Self, String> {
         let (low, high) = text.split_once("..").unwrap_or((text, text));
-        let (low, high) = (Span::read(low)?, Span::read(high)?);
+        let (low, high) = (Nanos::read(low)?, Nanos::read(high)?);
         if low > high { Err(format!("the range {text} begins above its end")) } else { Ok((low, high)) }
     }
     fn write(&self) -> String {

@@ -3,10 +3,10 @@
 //! The scenario format has them, but this crate must not depend on `iosdb-gateway`, which needs HTTP/2 and protobuf.
 //! So they are repeated here. The tests of `iosdb-sim-etcd` compare the fields and their defaults with the gateway's.
 
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// How long a gateway waits for its node to respond to a request.
-pub const GATEWAY_REQUEST_TIMEOUT: Span = Span::secs(7);
+pub const GATEWAY_REQUEST_TIMEOUT: Nanos = Nanos::secs(7);
 
 /// The fields of `iosdb_gateway::Limits` that a scenario can set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,8 +16,8 @@ pub struct GatewayLimits {
     pub unread_bytes_max: usize,
     pub watch_credit_bytes: u32,
     pub fragment_bytes: usize,
-    pub stall_timeout: Span,
-    pub wait_timeout: Span,
+    pub stall_timeout: Nanos,
+    pub wait_timeout: Nanos,
     pub inbox_bytes_max: usize,
     pub output_bytes_max: usize,
     pub session_requests_max: usize,
@@ -35,8 +35,8 @@ impl Default for GatewayLimits {
             unread_bytes_max: 1 << 20,
             watch_credit_bytes: 1 << 20,
             fragment_bytes: 1 << 20,
-            stall_timeout: Span::secs(300),
-            wait_timeout: Span::secs(30),
+            stall_timeout: Nanos::secs(300),
+            wait_timeout: Nanos::secs(30),
             inbox_bytes_max: 16 << 20,
             output_bytes_max: 256 << 10,
             session_requests_max: 64,
@@ -51,13 +51,13 @@ impl Default for GatewayLimits {
 /// The fields of `iosdb_gateway::Retention` that a scenario can set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
-    pub time: Span,
+    pub time: Nanos,
     pub small_bytes: u64,
     pub store_bytes: u64,
 }
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { time: Span::secs(600), small_bytes: 256 << 20, store_bytes: 2 << 30 }
+        Self { time: Nanos::secs(600), small_bytes: 256 << 20, store_bytes: 2 << 30 }
     }
 }

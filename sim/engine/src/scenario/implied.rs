@@ -1,13 +1,13 @@
 //! The settings that follow from the plan if the text leaves them out.
 
 use super::{Action, CLIENTS_MAX, Condition, Liveness, Scenario, Target, check::TIME_MAX};
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 
 impl Scenario {
     /// Long enough for every line with a time, and for the end of its fault.
-    pub(super) fn implied_run(&self) -> Span {
+    pub(super) fn implied_run(&self) -> Nanos {
         let ends = self.plan.iter().filter_map(|line| match line.condition {
-            Condition::At(at) => Some(Span(at.0.saturating_add(line.action.length().0))),
+            Condition::At(at) => Some(Nanos(at.0.saturating_add(line.action.length().0))),
             _ => None,
         });
         let shortest = Scenario::default().run;
@@ -31,7 +31,7 @@ impl Scenario {
         };
         let members = self.cluster.members();
         match Scenario::default().liveness {
-            _ if self.is_lifecycle => Liveness::Core { nodes: Vec::new(), within: Span::secs(90) },
+            _ if self.is_lifecycle => Liveness::Core { nodes: Vec::new(), within: Nanos::secs(90) },
             _ if self.cluster.is_unsafe => Liveness::Off,
             Liveness::Core { within, .. } if !members.iter().all(keeps_disk) => {
                 Liveness::Core { nodes: members.into_iter().filter(keeps_disk).collect(), within }

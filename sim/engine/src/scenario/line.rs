@@ -3,7 +3,7 @@
 use super::{
     Delivery, Endpoint, Override, SyncEffect,
     fields::Value,
-    parse::{Words, kind, node, span, unknown_word, view},
+    parse::{Words, kind, node, duration, unknown_word, view},
 };
 
 /// Parses the rest of a `set` line, which describes an override.
@@ -31,8 +31,8 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
         }
     }
     let effect = match decision {
-        "delay" => Delivery::Delay(span(rest.next("a length of time")?)?),
-        "duplicate" => Delivery::Duplicate(span(rest.next("a length of time")?)?),
+        "delay" => Delivery::Delay(duration(rest.next("a length of time")?)?),
+        "duplicate" => Delivery::Duplicate(duration(rest.next("a length of time")?)?),
         _ => Delivery::Drop,
     };
     Ok(Override::Message { from, to, kind, view: at_view, index, nth, effect })
@@ -49,7 +49,7 @@ fn set_sync(rest: &mut Words<'_>) -> Result<Override, String> {
         "kept" => SyncEffect::Kept,
         "torn" => SyncEffect::Torn,
         time => {
-            SyncEffect::Latency(span(time).map_err(|_| unknown_word("effect", time, ["lost", "kept", "torn", "10ms"]))?)
+            SyncEffect::Latency(duration(time).map_err(|_| unknown_word("effect", time, ["lost", "kept", "torn", "10ms"]))?)
         }
     };
     Ok(Override::Sync { node, nth, effect })

@@ -60,7 +60,7 @@ pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, Sync
 pub use sites::Sites;
 
 use crate::oracle::Oracle;
-use iosdb_core::{Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Span, client::ClientOptions};
+use iosdb_core::{Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Nanos, client::ClientOptions};
 use iosdb_store::WorkLimits;
 
 /// The version of the text format, stated in its first line.
@@ -110,7 +110,7 @@ pub struct Scenario {
     pub overrides: Vec<Override>,
     /// The length of the safety phase, the part of the run in which faults are injected. Lines of the plan do not act
     /// after it. A [script](Scenario::is_script) prolongs the phase until it has finished.
-    pub run: Span,
+    pub run: Nanos,
     /// The requirements for the time after the safety phase.
     pub liveness: Liveness,
     /// Whether the liveness phase, if there is one, ends with timed failovers and a long period without faults.
@@ -167,7 +167,7 @@ pub struct Cluster {
     /// `Some` if leaders may answer reads under a lease. The value includes the assumed clock error.
     pub lease: Option<Lease>,
     /// The idle time, in log time, after which a session expires.
-    pub session_ttl: Span,
+    pub session_ttl: Nanos,
     pub history_bytes: u64,
     /// The quota of the store at every member.
     pub quota_bytes: u64,
@@ -200,11 +200,11 @@ pub struct Cluster {
     /// [`ClientOptions::takes_offers`].
     pub quick_start: bool,
     /// The timeout of one attempt of a client. After it, the client retries with another member.
-    pub client_retry: Span,
+    pub client_retry: Nanos,
     /// [`ClientOptions::backoff_min`] of every client.
-    pub client_backoff: Span,
+    pub client_backoff: Nanos,
     /// The deadline of an operation. After it, the client ends the operation with the outcome "not done" or "unknown".
-    pub client_deadline: Span,
+    pub client_deadline: Nanos,
     /// [`ClientOptions::in_flight_max`] of every client.
     pub client_in_flight: usize,
     /// [`ClientOptions::operations_max`] of every client.
@@ -225,20 +225,20 @@ pub enum Reach {
 
 impl Cluster {
     /// A `client_retry` that is longer than any run.
-    pub(crate) const NO_RETRY: Span = Span::secs(60);
+    pub(crate) const NO_RETRY: Nanos = Nanos::secs(60);
 
     pub fn client_options(&self) -> ClientOptions {
         // Turning retries off must not also make each unreachable address cost seconds.
         let race_after = match self.client_retry {
             Self::NO_RETRY => ClientOptions::default().race_after,
-            retry => Span(retry.0.div_ceil(20)),
+            retry => Nanos(retry.0.div_ceil(20)),
         };
         ClientOptions {
             credentials: None,
             try_timeout: self.client_retry,
             backoff_min: self.client_backoff,
             takes_offers: self.quick_start,
-            race_after: if self.quick_start { race_after } else { Span::FOREVER },
+            race_after: if self.quick_start { race_after } else { Nanos::FOREVER },
             in_flight_max: self.client_in_flight,
             operations_max: self.client_operations,
             watch_credit: self.watch_credit,
@@ -254,7 +254,7 @@ impl Cluster {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Links {
     /// Minimum and maximum delay of a message.
-    pub delay: (Span, Span),
+    pub delay: (Nanos, Nanos),
     /// Probability that a message is lost.
     pub drop: u32,
     /// Probability that a message is delivered twice, with independent delays.
@@ -265,7 +265,7 @@ pub struct Links {
     /// Probability that a message is delivered a second time after `late_by`.
     pub late: u32,
     /// Minimum and maximum delay of the second delivery that `late` causes.
-    pub late_by: (Span, Span),
+    pub late_by: (Nanos, Nanos),
     /// Probability that a message is corrupted in transit, so that the receiver closes the connection.
     pub damage: u32,
     /// The maximum number of messages in flight on one link, 1 to [`QUEUE_MAX`]. Further messages are lost, as if the
@@ -280,12 +280,12 @@ pub struct Links {
 impl Default for Links {
     fn default() -> Self {
         Self {
-            delay: (Span::millis(1), Span::millis(5)),
+            delay: (Nanos::millis(1), Nanos::millis(5)),
             drop: 0,
             duplicate: 0,
             reorder: 0,
             late: 0,
-            late_by: (Span::millis(200), Span::millis(2000)),
+            late_by: (Nanos::millis(200), Nanos::millis(2000)),
             damage: 0,
             queue: QUEUE_MAX,
             bandwidth: 0,
@@ -304,7 +304,7 @@ pub struct Disk {
     /// False if members never sync, as with `persistence = "none"`.
     pub has_syncs: bool,
     /// Minimum and maximum duration of an operation, including its sync.
-    pub latency: (Span, Span),
+    pub latency: (Nanos, Nanos),
     /// Probability that a power loss discards an unsynced write.
     pub lost: u32,
     /// Probability that a power loss tears an unsynced write that is not lost.
@@ -312,7 +312,7 @@ pub struct Disk {
     /// Probability that an operation takes `slow_by` longer.
     pub slow: u32,
     /// Minimum and maximum additional duration of slow operations.
-    pub slow_by: (Span, Span),
+    pub slow_by: (Nanos, Nanos),
     /// Allows more damage than the protocol promises to survive: any detectable damage on any member. Liveness is then
     /// not required, but safety still is.
     pub has_unlimited_damage: bool,
@@ -323,12 +323,12 @@ pub struct Disk {
 impl Default for Disk {
     fn default() -> Self {
         Self {
-            latency: (Span::micros(100), Span::micros(500)),
+            latency: (Nanos::micros(100), Nanos::micros(500)),
             has_syncs: true,
             lost: 500_000,
             torn: 200_000,
             slow: 0,
-            slow_by: (Span::millis(20), Span::millis(200)),
+            slow_by: (Nanos::millis(20), Nanos::millis(200)),
             has_unlimited_damage: false,
             throughput: 0,
         }
@@ -339,14 +339,14 @@ impl Default for Disk {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Processor {
     /// The fixed time per message, regardless of its size.
-    pub message: Span,
+    pub message: Nanos,
     /// The processing rate in bytes per second; 0 if the size of a message adds no time.
     pub throughput: u64,
 }
 
 impl Processor {
     pub fn has_limited_speed(&self) -> bool {
-        self.message > Span::ZERO || self.throughput > 0
+        self.message > Nanos::ZERO || self.throughput > 0
     }
 }
 
@@ -362,7 +362,7 @@ pub enum Liveness {
         /// The stable members. They must contain a phase 1 quorum and a phase 2 quorum. Empty means all nodes.
         nodes: Vec<NodeId>,
         /// The time limit for the repair, and separately for the operations.
-        within: Span,
+        within: Nanos,
     },
 }
 
@@ -392,7 +392,7 @@ impl Scenario {
     }
 
     /// The name and the time to live of each lock that the plan takes.
-    pub(crate) fn planned_locks(&self) -> impl Iterator<Item = (&[u8], Span)> {
+    pub(crate) fn planned_locks(&self) -> impl Iterator<Item = (&[u8], Nanos)> {
         self.plan.iter().filter_map(|line| match &line.action {
             Action::Lock { request, .. } => Some((request.name.as_slice(), request.ttl?)),
             _ => None,
@@ -453,8 +453,8 @@ impl Default for Scenario {
             workload: Workload::default(),
             plan: Vec::new(),
             overrides: Vec::new(),
-            run: Span::secs(2),
-            liveness: Liveness::Core { nodes: Vec::new(), within: Span::secs(20) },
+            run: Nanos::secs(2),
+            liveness: Liveness::Core { nodes: Vec::new(), within: Nanos::secs(20) },
             has_calm_stretch: false,
             refinement: Refinement::Off,
         }

@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_checker::history;
-use iosdb_core::{Span, Time, message::ReadMode};
+use iosdb_core::{Nanos, Time, message::ReadMode};
 use iosdb_store::{Keys, Watch};
 use std::fmt;
 
@@ -21,12 +21,12 @@ use std::fmt;
 pub struct LockRequest {
     pub name: Vec<u8>,
     /// `None` for `unlock`.
-    pub ttl: Option<Span>,
+    pub ttl: Option<Nanos>,
 }
 
 impl LockRequest {
-    const DEFAULT_TTL: Span = Span::secs(3);
-    const TTL_MIN: Span = Span::millis(100);
+    const DEFAULT_TTL: Nanos = Nanos::secs(3);
+    const TTL_MIN: Nanos = Nanos::millis(100);
 
     /// Returns `None` if the next word is another verb.
     pub(super) fn read(rest: &mut Words<'_>) -> Result<Option<Self>, String> {
@@ -40,7 +40,7 @@ impl LockRequest {
             "a lock needs a name other than \"lock\", which the workload uses".into()
         })?;
         let ttl = match is_lock.then(|| rest.pair()).flatten() {
-            Some(("ttl", time)) => Span::read(time)?,
+            Some(("ttl", time)) => Nanos::read(time)?,
             Some((key, _)) => return Err(unknown_word("key", key, ["ttl"])),
             None => Self::DEFAULT_TTL,
         };
@@ -178,10 +178,10 @@ pub struct Workload {
     /// The minimum size of a value in bytes. Values are unique, so the history shows which write a read has seen.
     pub value: u32,
     /// The pause of a client between two operations.
-    pub think: (Span, Span),
+    pub think: (Nanos, Nanos),
     /// If not zero, clients work for this long, then begin nothing for the time `quiet`, and so on.
-    pub burst: Span,
-    pub quiet: Span,
+    pub burst: Nanos,
+    pub quiet: Nanos,
     /// The maximum number of concurrent operations of a client, up to 64.
     pub in_flight: u8,
     /// The number of watches that each client holds.
@@ -195,7 +195,7 @@ pub struct Workload {
     /// timeouts, refused values and compacted watches.
     pub claim_faults: bool,
     /// If not zero, the first holder of the lock keeps it for the whole run, on a lease with this TTL.
-    pub lease: Span,
+    pub lease: Nanos,
     /// Whether lock holders attach their fencing tokens to their writes.
     pub tokens: bool,
     /// The number of clients that transfer money between accounts.
@@ -206,7 +206,7 @@ pub struct Workload {
     pub undo: bool,
     /// If not zero, the first client keeps an archive, and polls it at this interval. All intervals of its follower are
     /// derived from this one. With `burst`, they are the shipped ones.
-    pub archive: Span,
+    pub archive: Nanos,
     /// Whether that follower and its storage have faults of their own. It then also takes bases often.
     pub archive_faults: bool,
     /// Whether the backup of a restored cluster has keys and leases, and comes from a cluster with an archive.
@@ -295,27 +295,27 @@ impl Default for Workload {
             cas: Percent(10),
             multi: Percent(5),
             value: 8,
-            think: (Span::millis(1), Span::millis(20)),
+            think: (Nanos::millis(1), Nanos::millis(20)),
             in_flight: 1,
             watches: 0,
             lockers: 0,
             claim: ClaimKind::Lock,
             observers: 0,
             claim_faults: false,
-            lease: Span::ZERO,
+            lease: Nanos::ZERO,
             tokens: true,
             bank_clients: 0,
             random_clients: 0,
             undo: false,
-            archive: Span::ZERO,
+            archive: Nanos::ZERO,
             archive_faults: false,
             backup_keys: false,
             alarms: false,
             users: false,
             shared_keys: false,
             user_limits: false,
-            burst: Span::ZERO,
-            quiet: Span::ZERO,
+            burst: Nanos::ZERO,
+            quiet: Nanos::ZERO,
             etcd: EtcdWorkload::default(),
         }
     }
@@ -323,22 +323,22 @@ impl Default for Workload {
 
 impl Workload {
     pub fn has_bursts(&self) -> bool {
-        self.burst > Span::ZERO
+        self.burst > Nanos::ZERO
     }
 
     /// The number of bursts in a run, and the length of each. A run without quiet periods is one burst.
-    pub fn bursts(&self, run: Span) -> (u64, Span) {
+    pub fn bursts(&self, run: Nanos) -> (u64, Nanos) {
         if self.has_bursts() { (run.0.div_ceil((self.burst + self.quiet).0), self.burst) } else { (1, run) }
     }
 
     /// When a client's pause ends. Quiet periods do not count towards it.
-    pub fn end_of_pause(&self, now: Time, pause: Span) -> Time {
+    pub fn end_of_pause(&self, now: Time, pause: Nanos) -> Time {
         if !self.has_bursts() {
             return now + pause;
         }
         let (burst, period) = (self.burst.0, (self.burst + self.quiet).0);
         let worked = now.0 / period * burst + (now.0 % period).min(burst) + pause.0;
-        Time((worked / burst).saturating_mul(period)) + Span(worked % burst)
+        Time((worked / burst).saturating_mul(period)) + Nanos(worked % burst)
     }
 
     /// The number of operations that belong to `client`.
@@ -396,8 +396,8 @@ impl Workload {
     }
 
     /// The pause of a client before its `number`-th generated operation.
-    pub fn think(&self, choose: Chooser, client: u8, number: u32) -> Span {
-        choose.span(self.think, Stream::Think, &[u64::from(client), u64::from(number)])
+    pub fn think(&self, choose: Chooser, client: u8, number: u32) -> Nanos {
+        choose.duration(self.think, Stream::Think, &[u64::from(client), u64::from(number)])
     }
 
     fn verb(&self, choose: Chooser, client: u8, number: u32, position: u64, is_read: bool) -> Verb {

@@ -6,10 +6,10 @@
 //! concurrency testing (PCT, Burckhardt et al. 2010) to messages.
 
 use super::{
-    parse::{Words, node, span, unknown_word},
+    parse::{Words, node, duration, unknown_word},
     plan::Endpoint,
 };
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 use std::fmt;
 
 /// The number of priorities. A message with the lowest priority is delayed by `RANKS - 1` times `step`.
@@ -26,14 +26,14 @@ pub enum Order {
     Priorities {
         by: RankedBy,
         /// The difference in delay between two adjacent priorities.
-        step: Span,
+        step: Nanos,
     },
     /// `order slow-link nX>nY TIME`: one link is slower than all others.
     SlowLink {
         from: NodeId,
         to: NodeId,
         /// The additional delay.
-        by: Span,
+        by: Nanos,
     },
 }
 
@@ -67,7 +67,7 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
                 other => return Err(unknown_word("priority scope", other, ["links", "nodes"])),
             };
             let step = match rest.pair() {
-                Some(("step", value)) => span(value)?,
+                Some(("step", value)) => duration(value)?,
                 Some((key, _)) => return Err(unknown_word("key", key, ["step"])),
                 None => return Err("expected step=TIME, the difference in delay between adjacent priorities".into()),
             };
@@ -76,7 +76,7 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
         "slow-link" => {
             let link = rest.next("a link, such as n0>n1")?;
             let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>n1"))?;
-            Ok(Order::SlowLink { from: node(from)?, to: node(to)?, by: span(rest.next("a length of time")?)? })
+            Ok(Order::SlowLink { from: node(from)?, to: node(to)?, by: duration(rest.next("a length of time")?)? })
         }
         other => Err(unknown_word("order", other, ["independent", "priorities", "slow-link"])),
     }
@@ -84,18 +84,18 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
 
 impl Order {
     /// The link and the delay that the directive specifies, for validation.
-    pub(super) fn link_and_delay(self) -> (Option<(Endpoint, Endpoint)>, Span) {
+    pub(super) fn link_and_delay(self) -> (Option<(Endpoint, Endpoint)>, Nanos) {
         match self {
-            Order::Independent => (None, Span::ZERO),
+            Order::Independent => (None, Nanos::ZERO),
             Order::Priorities { step, .. } => (None, step),
             Order::SlowLink { from, to, by } => (Some((Endpoint::Node(from), Endpoint::Node(to))), by),
         }
     }
 
     /// The maximum additional delay of a message.
-    pub(crate) fn max_extra_delay(self) -> Span {
+    pub(crate) fn max_extra_delay(self) -> Nanos {
         match self {
-            Order::Independent => Span::ZERO,
+            Order::Independent => Nanos::ZERO,
             Order::Priorities { step, .. } => step.times(RANKS - 1),
             Order::SlowLink { by, .. } => by,
         }

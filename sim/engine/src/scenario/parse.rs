@@ -12,7 +12,7 @@ use super::{
     words::{Word, split},
 };
 use crate::{oracle::Oracle, scenario::Action};
-use iosdb_core::{Epoch, NodeId, Span, Time, View};
+use iosdb_core::{Epoch, NodeId, Nanos, Time, View};
 use std::str::FromStr;
 
 /// The reason why a text is not a valid scenario.
@@ -153,7 +153,7 @@ impl Reader {
                 scenario.clocks.sort_unstable();
             }
             "workload" => record(&mut scenario.workload, rest)?,
-            "run" => scenario.run = span(rest.next("a length of time")?)?,
+            "run" => scenario.run = duration(rest.next("a length of time")?)?,
             "liveness" => scenario.liveness = liveness(rest)?,
             "calm" => scenario.has_calm_stretch = true,
             "refinement" => scenario.refinement = refinement(rest.next("off, on or only")?)?,
@@ -164,7 +164,7 @@ impl Reader {
 
     fn condition(&mut self, directive: &str, rest: &mut Words<'_>) -> Result<Condition, String> {
         match directive {
-            "at" => Ok(Condition::At(Time(span(rest.next("a time, such as 12ms")?)?.0))),
+            "at" => Ok(Condition::At(Time(duration(rest.next("a time, such as 12ms")?)?.0))),
             "after" => {
                 let text = rest.next("an operation of a client, such as c0.1")?;
                 let parts = text.strip_prefix('c').and_then(|text| text.split_once('.'));
@@ -366,7 +366,7 @@ fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
                 nodes = value.split(',').map(node).collect::<Result<Vec<_>, _>>()?;
                 nodes.sort_unstable();
             }
-            "within" => within = span(value)?,
+            "within" => within = duration(value)?,
             other => return Err(unknown_word("key", other, ["core", "within"])),
         }
     }
@@ -389,7 +389,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
             found.ok_or_else(|| unknown_word("event", name, names().collect::<Vec<_>>()))?.0
         }
     };
-    let mut trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before, delay: Span::ZERO };
+    let mut trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before, delay: Nanos::ZERO };
     let peer_key = match event {
         EventKind::Sends(_) => "to",
         EventKind::Receives(_) => "from",
@@ -400,7 +400,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
             "index" => trigger.index = Some(Value::read(value)?),
             "view" => trigger.view = Some(view(value)?),
             "nth" => trigger.nth = Value::read(value)?,
-            "in" => trigger.delay = span(value)?,
+            "in" => trigger.delay = duration(value)?,
             key if key == peer_key => trigger.peer = Some(node(value)?),
             other => return Err(unknown_word("key", other, ["index", "view", "nth", "in", "to", "from"])),
         }
@@ -408,7 +408,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
     Ok(trigger)
 }
 
-pub(crate) fn span(text: &str) -> Result<Span, String> {
+pub(crate) fn duration(text: &str) -> Result<Nanos, String> {
     Value::read(text)
 }
 

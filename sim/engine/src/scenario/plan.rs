@@ -3,7 +3,7 @@
 
 use super::{ClientId, EventKind, MessageKind, parse::node};
 use crate::scenario::Action;
-use iosdb_core::{NodeId, Span, Time, View};
+use iosdb_core::{NodeId, Nanos, Time, View};
 
 /// One line of the plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +50,7 @@ pub struct Trigger {
     /// If the action stops the node, the remaining outputs of its step are never performed.
     pub before: bool,
     /// The delay between event and action (`in=TIME`). With zero, the action happens in the middle of the node's step.
-    pub delay: Span,
+    pub delay: Nanos,
 }
 
 /// The member whose event triggers a line.
@@ -112,17 +112,17 @@ pub enum Override {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
     /// The message takes exactly this long, even if that breaks the FIFO order of its link.
-    Delay(Span),
+    Delay(Nanos),
     Drop,
     /// The message arrives as usual. A copy arrives too, and the copy takes this long.
-    Duplicate(Span),
+    Duplicate(Nanos),
 }
 
 /// The outcome of a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncEffect {
     /// The operation takes exactly this long.
-    Latency(Span),
+    Latency(Nanos),
     /// If the machine loses power during the operation, none of its writes reach the disk.
     Lost,
     /// If the machine loses power during the operation, all of its writes reach the disk.

@@ -6,7 +6,7 @@ use super::{
     event::{EventKind, MessageKind},
     fields::Record,
 };
-use iosdb_core::{NodeId, Span, message::ReadMode};
+use iosdb_core::{NodeId, Nanos, message::ReadMode};
 use std::fmt;
 
 /// The maximum line length of a scenario's descriptive comment, in bytes.
@@ -136,7 +136,7 @@ impl fmt::Display for Trigger {
         write_pair(f, "view", self.view)?;
         write_pair(f, "index", self.index)?;
         write_pair(f, "nth", Some(self.nth).filter(|nth| *nth != 1))?;
-        write_pair(f, "in", Some(self.delay).filter(|delay| *delay != Span::ZERO))
+        write_pair(f, "in", Some(self.delay).filter(|delay| *delay != Nanos::ZERO))
     }
 }
 

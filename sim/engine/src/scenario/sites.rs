@@ -4,10 +4,10 @@
 
 use super::{
     Endpoint, Scenario, check,
-    parse::{Words, span, unknown_word},
+    parse::{Words, duration, unknown_word},
     words::{Word, split},
 };
-use iosdb_core::{NodeId, NodeSet, Span, check_zone};
+use iosdb_core::{NodeId, NodeSet, Nanos, check_zone};
 use std::{collections::BTreeMap, fmt};
 
 /// These words have a meaning where a plan may name a zone.
@@ -19,9 +19,9 @@ pub struct Sites {
     /// The members and clients of each zone. The others are near to all.
     pub zones: BTreeMap<String, Vec<Endpoint>>,
     /// Half of it adds to the delay of each message between the two zones.
-    pub round_trips: BTreeMap<(String, String), Span>,
+    pub round_trips: BTreeMap<(String, String), Nanos>,
     /// Replaces the latency of the disks in a zone.
-    pub syncs: BTreeMap<String, Span>,
+    pub syncs: BTreeMap<String, Nanos>,
 }
 
 impl Sites {
@@ -35,20 +35,20 @@ impl Sites {
     }
 
     /// What a message takes on top of the delay of its link.
-    pub fn distance(&self, from: Endpoint, to: Endpoint) -> Span {
+    pub fn distance(&self, from: Endpoint, to: Endpoint) -> Nanos {
         let ends = [self.zone_of(from), self.zone_of(to)];
         let pair = self.round_trips.iter().find(|((a, b), _)| ends.contains(&Some(a)) && ends.contains(&Some(b)));
-        pair.map_or(Span::ZERO, |(_, time)| Span(time.0 / 2))
+        pair.map_or(Nanos::ZERO, |(_, time)| Nanos(time.0 / 2))
     }
 
-    pub fn sync(&self, id: NodeId) -> Option<Span> {
+    pub fn sync(&self, id: NodeId) -> Option<Nanos> {
         self.syncs.get(self.zone_of(Endpoint::Node(id))?).copied()
     }
 
     /// The longest distance and the longest sync.
-    pub fn slowest(&self) -> (Span, Span) {
+    pub fn slowest(&self) -> (Nanos, Nanos) {
         let round_trip = self.round_trips.values().max().map_or(0, |time| time.0);
-        (Span(round_trip / 2), self.syncs.values().max().copied().unwrap_or_default())
+        (Nanos(round_trip / 2), self.syncs.values().max().copied().unwrap_or_default())
     }
 
     /// Reads the rest of a line with one of the three directives.
@@ -59,11 +59,11 @@ impl Sites {
                     let ends = value.split(',').map(Endpoint::parse).collect::<Result<_, _>>()?;
                     self.zones.insert(key.into(), ends).is_none()
                 }
-                "syncs" => self.syncs.insert(key.into(), span(value)?).is_none(),
+                "syncs" => self.syncs.insert(key.into(), duration(value)?).is_none(),
                 _ => {
                     let pair = key.split_once('/').filter(|(a, b)| a != b);
                     let (a, b) = pair.ok_or_else(|| format!("\"{key}\" is not two zones, such as east/west"))?;
-                    self.round_trips.insert((a.min(b).into(), a.max(b).into()), span(value)?).is_none()
+                    self.round_trips.insert((a.min(b).into(), a.max(b).into()), duration(value)?).is_none()
                 }
             };
             check::require(is_new, || format!("{key} is set twice"))?;
@@ -83,7 +83,7 @@ impl Sites {
                 check::endpoint(scenario, *end)
             })
         };
-        let delay = |name: &String, time: &Span| {
+        let delay = |name: &String, time: &Nanos| {
             check::require(self.zones.contains_key(name), || match self.zones.is_empty() {
                 true => format!("there is no zone \"{name}\"; add a line such as: zones {name}=n0,n1"),
                 false => unknown_word("zone", name, self.zones.keys().map(String::as_str)),

@@ -5,7 +5,7 @@
 //! scenario; parsing shows whether it is.
 
 use crate::scenario::Scenario;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use std::ops::Range;
 
 /// The number of header lines at the start of every scenario. They are never removed.
@@ -207,8 +207,8 @@ pub(super) fn simpler_values(word: &str) -> Vec<String> {
 
 /// Up to two roundings of a time or a number: down to one significant digit, and down to two significant digits.
 fn round(text: &str) -> Vec<String> {
-    if let Ok(span) = crate::scenario::parse::span(text) {
-        return roundings(span.0).map(|nanos| Span(nanos).to_string()).collect();
+    if let Ok(span) = crate::scenario::parse::duration(text) {
+        return roundings(span.0).map(|nanos| Nanos(nanos).to_string()).collect();
     }
     match text.parse::<u64>() {
         Ok(number) if number > 9 => roundings(number).map(|number| number.to_string()).collect(),

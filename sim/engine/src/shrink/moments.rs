@@ -5,7 +5,7 @@ use crate::{
     scenario::{Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger},
     world::Moment,
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// The number of preceding events that are candidates for a trigger.
 const CANDIDATES_MAX: usize = 6;
@@ -61,7 +61,7 @@ fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
         peer: None,
         nth: 1,
         before: false,
-        delay: Span::ZERO,
+        delay: Nanos::ZERO,
     };
     let filtered = Trigger { index: event.index.map(|index| index.0), peer: event.peer, ..unfiltered.clone() };
     let count = |trigger: &Trigger| {

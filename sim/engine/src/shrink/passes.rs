@@ -14,14 +14,14 @@ use crate::{
     scenario::{Action, Cluster, Condition, Expect, Liveness, Scenario, check::first_error},
     world::workload::Registry,
 };
-use iosdb_core::{QuorumSpec, Span};
+use iosdb_core::{QuorumSpec, Nanos};
 
 /// Maximum number of new tiny runs.
 const TINY_RUNS_MAX: u64 = 200;
 /// The search stops once this many tiny runs have reproduced the failure. The smallest of them is used.
 const TINY_FAILURES_MAX: usize = 5;
 /// Maximum length of a tiny run.
-const TINY_RUN_LENGTH_MAX: Span = Span::secs(1);
+const TINY_RUN_LENGTH_MAX: Nanos = Nanos::secs(1);
 /// Numbers of operations to try, in ascending order.
 const OPERATION_COUNTS: [u32; 8] = [1, 2, 3, 5, 8, 12, 20, 40];
 /// Maximum number of repetitions of step 3.
@@ -66,7 +66,7 @@ impl Shrinker<'_> {
         }
         if !violation.oracle.needs_a_whole_run() {
             let mut scenario = scenario.clone();
-            end_at(&mut scenario, Span(round_up(violation.time.0)));
+            end_at(&mut scenario, Nanos(round_up(violation.time.0)));
             scenario.liveness = Liveness::Off;
             self.attempt(&Draft::of(&scenario));
             return;
@@ -75,7 +75,7 @@ impl Shrinker<'_> {
         // liveness phase stays unchanged, because every run would fail if the limit were too short.
         for eighths in [1, 2, 4, 6] {
             let mut scenario = self.best.scenario.clone();
-            let run = Span(round_up(scenario.run.0 * eighths / 8));
+            let run = Nanos(round_up(scenario.run.0 * eighths / 8));
             end_at(&mut scenario, run);
             if scenario.run < self.best.scenario.run && self.attempt(&Draft::of(&scenario)) {
                 break;
@@ -271,7 +271,7 @@ impl Shrinker<'_> {
 
 /// Ends the safety phase, which is the part of the run before the liveness phase, at the time `run`, and removes the
 /// plan lines that are due later.
-fn end_at(scenario: &mut Scenario, run: Span) {
+fn end_at(scenario: &mut Scenario, run: Nanos) {
     scenario.run = run;
     scenario.plan.retain(|line| !matches!(line.condition, Condition::At(time) if time.0 > run.0));
 }

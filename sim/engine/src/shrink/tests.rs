@@ -5,7 +5,7 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Action, Endpoint, Line, Liveness},
 };
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{NodeId, Nanos, Time};
 
 /// A fake simulator. Instead of running a scenario, it asks the given function which violation to report, if any.
 struct FakeRunner(fn(&Scenario) -> Option<Violation>);
@@ -114,7 +114,7 @@ fn exhausted_budget_stops_shrinking_and_is_reported() {
 fn liveness_time_limit_is_not_shrunk() {
     // With too short a time limit any run fails, and such a failure says nothing about the original defect.
     let mut world = FakeRunner(|scenario| match scenario.liveness {
-        Liveness::Core { within, .. } if within <= Span::millis(9345) => violation(Oracle::Liveness, "not done"),
+        Liveness::Core { within, .. } if within <= Nanos::millis(9345) => violation(Oracle::Liveness, "not done"),
         _ => None,
     });
     let shrunk =

@@ -7,7 +7,7 @@ use crate::{
     shrink::{Runner, SHRINK_BUDGET_EVENTS, Shrunk, shrink},
     world::{Moment, World, trace_event::TraceEvent, workload::Registry},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 
 /// Returns `None` if the failure needs the random requests.
 pub(super) fn spell_out(mut world: World, shrunk: &Shrunk) -> Option<Shrunk> {
@@ -19,7 +19,7 @@ pub(super) fn spell_out(mut world: World, shrunk: &Shrunk) -> Option<Shrunk> {
     let mut rest = shrunk.scenario.clone();
     rest.plan.retain(|line| line.action.client().is_none());
     (rest.workload.ops, rest.liveness) = (0, Liveness::Off);
-    rest.run = rest.run.max(Span(shrunk.violation.time.0) + Span::secs(1));
+    rest.run = rest.run.max(Nanos(shrunk.violation.time.0) + Nanos::secs(1));
     let mut runner = WithoutWorkload(world);
     let spelled = shrink(&format!("{rest}{lines}").parse().ok()?, SHRINK_BUDGET_EVENTS, &mut runner)?;
     let (old, new) = (&shrunk.violation, &spelled.violation);

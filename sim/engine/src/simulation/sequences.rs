@@ -14,7 +14,7 @@ use crate::{
     subject::{AnyService, Model, Random, Request, ServiceUnderTest},
 };
 use iosdb_core::{
-    CallerRef, Index, Span, Time,
+    CallerRef, Index, Nanos, Time,
     service::{Access, ApplyContext, Service, Timed},
 };
 
@@ -22,9 +22,9 @@ use iosdb_core::{
 const BUDGET: usize = 10_000;
 const LENGTH_MAX: usize = 50;
 /// The first request finds a leader, and each is answered before the next.
-const START: Span = Span::secs(1);
-const PAUSE_MIN: Span = Span::millis(20);
-const PAUSES: [Span; 6] = [PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, Span::millis(330), Span::millis(3300)];
+const START: Nanos = Nanos::secs(1);
+const PAUSE_MIN: Nanos = Nanos::millis(20);
+const PAUSES: [Nanos; 6] = [PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, Nanos::millis(330), Nanos::millis(3300)];
 
 type Sequence = Vec<(Time, Request)>;
 
@@ -116,7 +116,7 @@ impl Search<'_> {
     }
 
     fn scenario(&self, sequence: &Sequence) -> Option<Scenario> {
-        let mut text = format!("workload ops=0\nrun {}\nliveness off\n", Span(sequence.last()?.0.0) + START);
+        let mut text = format!("workload ops=0\nrun {}\nliveness off\n", Nanos(sequence.last()?.0.0) + START);
         for (time, request) in sequence {
             let (access, bytes) = parts(request);
             text += &format!("at {time} c0 {}\n", Call { access, words: (self.subject.notation.request)(bytes) });

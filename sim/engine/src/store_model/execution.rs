@@ -3,7 +3,7 @@
 //! The model ignores the limits on alarms and on work, because a simulated store never comes near them.
 
 use super::{Change, Entry, Lease, State, StoreModel};
-use iosdb_core::{Index, LeaseId, Span};
+use iosdb_core::{Index, LeaseId, Nanos};
 use iosdb_store::{
     ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN,
     archive::BackupRequest,
@@ -110,7 +110,7 @@ impl<'a> Execution<'a> {
             Operation::Sizes(query) => return Ok(self.sizes(query)),
             Operation::Grant { lease, ttl } => return self.grant(lease, ttl),
             Operation::Refresh { leases } => {
-                let ttls: Vec<Span> = leases.items().map(|lease| self.refresh(lease)).collect();
+                let ttls: Vec<Nanos> = leases.items().map(|lease| self.refresh(lease)).collect();
                 return Ok([vec![8], with_length(&encode_list(&ttls))].concat());
             }
             Operation::PlanUndo(query) => return self.plan_undo(query),
@@ -281,7 +281,7 @@ impl<'a> Execution<'a> {
             .ok_or(ExecutionError::LeaseNotFound(id))
     }
 
-    fn grant(&mut self, mut id: LeaseId, ttl: Span) -> Outcome {
+    fn grant(&mut self, mut id: LeaseId, ttl: Nanos) -> Outcome {
         let State { leases, next_lease_id, log_time, .. } = &mut self.state;
         if leases.contains_key(&id) {
             return Err(ExecutionError::LeaseExists(id));
@@ -305,8 +305,8 @@ impl<'a> Execution<'a> {
         Ok(tagged_numbers(7, &[id.0, ttl.0]))
     }
 
-    fn refresh(&mut self, id: LeaseId) -> Span {
-        let Ok(lease @ Lease { ttl, .. }) = self.lease(id) else { return Span::ZERO };
+    fn refresh(&mut self, id: LeaseId) -> Nanos {
+        let Ok(lease @ Lease { ttl, .. }) = self.lease(id) else { return Nanos::ZERO };
         self.state.leases.insert(id, Lease { end: self.state.log_time + ttl, renewed_at: self.index, ..lease });
         ttl
     }

@@ -24,7 +24,7 @@ pub use users::Users;
 
 use execution::Execution;
 use iosdb_core::{
-    CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Span, Time, UnixTime,
+    CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Nanos, Time, UnixTime,
     message::Alarm,
     service::{Costs, Rights, Timed, Watchable},
 };
@@ -64,7 +64,7 @@ struct Entries(Rc<Vec<Rc<Entry>>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Lease {
-    ttl: Span,
+    ttl: Nanos,
     end: Time,
     /// The index of the batch with the grant or the latest refresh.
     renewed_at: Index,
@@ -191,12 +191,12 @@ impl State {
     }
 
     /// The leases that expire if log time advances to `log_time`, each with its TTL and the index of its last renewal.
-    pub fn leases_expiring_by(&self, log_time: Time) -> impl Iterator<Item = (LeaseId, Span, Index)> {
+    pub fn leases_expiring_by(&self, log_time: Time) -> impl Iterator<Item = (LeaseId, Nanos, Index)> {
         let expiring = self.leases.iter().filter(move |(_, lease)| self.log_time < lease.end && lease.end <= log_time);
         expiring.map(|(id, lease)| (*id, lease.ttl, lease.renewed_at))
     }
 
-    fn time_until(&self, end: Time) -> Span {
+    fn time_until(&self, end: Time) -> Nanos {
         end.since(self.log_time.max(self.leader_time))
     }
 

@@ -6,7 +6,7 @@
 use super::{KeyGroup, State};
 use crate::subject::Random;
 use iosdb_core::{
-    LeaseId, Revision, Span,
+    LeaseId, Revision, Nanos,
     backup::RESTORE_GAP,
     message::{Alarm, AlarmKind},
 };
@@ -67,7 +67,7 @@ impl RandomRequests<'_> {
         let leases: Vec<LeaseId> = LEASES.into_iter().filter(|lease| self.state.leases.contains_key(lease)).collect();
         match self.random.below(6) {
             0 if leases.is_empty() => {
-                return encode_list(&[Operation::Grant { lease: LEASES[0], ttl: Span::millis(TTL_MAX_MS) }]);
+                return encode_list(&[Operation::Grant { lease: LEASES[0], ttl: Nanos::millis(TTL_MAX_MS) }]);
             }
             0 => return encode_list(&[Operation::ShowLease { lease: *self.random.pick(&leases), keys: true }]),
             _ => {}
@@ -86,7 +86,7 @@ impl RandomRequests<'_> {
     pub fn history_request(&mut self) -> Vec<u8> {
         if self.one_in(3) {
             let age_max = *self.random.pick(&[2, 50, 2000]);
-            let time = self.state.stamp.time - Span::millis(self.random.below(age_max));
+            let time = self.state.stamp.time - Nanos::millis(self.random.below(age_max));
             return encode_list(&[Operation::RevisionAt { time }]);
         }
         // The cursor counts changes, and the cluster has made about one change per revision since its start.
@@ -116,7 +116,7 @@ impl RandomRequests<'_> {
             0..6 => {
                 let lease = if self.one_in(3) { LeaseId::NONE } else { *self.random.pick(&LEASES) };
                 let ttl_ms = if self.aligns_leases { TTL_MAX_MS / 3 } else { self.random.below(TTL_MAX_MS) };
-                Operation::Grant { lease, ttl: Span::millis(ttl_ms) }
+                Operation::Grant { lease, ttl: Nanos::millis(ttl_ms) }
             }
             6..8 => Operation::Refresh { leases: List::new(&leases) },
             8 => Operation::Revoke { lease: self.lease() },

@@ -66,7 +66,7 @@ impl Comparison {
             checked.and_then(|()| self.store.check_quota(Default::default(), request)).err().map(Refusal::from);
         assert_eq!(refusal, self.model.refusal(self.model.state(), request), "{operations:?}");
         let (index, first_revision) = (Index(self.batches.into()), self.store.revision().next());
-        let log_time = Time::ZERO + Span::millis(10 * index.0);
+        let log_time = Time::ZERO + Nanos::millis(10 * index.0);
         let mut random = Random::new(self.choose, 1, self.batches);
         let caller = Caller::from_address(([10, 0, 0, random.below(8) as u8], 1).into());
         let caller =

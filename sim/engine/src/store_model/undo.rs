@@ -5,7 +5,7 @@ use super::{
     Entry,
     execution::{Execution, Outcome},
 };
-use iosdb_core::{LeaseId, Revision, Span};
+use iosdb_core::{LeaseId, Revision, Nanos};
 use iosdb_store::{
     Codec, ExecutionError, Keys, List, Pair, encode_list,
     locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, claim_of},
@@ -74,8 +74,8 @@ impl Execution<'_> {
             candidates.extend(pairs.into_iter().map(|pair| {
                 LeaseRow {
                     lease,
-                    ttl: self.lease(lease).map_or(Span::ZERO, |it| it.ttl),
-                    left: self.lease(lease).map_or(Span::ZERO, |it| state.time_until(it.end)),
+                    ttl: self.lease(lease).map_or(Nanos::ZERO, |it| it.ttl),
+                    left: self.lease(lease).map_or(Nanos::ZERO, |it| state.time_until(it.end)),
                     key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
                     granted: model.stamp(state, details.stamp),
                     pair: pair.map(|it| Pair { value: truncated(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),

@@ -4,7 +4,7 @@
 
 use super::State;
 use iosdb_core::{
-    CallerRef, Index, LeaseId, Principal, Span, Time,
+    CallerRef, Index, LeaseId, Principal, Nanos, Time,
     rights::{Action, AuthStatus, Denial, Right, UserLimits},
 };
 use iosdb_store::{
@@ -19,7 +19,7 @@ pub struct Users {
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Vec<Permission>>,
     tokens: BTreeMap<TokenHash, Token>,
-    pub token_ttl: Option<Span>,
+    pub token_ttl: Option<Nanos>,
     pub limits: BTreeMap<(Subject, String), UserLimits>,
     pub quotas: BTreeMap<Vec<u8>, u64>,
 }
@@ -158,7 +158,7 @@ impl Users {
                 self.limits.insert((subject, name.into()), limits);
             }
             AuthRequest::SetQuota { prefix, limit } => self.set_quota(prefix, limit)?,
-            AuthRequest::SetTokenTtl(ttl) if ttl < Span::secs(2) => return Err(AuthError::InvalidTokenTtl),
+            AuthRequest::SetTokenTtl(ttl) if ttl < Nanos::secs(2) => return Err(AuthError::InvalidTokenTtl),
             AuthRequest::SetTokenTtl(ttl) => self.token_ttl = Some(ttl),
             _ => unreachable!("`execute` handles all other requests"),
         }

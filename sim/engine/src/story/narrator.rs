@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Index, NodeId, Note, Span, StepDown, Time, View, client::ClientNote, journal::Fact};
+use iosdb_core::{Index, NodeId, Note, Nanos, StepDown, Time, View, client::ClientNote, journal::Fact};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -409,7 +409,7 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
         TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.story)),
         TraceEvent::StartRefused { node, why } => format!("{node} refuses to start: {why}."),
-        TraceEvent::Slowed { node, what, by: Span::ZERO } => format!("The slowdown of {node}'s {} ends.", what.word()),
+        TraceEvent::Slowed { node, what, by: Nanos::ZERO } => format!("The slowdown of {node}'s {} ends.", what.word()),
         TraceEvent::Slowed { node, what, by } => {
             format!("A fault slows {node}'s {} by {}.", what.word(), words::duration(by.0))
         }
@@ -466,8 +466,8 @@ fn format_links(links: &[(Endpoint, Endpoint)]) -> String {
 }
 
 /// Formats the delays caused by message priorities, grouping links with the same delay.
-fn priority_delays(delays: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
-    let mut by_delay: BTreeMap<Span, Vec<(Endpoint, Endpoint)>> = BTreeMap::new();
+fn priority_delays(delays: &[((Endpoint, Endpoint), Nanos)]) -> Option<String> {
+    let mut by_delay: BTreeMap<Nanos, Vec<(Endpoint, Endpoint)>> = BTreeMap::new();
     for (link, by) in delays {
         by_delay.entry(*by).or_default().push(*link);
     }

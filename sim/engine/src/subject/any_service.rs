@@ -4,7 +4,7 @@
 #![deny(clippy::missing_trait_methods)]
 
 use iosdb_core::{
-    CallerRef, Configuration, Program, Programs, Revision, Span, Time, UnixTime,
+    CallerRef, Configuration, Program, Programs, Revision, Nanos, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
@@ -242,7 +242,7 @@ impl Costs for AnyService {
         delegate!(self, service => service.activity())
     }
 
-    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
+    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Nanos {
         delegate!(self, service => service.execution_time(log_time, requests))
     }
 
@@ -264,7 +264,7 @@ impl Timed for AnyService {
         delegate!(self, service => service.time_of_day())
     }
 
-    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
         delegate!(self, service => service.set_time_of_day(time, stepped_after));
     }
 
@@ -276,7 +276,7 @@ impl Timed for AnyService {
         delegate!(self, service => service.next_expiry())
     }
 
-    fn shortest_ttl(&self, request: &[u8], assumed: Span) -> Option<Span> {
+    fn shortest_ttl(&self, request: &[u8], assumed: Nanos) -> Option<Nanos> {
         delegate!(self, service => service.shortest_ttl(request, assumed))
     }
 

@@ -4,7 +4,7 @@
 //! `Transfer from=1 to=2`, `Ok 95`. A value is JSON, or else a string. What JSON cannot express is `cbor:` and hex.
 
 use super::upgrade::RAISE;
-use iosdb_core::{Span, service::Access};
+use iosdb_core::{Nanos, service::Access};
 use iosdb_typed::{Request, StateMachine, decode, decode_reply, encode};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -112,7 +112,7 @@ fn json_words(value: &impl Serialize) -> Option<RequestWords> {
 
 /// Only `T` knows whether `5s` is a string or a duration, so both readings are tried.
 fn from_words<T: Serialize + DeserializeOwned>(words: &RequestWords) -> Result<T, String> {
-    let with_durations = |word: &str| word.parse().map_or_else(|_| parse_value(word), |span: Span| span.0.into());
+    let with_durations = |word: &str| word.parse().map_or_else(|_| parse_value(word), |span: Nanos| span.0.into());
     read_words(words, parse_value).or_else(|why| read_words(words, with_durations).map_err(|_| why))
 }
 

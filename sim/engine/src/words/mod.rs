@@ -36,7 +36,7 @@ pub fn duration(nanos: u64) -> String {
 /// Shortens the durations in a text that quotes no client's data.
 pub fn with_short_durations(text: &str) -> String {
     replace_words(text, |word| {
-        let span: iosdb_core::Span = word.parse().ok()?;
+        let span: iosdb_core::Nanos = word.parse().ok()?;
         (word.len() > "1000ms".len() || word.ends_with("00us")).then(|| duration(span.0))
     })
 }

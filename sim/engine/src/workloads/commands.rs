@@ -19,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Span, Time,
+    LeaseId, Nanos, Time,
     client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
     message::ReadMode,
     service::Access,
@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 /// With the position of its line, the id of the later refreshes of a `lease keep`. They have no number.
 const FIRST_REFRESH_ID: u64 = 1 << 32;
 /// The pause of `ios lease keep` after a refresh without a response.
-const REFRESH_RETRY: Span = Span::millis(100);
+const REFRESH_RETRY: Nanos = Nanos::millis(100);
 
 #[derive(Default)]
 struct State {
@@ -201,10 +201,10 @@ impl Driver<'_> {
     }
 
     /// As in `ios lease keep`. `None` if the lease has ended.
-    fn refresh_delay(&self, sent_at: Time, outcome: &Outcome) -> Option<Span> {
+    fn refresh_delay(&self, sent_at: Time, outcome: &Outcome) -> Option<Nanos> {
         let Some(OperationReply::Refreshed(ttls)) = last_reply(outcome) else { return Some(REFRESH_RETRY) };
-        let ttl = ttls.items().next().filter(|ttl| *ttl > Span::ZERO)?;
-        Some((sent_at + Span(ttl.0 / 3)).max(self.world.now()).since(self.world.now()))
+        let ttl = ttls.items().next().filter(|ttl| *ttl > Nanos::ZERO)?;
+        Some((sent_at + Nanos(ttl.0 / 3)).max(self.world.now()).since(self.world.now()))
     }
 
     /// Ends the commands of a client whose process has died.

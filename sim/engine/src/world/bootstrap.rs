@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    CallerRef, Configuration, DiskAction, DiskNonce, Index, LeaseId, NodeId, Revision, Span, Time,
+    CallerRef, Configuration, DiskAction, DiskNonce, Index, LeaseId, NodeId, Revision, Nanos, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
     service::{ApplyContext, Costs, Machine, Service},
@@ -17,7 +17,7 @@ use iosdb_store::{Operation, archive::BackupRequest, encode_list};
 fn requests_before_backup() -> Vec<Bytes> {
     const PUTS: u64 = 8;
     let follow = Operation::Backup(BackupRequest::Follow);
-    let grants = [(1, 900), (2, 300)].map(|(id, ttl)| Operation::Grant { lease: LeaseId(id), ttl: Span::millis(ttl) });
+    let grants = [(1, 900), (2, 300)].map(|(id, ttl)| Operation::Grant { lease: LeaseId(id), ttl: Nanos::millis(ttl) });
     let puts = (0..PUTS).map(|number| Operation::put_with_lease(random_key(number), b"1", LeaseId(number % 3)));
     // A backup has no history.
     let compact = Operation::Compact { revision: Revision(1 + PUTS) };

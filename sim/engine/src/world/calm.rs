@@ -22,7 +22,7 @@ use crate::{
     oracles::Kind,
     scenario::{Liveness, Target},
 };
-use iosdb_core::{Index, NodeId, NodeSet, Note, Span, Time};
+use iosdb_core::{Index, NodeId, NodeSet, Note, Nanos, Time};
 
 /// How long members may take to catch up before a failover, in election timeouts. If they need longer, the
 /// failover is skipped.
@@ -102,7 +102,7 @@ impl World {
 
     fn enter_stage(&mut self, stage: Stage) {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
-        let longest_stage = if stage == Stage::Over { Span::ZERO } else { self.timeouts(QUIET_TIMEOUTS_MAX) };
+        let longest_stage = if stage == Stage::Over { Nanos::ZERO } else { self.timeouts(QUIET_TIMEOUTS_MAX) };
         (self.liveness.calm.stage, self.liveness.calm.stage_began_at) = (stage, self.now());
         self.phase = Phase::Liveness(self.now() + longest_stage + within);
     }
@@ -185,7 +185,7 @@ impl World {
         }
     }
 
-    fn is_quiet_time_over(&self, now: Time, elapsed: Span) -> bool {
+    fn is_quiet_time_over(&self, now: Time, elapsed: Nanos) -> bool {
         let (bound, longest) =
             (self.oracles.availability.election_bound(&self.scenario), self.timeouts(QUIET_TIMEOUTS_MAX));
         elapsed >= self.timeouts(QUIET_TIMEOUTS_MIN)

@@ -38,7 +38,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_checker::history;
 use iosdb_core::{
-    ConnectionId, Input, NodeId, NodeSet, Span,
+    ConnectionId, Input, NodeId, NodeSet, Nanos,
     client::{
         Client, ClientInput, ClientNote, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
         WhyUnknown,
@@ -51,7 +51,7 @@ use std::{fmt, mem};
 const LOGGED_READS_PPM: u32 = 100_000;
 
 /// The retry interval for an unanswered connection attempt.
-const CONNECT_RETRY_INTERVAL: Span = Span::secs(1);
+const CONNECT_RETRY_INTERVAL: Nanos = Nanos::secs(1);
 
 pub(super) use crate::oracles::view::OPERATOR;
 
@@ -285,7 +285,7 @@ impl World {
     }
 
     /// Marks the member's end of a connection as dead. The client is notified after `delay`.
-    pub(super) fn break_connection(&mut self, connection: ConnectionId, delay: Span) {
+    pub(super) fn break_connection(&mut self, connection: ConnectionId, delay: Nanos) {
         if connection == OPERATOR {
             return;
         }

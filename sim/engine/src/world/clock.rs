@@ -1,6 +1,6 @@
 //! A simulated monotonic clock: it starts at any value, runs at its own rate, and never returns the same time twice.
 
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 
 /// A clock's rate (its speed relative to simulated time) is in parts per million.
 const MILLION: u64 = 1_000_000;
@@ -37,7 +37,7 @@ impl Clock {
     /// Makes the machine's clock jump. Readings stay strictly increasing: after a jump backward each reading is one
     /// nanosecond above the previous one until the machine's clock has caught up. `runtime` treats the system clock in
     /// the same way.
-    pub fn jump(&mut self, now: Time, backward: bool, by: Span) {
+    pub fn jump(&mut self, now: Time, backward: bool, by: Nanos) {
         let local = self.at(now);
         self.local = if backward { local - by } else { local + by };
         self.rate_since = now;
@@ -84,7 +84,7 @@ impl Clock {
             Some(product) => product.div_ceil(self.rate),
             None => saturate((u128::from(ahead) * u128::from(MILLION)).div_ceil(u128::from(self.rate))),
         };
-        (self.rate_since + Span(span)).max(now)
+        (self.rate_since + Nanos(span)).max(now)
     }
 
     /// The local time, without the guarantee that readings increase.
@@ -96,7 +96,7 @@ impl Clock {
             Some(product) => product / MILLION,
             None => saturate(u128::from(elapsed) * u128::from(self.rate) / u128::from(MILLION)),
         };
-        self.local + Span(span)
+        self.local + Nanos(span)
     }
 }
 
@@ -131,11 +131,11 @@ mod tests {
     fn clock_freezes_after_backward_jump_until_it_catches_up() {
         let mut clock = Clock::new(Time::ZERO, Time(1000), 0);
         assert_eq!(clock.read(Time(500)), Time(1500));
-        clock.jump(Time(500), true, Span(300));
+        clock.jump(Time(500), true, Nanos(300));
         assert_eq!([600, 700].map(|now| clock.read(Time(now)).0), [1501, 1502]);
         assert_eq!(clock.when(Time(700), Time(1600)), Time(900), "300 later than without the jump");
         assert_eq!(clock.read(Time(900)), Time(1600));
-        clock.jump(Time(900), false, Span(300));
+        clock.jump(Time(900), false, Nanos(300));
         assert_eq!(clock.read(Time(901)), Time(1901));
         assert_eq!(clock.when(Time(901), Time(2000)), Time(1000));
     }
@@ -144,7 +144,7 @@ mod tests {
     fn after_a_backward_jump_readings_go_back_on_restart_but_not_on_healing() {
         let mut clock = Clock::new(Time::ZERO, Time(1000), 0);
         clock.read(Time(500));
-        clock.jump(Time(500), true, Span(300));
+        clock.jump(Time(500), true, Nanos(300));
         let mut healed = clock;
         clock.on_process_start(Time(510));
         assert_eq!(clock.read(Time(510)), Time(1211));

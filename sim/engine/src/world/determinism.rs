@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(compared("a b c", "a b c"), "two traces of the scenario are equal");
         assert_eq!(compared("a b c", "a x c"), "event 2 is \"b\" in one trace and \"x\" in another");
         assert_eq!(compared("a b", "a"), "event 2 is \"b\" in one trace and nothing more in another");
-        let scenario = Scenario { run: iosdb_core::Span::millis(300), ..Scenario::default() };
+        let scenario = Scenario { run: iosdb_core::Nanos::millis(300), ..Scenario::default() };
         let mut trace = || World::default().lines(&scenario);
         assert!(trace().len() > 10 && first_difference(&mut trace).contains("equal"));
     }

@@ -27,7 +27,7 @@ use crate::{
 };
 use iosdb_core::{
     CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, Note, OpId, Output, ReadDisk,
-    Span, Time, Timer,
+    Nanos, Time, Timer,
     backup::Origin,
     message::{ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
@@ -37,7 +37,7 @@ use std::mem;
 pub(super) const FIRST_SEGMENT_OP: OpId = OpId(1);
 
 /// The interval at which a pending operation checks whether its disk is still blocked.
-const BLOCKED_RETRY_INTERVAL: Span = Span::millis(20);
+const BLOCKED_RETRY_INTERVAL: Nanos = Nanos::millis(20);
 
 impl World {
     /// Processes one item. It counts as an event unless it is stale.
@@ -313,7 +313,7 @@ impl World {
         let process = &self.processes[usize::from(event.node.0)];
         let incarnation = process.incarnation;
         for (line, trigger) in self.plan.trigger(event, process.leading.is_some(), before) {
-            if trigger.delay == Span::ZERO {
+            if trigger.delay == Nanos::ZERO {
                 self.run_plan_line(line, Some(event.node));
             } else {
                 let at = self.now() + trigger.delay;
@@ -349,7 +349,7 @@ impl World {
                 true
             }
             Output::Close { connection, why: CloseReason::Stopping } => {
-                self.break_connection(connection, Span::ZERO);
+                self.break_connection(connection, Nanos::ZERO);
                 true
             }
             Output::Disk { op, action } => {
@@ -527,18 +527,18 @@ impl World {
         let nth = self.processes[usize::from(id.0)].disk.next_operation();
         let disk = &self.scenario.disk;
         let rng_key = [node, u64::from(incarnation), op.0];
-        let mut latency = self.choose.span(disk.latency, Stream::DiskLatency, &rng_key);
+        let mut latency = self.choose.duration(disk.latency, Stream::DiskLatency, &rng_key);
         latency = self.scenario.sites.sync(id).unwrap_or(latency);
         if let DiskAction::Read { file, offset, length, from_device: true } = action {
             self.processes[usize::from(id.0)].device_reads.push((op, file, offset, length));
             // A read needs no sync.
-            return self.schedule_after(Some(Span(latency.0 / 4)), Scheduled::DiskDone { node: (id, incarnation), op });
+            return self.schedule_after(Some(Nanos(latency.0 / 4)), Scheduled::DiskDone { node: (id, incarnation), op });
         }
         latency = latency + self.processes[usize::from(id.0)].impairment.slow_disk;
         if !self.is_healed(id) {
             if self.choose.chance(disk.slow, Stream::DiskSlow, &rng_key) {
                 latency = latency
-                    + self.choose.span(disk.slow_by, Stream::DiskSlow, &[node, u64::from(incarnation), op.0, 1]);
+                    + self.choose.duration(disk.slow_by, Stream::DiskSlow, &[node, u64::from(incarnation), op.0, 1]);
                 self.outcome.counters.count(Counter::DiskSlow);
             }
             if let Some(SyncEffect::Latency(fixed_latency)) = self.sync_override(id, nth) {
@@ -662,10 +662,10 @@ impl World {
                 // Even a healed node can report a disk error: its disk failed during a pause in the safety phase, and
                 // the node resumed only in the liveness phase. A healed node must always restart.
                 let restart_after = restart_after_disk_error.flatten();
-                self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))));
+                self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Nanos::millis(10))));
             }
             Fault::Removed { epoch } => self.stop_removed_member(id, *epoch),
-            _ => self.stop(id, false, Some(Span::millis(10))),
+            _ => self.stop(id, false, Some(Nanos::millis(10))),
         }
     }
 

@@ -15,7 +15,7 @@ use crate::{
     scenario::{GATEWAY_REQUEST_TIMEOUT, Operation, Scenario, Verb},
 };
 use iosdb_checker::history::History;
-use iosdb_core::{ConnectionId, NodeId, ReadDisk, Sequence, SessionId, Span, Time, client::Client};
+use iosdb_core::{ConnectionId, NodeId, ReadDisk, Sequence, SessionId, Nanos, Time, client::Client};
 
 impl World {
     #[inline]
@@ -61,7 +61,7 @@ impl World {
         let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
         let is_faulty = |process: &Process| {
             let impairment = Impairment { bandwidth: 0, throughput: 0, ..process.impairment };
-            self.network.slowdown_of(process.id.0) > Span::ZERO
+            self.network.slowdown_of(process.id.0) > Nanos::ZERO
                 || process.paused
                 || impairment != Impairment::default()
                 || process.clock.is_frozen(self.now())
@@ -136,7 +136,7 @@ impl ClusterView for Parts<'_> {
             has_flipped_bit: process.has_flipped_bit,
             awaits_vote: process.new_disk.is_some(),
             disk_delay: process.impairment.slow_disk,
-            is_impaired: Impairment { slow_disk: Span::ZERO, ..process.impairment } != Impairment::default(),
+            is_impaired: Impairment { slow_disk: Nanos::ZERO, ..process.impairment } != Impairment::default(),
             link_throttle: process.impairment.bandwidth,
             disk_throttle: process.impairment.throughput,
         }

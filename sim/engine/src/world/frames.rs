@@ -7,7 +7,7 @@
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::mix, oracle::Oracle, oracles::Kind, outcome::Counter};
 use iosdb_core::{
-    NodeId, Span, Time,
+    NodeId, Nanos, Time,
     wire::{self, FrameError, FrameReader, Framed, SmallPayloads},
 };
 use std::fmt::Debug;
@@ -63,7 +63,7 @@ impl World {
         let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
         let (from, to) = (incarnation(from), incarnation(to));
         let delay = self.network.notification_delay(to.0.0, from.0.0, bits);
-        let up_at = at + delay + delay + Span::millis(1);
+        let up_at = at + delay + delay + Nanos::millis(1);
         self.emit(Kind::LinkDisturbed { from: from.0, to: to.0, until: up_at });
         self.emit(Kind::LinkDisturbed { from: to.0, to: from.0, until: up_at });
         for (time, node, peer, up) in

@@ -16,7 +16,7 @@ use crate::{
     scenario::{Endpoint, SyncEffect, Target},
     subject::AnyService,
 };
-use iosdb_core::{Incarnation, Node, NodeId, OpenError, Span, Time, journal::Recovered, service::Integrity};
+use iosdb_core::{Incarnation, Node, NodeId, OpenError, Nanos, Time, journal::Recovered, service::Integrity};
 use std::mem;
 
 impl World {
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Schedules an item after a delay. `None` means never.
-    pub(super) fn schedule_after(&mut self, after: Option<Span>, item: Scheduled) {
+    pub(super) fn schedule_after(&mut self, after: Option<Nanos>, item: Scheduled) {
         if let Some(after) = after {
             let at = self.now() + after;
             self.queue.put(at, Class::Ready, item);
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    pub(super) fn crash(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) -> bool {
+    pub(super) fn crash(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) -> bool {
         if !self.processes[usize::from(id.0)].is_running() {
             return false;
         }
@@ -78,12 +78,12 @@ impl World {
         self.emit(Kind::ShutDown(id));
         if let Some(restart_after) = self.processes[usize::from(id.0)].restart_after_stop.take() {
             // A healed node always restarts.
-            self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))));
+            self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Nanos::millis(10))));
         }
     }
 
     /// Ends the node's process and keeps its disk. Peers and clients are notified, unless the machine lost power.
-    pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) {
+    pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) {
         self.mark_death(id);
         self.notify(WorldEvent::MemberStops { id, is_power_loss });
         self.emit(Kind::Stops(id));

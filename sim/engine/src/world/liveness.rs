@@ -38,7 +38,7 @@ use crate::{
     scenario::{Liveness, Operation, Target, Verb},
     subject::AnyService,
 };
-use iosdb_core::{Index, Node, NodeId, NodeSet, Note, Span, Time};
+use iosdb_core::{Index, Node, NodeId, NodeSet, Note, Nanos, Time};
 
 /// Operations that each client must complete after the stable members are healed: a write and a read.
 pub(super) const FINAL_OPERATIONS: u8 = 2;
@@ -47,7 +47,7 @@ pub(super) const FINAL_OPERATIONS: u8 = 2;
 const EVENTS_BASE: u64 = 2_000_000;
 const EVENTS_PER_SECOND: u64 = 1_000_000;
 /// The delay before a client retries a failed operation of this phase.
-const RETRY_DELAY: Span = Span::millis(20);
+const RETRY_DELAY: Nanos = Nanos::millis(20);
 
 /// How far the liveness phase has got.
 #[derive(Default)]

@@ -22,10 +22,10 @@ use crate::{
     outcome::Counter,
     scenario::{Action, Target},
 };
-use iosdb_core::{Incarnation, NodeId, Span, journal::Recovered, message::Quarantine};
+use iosdb_core::{Incarnation, NodeId, Nanos, journal::Recovered, message::Quarantine};
 
 /// The delay after which a supervisor restarts a member.
-const RESTART_DELAY: Span = Span::millis(10);
+const RESTART_DELAY: Nanos = Nanos::millis(10);
 
 /// How a member's disk relates to the latest state that its peers know.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -105,7 +105,7 @@ use client::{OperationRecord, SimClient, SimConnection};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
-use iosdb_core::{Addresses, NodeConfig, NodeId, Span, Time, wire::Encoder};
+use iosdb_core::{Addresses, NodeConfig, NodeId, Nanos, Time, wire::Encoder};
 use liveness::LivenessState;
 use network::Network;
 use plan::{Plan, ProtocolEvent};
@@ -406,7 +406,7 @@ impl World {
     }
 
     /// The duration of `count` election timeouts.
-    pub fn timeouts(&self, count: u64) -> Span {
+    pub fn timeouts(&self, count: u64) -> Nanos {
         self.scenario.cluster.options.election_timeout.times(count)
     }
 

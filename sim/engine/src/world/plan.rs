@@ -137,10 +137,10 @@ fn bit(kind: EventKind) -> u128 {
 mod tests {
     use super::*;
     use crate::scenario::{MessageKind, faults::Heal};
-    use iosdb_core::Span;
+    use iosdb_core::Nanos;
 
     fn line_on(who: NodeSelector, event: EventKind, nth: u32, before: bool) -> Line {
-        let trigger = Trigger { who, event, index: None, view: None, peer: None, nth, before, delay: Span::ZERO };
+        let trigger = Trigger { who, event, index: None, view: None, peer: None, nth, before, delay: Nanos::ZERO };
         Line { condition: Condition::Event(trigger), action: Heal {}.into() }
     }
 

@@ -10,7 +10,7 @@ use super::{
     trace_event::MessageId,
 };
 use crate::subject::AnyService;
-use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, Output, ReadDisk, Span, Time, Timer, View};
+use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, Output, ReadDisk, Nanos, Time, Timer, View};
 
 /// At most this many scheduled events are held back for a paused node; further events are lost. The limit models the
 /// finite buffers of the node's peers and clients.
@@ -57,10 +57,10 @@ pub struct Process {
     pub impairment: Impairment,
     /// Set if a disk operation failed in this incarnation, which allows the node to stop itself. The inner value is
     /// the time until the restart, or `None` for no restart.
-    pub restart_after_disk_error: Option<Option<Span>>,
+    pub restart_after_disk_error: Option<Option<Nanos>>,
     /// Set if an orderly shutdown was requested. The inner value is the time until the restart, or `None` for no
     /// restart.
-    pub restart_after_stop: Option<Option<Span>>,
+    pub restart_after_stop: Option<Option<Nanos>>,
     /// Whether the machine has no power. False if only the process died. After a power loss, peers do not see their
     /// connections close.
     pub is_powered_off: bool,
@@ -89,9 +89,9 @@ pub struct Process {
 pub struct Impairment {
     /// Set if the next disk operation will fail. If the failure stops the node, the inner value is the time until the
     /// restart, or `None` for no restart.
-    pub pending_disk_error: Option<Option<Span>>,
+    pub pending_disk_error: Option<Option<Nanos>>,
     /// Additional latency of every disk operation.
-    pub slow_disk: Span,
+    pub slow_disk: Nanos,
     /// Bytes per second on each link to or from another member; 0 for the usual bandwidth.
     pub bandwidth: u64,
     /// Bytes per second of the disk; 0 for the usual throughput.

@@ -3,7 +3,7 @@
 use super::{World, client::Origin};
 use crate::scenario::Endpoint;
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use std::collections::BTreeMap;
 
 struct Write<'a> {
@@ -15,7 +15,7 @@ struct Write<'a> {
     served: Time,
 }
 
-fn milliseconds(time: Span) -> String {
+fn milliseconds(time: Nanos) -> String {
     match (time.0 + 50_000) / 100_000 {
         tenths @ 0..100 => format!("{}.{} ms", tenths / 10, tenths % 10),
         tenths => format!("{} ms", (tenths + 5) / 10),
@@ -24,13 +24,13 @@ fn milliseconds(time: Span) -> String {
 
 /// The median in each zone, the quickest first. `None` if no write both began and was done in the period.
 fn latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
-    let mut times: BTreeMap<&String, Vec<Span>> = BTreeMap::new();
+    let mut times: BTreeMap<&String, Vec<Nanos>> = BTreeMap::new();
     for write in writes.iter().filter(|write| write.began >= from) {
         if let Some(done) = write.done.filter(|done| *done <= until) {
             times.entry(write.zone).or_default().push(done.since(write.began));
         }
     }
-    let median = |mut times: Vec<Span>| {
+    let median = |mut times: Vec<Nanos>| {
         let middle = times.len() / 2;
         *times.select_nth_unstable(middle).1
     };

@@ -2,7 +2,7 @@
 
 use super::{World, resources::message_bytes, scheduled::Scheduled, trace_event::TraceEvent};
 use crate::scenario::{Scenario, Target};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use std::collections::BTreeMap;
 
 const PUTS: usize = 200;
@@ -37,8 +37,8 @@ fn copies_from_the_leader(settings: &str) -> f64 {
 
 /// The longest time of a put with four delegates. The first half of the puts does not count: the cluster elects a
 /// leader then, which has to measure its peers.
-fn longest_put(fault: &str) -> Span {
-    let record = |(began, latencies): &mut (BTreeMap<u8, Time>, Vec<Span>), now: Time, event: &TraceEvent| match event {
+fn longest_put(fault: &str) -> Nanos {
+    let record = |(began, latencies): &mut (BTreeMap<u8, Time>, Vec<Nanos>), now: Time, event: &TraceEvent| match event {
         TraceEvent::OperationBegan { client, .. } => _ = began.insert(*client, now),
         TraceEvent::OperationEnded { client, why: None, .. } => latencies.push(now.since(began[client])),
         _ => {}
@@ -66,5 +66,5 @@ fn a_leader_with_delegates_sends_each_value_once() {
 fn a_slow_delegate_does_not_delay_writes() {
     // The delay is too short for a retry, so only the ranking by round trip avoids this delegate.
     let [healthy, slow] = ["", "when any leads in=10ms slow follower links 8ms"].map(longest_put);
-    assert!(slow < healthy + Span::millis(8), "{slow} with a slow delegate, {healthy} without");
+    assert!(slow < healthy + Nanos::millis(8), "{slow} with a slow delegate, {healthy} without");
 }

@@ -14,7 +14,7 @@ use crate::{
     scenario::Scenario,
 };
 use iosdb_core::{
-    DiskAction, FileId, NodeId, OpId, Span, Time,
+    DiskAction, FileId, NodeId, OpId, Nanos, Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage},
 };
 use std::collections::BTreeMap;
@@ -43,13 +43,13 @@ pub(super) struct Resources {
 struct Inbox {
     /// Each message with its processing time, ordered by virtual finish time and then by arrival. The virtual finish
     /// time accumulates the CPU time used by the message's sender.
-    waiting: BTreeMap<(Span, u64), (Span, Scheduled)>,
+    waiting: BTreeMap<(Nanos, u64), (Nanos, Scheduled)>,
     /// The number of messages that have arrived so far.
     arrivals: u64,
     /// For each sender: the virtual finish time of its latest message.
-    finish_times: BTreeMap<u8, Span>,
+    finish_times: BTreeMap<u8, Nanos>,
     /// The virtual finish time of the message in progress, and that message.
-    current: Option<(Span, Scheduled)>,
+    current: Option<(Nanos, Scheduled)>,
 }
 
 impl Resources {
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Schedules the end of a disk operation that begins now. Its duration is its transfer time plus `latency`.
-    pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Span) {
+    pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Nanos) {
         let (mut transferred_at, position) = (self.now(), usize::from(id.0));
         if self.resources.has_limits {
             let action = self.processes[position].disk.in_flight().find(|(other, _)| *other == op);
@@ -158,7 +158,7 @@ impl World {
         };
         let cost = self.scenario.processor.message + time_for(bytes, self.scenario.processor.throughput);
         let inbox = &mut self.resources.processors[usize::from(to.0)];
-        let virtual_now = inbox.current.as_ref().map_or(Span::ZERO, |(finish, _)| *finish);
+        let virtual_now = inbox.current.as_ref().map_or(Nanos::ZERO, |(finish, _)| *finish);
         let virtual_finish = inbox.finish_times.entry(from).or_insert(virtual_now);
         *virtual_finish = virtual_now.max(*virtual_finish) + cost;
         inbox.arrivals += 1;

@@ -17,7 +17,7 @@ use crate::{
     outcome::Counter,
     scenario::Target,
 };
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 
 impl World {
     /// Pauses all clients. Requests and answers that are in flight still arrive.
@@ -48,7 +48,7 @@ impl World {
             stable.iter().nth(draw(stable.len() as u64 - 1, 1) as usize).expect("there is at least one stable member");
         let node = leader.unwrap_or(random_member);
         let is_power_loss = draw(1, 2) == 0 && self.clients_notice_power_loss();
-        let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
+        let restart_after = Some(Nanos(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
         // The member stays down only if every client knows another stable member. A client that knows none would have
         // nobody to ask for other addresses.
         let knows_another =
@@ -64,7 +64,7 @@ impl World {
         must_expire(&self.scenario, self.scenario.cluster.client_retry)
     }
 
-    pub(super) fn crash_stable_member(&mut self, node: NodeId, power: bool, restart_after: Option<Span>) {
+    pub(super) fn crash_stable_member(&mut self, node: NodeId, power: bool, restart_after: Option<Nanos>) {
         self.outcome.counters.count(Counter::CrashesAfterRepair);
         if self.is_traced() {
             self.trace(TraceEvent::Crashed { node, lost_power: power });

@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, NodeSet, Output, QuorumSpec,
-    Revision, Span,
+    Revision, Nanos,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
 };
@@ -370,7 +370,7 @@ fn a_full_disk_still_accepts_writes_to_allocated_space() {
 fn detects_missed_liveness_deadline() {
     // The stable members are healed, but their links cannot deliver an answer in so short a time.
     let mut scenario = calm();
-    scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::micros(10) };
+    scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::micros(10) };
     let violation = run(&scenario).violation.expect("the deadline is too short for any answer");
     assert_eq!(violation.oracle, Oracle::Liveness);
 }
@@ -408,7 +408,7 @@ fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
     assert_eq!(after_silence(lose_member_state), (false, Some(Oracle::Liveness)));
     // The sessions live for a minute. If the silent phase is long, they must have expired by its end.
     let (repaired, oracle) =
-        after_silence(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(3600) });
+        after_silence(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(3600) });
     assert_eq!((repaired, oracle), (false, Some(Oracle::Liveness)));
 }
 

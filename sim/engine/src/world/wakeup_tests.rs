@@ -14,7 +14,7 @@ fn violation_text(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Optio
     while world.outcome.violation.is_none()
         && let Some(item) = world.queue.take(Time(world.scenario.run.0))
     {
-        if world.now() < Time(Span::secs(2).0) || !is_lost(&world, &item) {
+        if world.now() < Time(Nanos::secs(2).0) || !is_lost(&world, &item) {
             world.process_item(item);
         }
         world.sample_if_due();

@@ -6,10 +6,10 @@ use crate::{
     oracles::wall_clocks::{JITTER, START},
     scenario::Expect,
 };
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 
 /// A clock's offset from the true time is drawn again at this interval, so the clock jumps forward or back.
-const JUMP_PERIOD: Span = Span::millis(300);
+const JUMP_PERIOD: Nanos = Nanos::millis(300);
 
 impl World {
     /// A member's wall clock, in nanoseconds since 1970. In half of the runs, it is sometimes far off.
@@ -20,8 +20,8 @@ impl World {
             |high, salt| self.choose.between(0, high, Stream::WallClock, &[id.0.into(), self.now().0 / period.0, salt]);
         let may_be_wrong = !self.is_healed(id) && self.choose.between(0, 1, Stream::WallClock, &[]) == 0;
         let error_max = match draw(15, 0) {
-            0 if may_be_wrong => Span::secs(365 * 24 * 3600),
-            1 if may_be_wrong => Span::secs(60),
+            0 if may_be_wrong => Nanos::secs(365 * 24 * 3600),
+            1 if may_be_wrong => Nanos::secs(60),
             _ => JITTER,
         };
         let start = START.0.saturating_add_signed(self.processes[usize::from(id.0)].impairment.date_error_ns);

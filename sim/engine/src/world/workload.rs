@@ -22,7 +22,7 @@ use crate::{
     oracles::WorkloadState,
     scenario::{Action, Scenario, assertion::Observed},
 };
-use iosdb_core::{ConnectionId, Input, NodeId, NodeSet, Span, Time, client::ClientOutput, message::ClientResponse};
+use iosdb_core::{ConnectionId, Input, NodeId, NodeSet, Nanos, Time, client::ClientOutput, message::ClientResponse};
 use std::{any::Any, fmt::Debug};
 
 /// A kind of simulated client. Except for `create`, the world calls it only in runs for which it has created a state.
@@ -65,8 +65,8 @@ pub trait Workload: Sync {
     }
 
     /// The additional time that the workload needs in the liveness phase.
-    fn recovery_time(&self, _world: &World) -> Span {
-        Span::ZERO
+    fn recovery_time(&self, _world: &World) -> Nanos {
+        Nanos::ZERO
     }
 
     // ---- For workloads that use the native clients.

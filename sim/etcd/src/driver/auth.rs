@@ -10,7 +10,7 @@ use crate::oracles::{
     auth::{ALLOWS, request_of},
 };
 use bytes::Bytes;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::messages::{
     authpb,
     etcdserverpb::{self as pb, watch_request::RequestUnion},
@@ -75,7 +75,7 @@ impl Driver<'_> {
         let question = || Question::WithPassword { is_wrong };
         if kind == 0 && !is_wrong {
             let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
-            let method = Method { is_stream: true, timeout: Timeout::After(Span::millis(200)), ..method(WATCH) };
+            let method = Method { is_stream: true, timeout: Timeout::After(Nanos::millis(200)), ..method(WATCH) };
             return self.call::<()>(
                 client,
                 method,

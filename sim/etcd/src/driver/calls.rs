@@ -7,7 +7,7 @@ use super::{Driver, EtcdStep, State, Timer, executed_revision, json, leases::Lea
 use crate::oracles::{Context, EtcdEvent, Failure, Question, Reason, Reply, decode};
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Index, Span, Time};
+use iosdb_core::{Index, Nanos, Time};
 use iosdb_gateway::client::{Client, ClientCall};
 use iosdb_sim::{
     Counter, Oracle,
@@ -44,7 +44,7 @@ pub(super) struct Method {
 pub(super) enum Timeout {
     /// The scenario's `client_deadline`.
     Usual,
-    After(Span),
+    After(Nanos),
     /// No timeout. A unary call must still end, at the latest during the run's liveness phase.
     Never,
 }

@@ -6,7 +6,7 @@
 
 use super::{Driver, EtcdStep};
 use bytes::Bytes;
-use iosdb_core::{ConnectionId, Index, NodeId, Span, message::Role};
+use iosdb_core::{ConnectionId, Index, NodeId, Nanos, message::Role};
 use iosdb_sim::internals::{
     choice::Stream,
     scenario::{MessageKind, event::Subject},
@@ -19,7 +19,7 @@ use iosdb_sim::internals::{
 use std::collections::VecDeque;
 
 /// The longest time until keep-alives detect a broken connection.
-const DETECTION_TIME_MAX: Span = Span::millis(300);
+const DETECTION_TIME_MAX: Nanos = Nanos::millis(300);
 
 pub(super) struct Connection {
     client: u8,
@@ -147,7 +147,7 @@ impl Driver<'_> {
 
     fn schedule_reset(&mut self, connection: usize) {
         let delay =
-            self.world.choose.span((Span::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
+            self.world.choose.span((Nanos::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
         self.world.schedule_step(self.world.now() + delay, EtcdStep::Reset { connection });
     }
 

@@ -9,7 +9,7 @@ use crate::oracles::{
     Failure, Question, Reply,
     leases::{TTL, queue_name},
 };
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::messages::{
     etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -135,7 +135,7 @@ impl Driver<'_> {
             failure => driver.plan_retry(client, lease, Repeatable::Contender, failure),
         };
         let has_timeout = random.one_in(if retries { 2 } else { 4 });
-        let timeout = if has_timeout { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
+        let timeout = if has_timeout { Timeout::After(Nanos::millis(random.below(500))) } else { Timeout::Never };
         if random.one_in(2) {
             let method = Method { timeout, ..method("/v3lockpb.Lock/Lock") };
             let request = LockRequest { name: queue_name(&self.world.scenario).into(), lease };
@@ -229,7 +229,7 @@ impl Driver<'_> {
     }
 
     fn call_observe(&mut self, client: u8, random: &mut Random) {
-        let timeout = Timeout::After(Span::millis(random.below(1000)));
+        let timeout = Timeout::After(Nanos::millis(random.below(1000)));
         let method = Method { is_stream: true, timeout, ..method("/v3electionpb.Election/Observe") };
         self.call::<LeaderResponse>(
             client,

@@ -8,7 +8,7 @@ use super::{
     calls::{Method, Timeout},
 };
 use crate::oracles::{Question, Reason};
-use iosdb_core::{NodeSet, Span};
+use iosdb_core::{NodeSet, Nanos};
 use iosdb_gateway::messages::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
@@ -19,7 +19,7 @@ use prost::Message;
 use std::fmt::Debug;
 
 /// The timeout of a membership change that the scenario plans. It equals the default timeout of `etcdctl`.
-const CHANGE_TIMEOUT: Span = Span::secs(5);
+const CHANGE_TIMEOUT: Nanos = Nanos::secs(5);
 const UNKNOWN_MEMBER: u64 = 99;
 const UNKNOWN_PEER: &str = "http://unknown:2380";
 /// Methods that take an empty request. Only the header of their reply is checked.

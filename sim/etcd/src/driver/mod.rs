@@ -32,7 +32,7 @@ mod unusual;
 mod watches;
 
 use crate::oracles::{EtcdCheck, EtcdEvent, retention::RetentionCheck};
-use iosdb_core::{Input, NodeId, NodeSet, Span, Time};
+use iosdb_core::{Input, NodeId, NodeSet, Nanos, Time};
 use iosdb_sim::{
     Counter, Random, Scenario,
     internals::{
@@ -136,8 +136,8 @@ impl Workload for Etcd {
     /// A gateway has a fixed request timeout, whatever the scenario. A call may wait for that whole timeout if the call
     /// uses a session or a leader from before the cluster healed. The retry may wait as long again, because the
     /// simulator crashes a member in the liveness phase.
-    fn recovery_time(&self, world: &World) -> Span {
-        if world.state::<State>().clients.is_empty() { Span::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
+    fn recovery_time(&self, world: &World) -> Nanos {
+        if world.state::<State>().clients.is_empty() { Nanos::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
     }
 
     fn send_operation(&self, world: &mut World, position: usize) -> bool {
@@ -357,7 +357,7 @@ impl Driver<'_> {
             let mean = burst.0 * bursts / u64::from(actions_per_client);
             let rng_key = [u64::from(client), activity as u64, u64::from(number)];
             let pause = self.world.choose.between(0, mean * 9 / 2, Stream::Etcd, &rng_key).saturating_sub(mean * 3 / 2);
-            let at = self.world.scenario.workload.end_of_pause(self.world.now(), Span(pause));
+            let at = self.world.scenario.workload.end_of_pause(self.world.now(), Nanos(pause));
             self.world.schedule_step(at, EtcdStep::Action { client, activity, number });
         }
     }

@@ -9,7 +9,7 @@ use super::{
 use crate::oracles::Failure;
 use bytes::Bytes;
 use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
-use iosdb_core::{Revision, Span};
+use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::messages::{
     etcdserverpb::{
         DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare::TargetUnion, request_op::Request,
@@ -29,7 +29,7 @@ use iosdb_sim::{
 };
 
 /// The timeout of an operation of a load or of the liveness phase. It exceeds the gateway's own timeout.
-const LONG_TIMEOUT: Span = Span::secs(8);
+const LONG_TIMEOUT: Nanos = Nanos::secs(8);
 
 /// The `user-agent` header for the operation at this position in the history. The gateway passes the header on to the
 /// node, so the simulator can match each write to its session and sequence number.

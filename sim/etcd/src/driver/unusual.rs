@@ -13,7 +13,7 @@ use super::{
 };
 use crate::oracles::{Question, Reason};
 use bytes::Bytes;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, MemberAddRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     WatchCreateRequest, WatchRequest, WatchResponse, compare::TargetUnion, request_op::Request,
@@ -159,7 +159,7 @@ impl Driver<'_> {
         let (start_revision, end) = *random.pick(&[(-1, 2), (0, 1), (0, 0)]);
         let create = WatchCreateRequest { key: key(1), range_end: key(end), start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let method = Method { timeout: Timeout::After(Span::millis(200)), ..Method::unary(WATCH) };
+        let method = Method { timeout: Timeout::After(Nanos::millis(200)), ..Method::unary(WATCH) };
         self.call::<WatchResponse>(client, method, &[request], Question::InvalidWatch);
     }
 

@@ -5,7 +5,7 @@ use super::{
     calls::{Method, Timeout},
 };
 use crate::oracles::{EtcdEvent, Question, Reply, watches::Watch};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
@@ -15,7 +15,7 @@ use iosdb_sim::{Oracle, Random, internals::words::brief};
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const WATCHES_MAX: usize = 4;
 /// The pause before a client opens its stream again.
-const RESUME_DELAY: Span = Span::millis(50);
+const RESUME_DELAY: Nanos = Nanos::millis(50);
 
 impl Driver<'_> {
     /// Creates or cancels a watch, requests a progress notification, or closes the connection.

@@ -14,7 +14,7 @@ use super::{
     model::entry_of, or_check_failure, revision_of,
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Span, Time};
+use iosdb_core::{LeaseId, Nanos, Time};
 use iosdb_gateway::messages::{
     etcdserverpb::{
         LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
@@ -37,7 +37,7 @@ use iosdb_sim::{
 pub const TTL: i64 = 1;
 /// The part of the time to live that a client can rely on, provided that no clock runs fast by more than
 /// [`SKEW_MAX_PPM`] parts per million.
-const RELIABLE_TTL: Span = Span::millis(990);
+const RELIABLE_TTL: Nanos = Nanos::millis(990);
 const SKEW_MAX_PPM: i32 = 5000;
 
 /// What the simulator knows about a lease.

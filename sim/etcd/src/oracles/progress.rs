@@ -7,7 +7,7 @@
 //! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
 
 use super::{Call, Context, EtcdCheck, Failure, Question, Reason, leases::queue_name};
-use iosdb_core::{NodeId, Span, Time, client::ClientOptions, message::Refusal, service::Watchable};
+use iosdb_core::{NodeId, Nanos, Time, client::ClientOptions, message::Refusal, service::Watchable};
 use iosdb_gateway::REQUEST_TIMEOUT;
 use iosdb_sim::{
     Oracle,
@@ -21,12 +21,12 @@ use iosdb_sim::{
 /// The most samples that may find a gateway idle. Four of them span at least an election timeout.
 pub(super) const IDLE_SAMPLES_MAX: u8 = 5;
 /// The longest pause before a gateway opens a watch again.
-const WATCH_BACKOFF_MAX: Span = Span::secs(2);
+const WATCH_BACKOFF_MAX: Nanos = Nanos::secs(2);
 
 /// A member may hold calls for this long after it has lost its leader, in the hope that an election ends.
-const ELECTION_WAIT_MAX: Span = Span::secs(3);
+const ELECTION_WAIT_MAX: Nanos = Nanos::secs(3);
 /// After that, it may take this long to reject a call.
-const REJECTION_DELAY_MAX: Span = Span::secs(1);
+const REJECTION_DELAY_MAX: Nanos = Nanos::secs(1);
 
 /// What a member has told its gateway.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //! retention time.
 
 use super::{EtcdEvent, Question};
-use iosdb_core::{Revision, Span, Time, message::Body};
+use iosdb_core::{Revision, Nanos, Time, message::Body};
 use iosdb_sim::{
     Oracle, Violation,
     internals::{
@@ -46,7 +46,7 @@ impl RetentionCheck {
                     && let Some(age) = self.executed_at.get(&revision).map(|at| event.now.since(*at))
                 {
                     event.tally().marks.insert(Mark::CompactedByAge);
-                    if age + Span(retention.time.0 / 1_000_000 * SKEW_MAX_PPM) < retention.time {
+                    if age + Nanos(retention.time.0 / 1_000_000 * SKEW_MAX_PPM) < retention.time {
                         return event.violation(Oracle::Etcd, format!("{id} compacts {revision} after only {age}"));
                     }
                 }
@@ -73,10 +73,10 @@ mod tests {
         oracle.observe(&fixture.event(Kind::Changed(&change))).unwrap();
         let (session, sequence) = (SessionId { index: Index(1), position: 0 }, Sequence(1));
         let payload = encode_list(&[Operation::Compact { revision }]).into();
-        let write = Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload };
+        let write = Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload };
         let (connection, request) = (ConnectionId(ConnectionId::FIRST_LOCAL), &ClientRequest::new(0, write));
         for (millis, expected) in [(900, Some(Oracle::Etcd)), (1000, None)] {
-            fixture.now = Time::ZERO + Span::millis(millis);
+            fixture.now = Time::ZERO + Nanos::millis(millis);
             let event = fixture.event(Kind::Requested { id: NodeId(0), connection, request });
             assert_eq!(violated(oracle.observe(&event)), expected);
         }

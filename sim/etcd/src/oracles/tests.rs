@@ -2,7 +2,7 @@
 
 use super::*;
 use iosdb_core::{
-    ConnectionId, Index, Span,
+    ConnectionId, Index, Nanos,
     message::{Refusal, RequestKey},
 };
 use iosdb_gateway::messages::{
@@ -72,7 +72,7 @@ impl Called {
     }
 
     fn waits(mut self, millis: u64) -> Option<Oracle> {
-        self.fixture.now = Time::ZERO + Span::millis(millis);
+        self.fixture.now = Time::ZERO + Nanos::millis(millis);
         (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.is_told(EtcdEvent::Awaited(self.context)))
     }
 }
@@ -111,8 +111,8 @@ fn a_shortened_stall_timeout_justifies_an_earlier_timeout() {
         [(900, 1000, None), (900, 400, Some(Oracle::Availability)), (300_000, 1000, Some(Oracle::Availability))]
     {
         let mut called = Called::new("", &Question::KeepAlive(vec![1]));
-        called.fixture.scenario.cluster.gateway_limits.stall_timeout = Span::millis(stall_millis);
-        called.fixture.now = Time::ZERO + Span::millis(age_millis);
+        called.fixture.scenario.cluster.gateway_limits.stall_timeout = Nanos::millis(stall_millis);
+        called.fixture.now = Time::ZERO + Nanos::millis(age_millis);
         assert_eq!(called.gets(Err(Failure::Unknown(Reason::TimedOut, String::new()))), expected);
     }
 }

@@ -3,7 +3,7 @@
 use super::gauge::{self, Cost};
 use iosdb_chaos::{Caller, Case, Effect, Exchange, Ports, Sender, Stage, State, User, add_users, pause};
 use iosdb_config::ClusterFile;
-use iosdb_core::{NodeId, Span, rights::UserLimits};
+use iosdb_core::{NodeId, Nanos, rights::UserLimits};
 use iosdb_harness::{Addresses, configuration, unique_loopback_address};
 use iosdb_net::clock::Clock;
 use iosdb_server::{ClientLimits, Persistence, Server, ServerConfig};
@@ -13,9 +13,9 @@ use iosdb_store::{Operation, archive::BackupRequest};
 pub const BUDGET: u64 = 256 << 20;
 const QUOTA: u64 = 40 << 20;
 const KEPT_BYTES_MIN: u64 = 32 << 10;
-const TIMEOUT: Span = Span::secs(120);
+const TIMEOUT: Nanos = Nanos::secs(120);
 /// A client hangs up on a member that works this long for it, in however short steps.
-const PATIENCE: Span = Span::secs(5);
+const PATIENCE: Nanos = Nanos::secs(5);
 /// For each unit of size, the client reads this much of the replies. Then it hangs up.
 const READ_BYTES: usize = 256;
 
@@ -114,7 +114,7 @@ impl Member {
             } else if needs_answers && waited > PATIENCE {
                 return;
             }
-            pause(Span(waited.0 / 16).min(Span::millis(2)));
+            pause(Nanos(waited.0 / 16).min(Nanos::millis(2)));
         }
     }
 }

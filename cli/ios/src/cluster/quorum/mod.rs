@@ -13,7 +13,7 @@ use crate::{
 };
 use clap::Args;
 use iosdb_admin::{members::ask_all, survival::Situation};
-use iosdb_core::{Fate, Layout, NodeId, NodeSet, Progress, Span};
+use iosdb_core::{Fate, Layout, NodeId, NodeSet, Progress, Nanos};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -28,11 +28,11 @@ pub struct Quorum {
     /// The round trip between two zones of the file, such as east/west=60ms. A time alone applies within each zone,
     /// and is 200us by default
     #[arg(long, value_name = "ZONE/ZONE=TIME", value_delimiter = ',', value_parser = plan::delay, requires = "plan")]
-    round_trip: Vec<(String, Span)>,
+    round_trip: Vec<(String, Nanos)>,
     /// How long a sync takes in a zone of the file, such as east=5ms. A time alone applies to all others, and is 1ms by
     /// default
     #[arg(long, value_name = "ZONE=TIME", value_delimiter = ',', value_parser = plan::delay, requires = "plan")]
-    sync: Vec<(String, Span)>,
+    sync: Vec<(String, Nanos)>,
     /// Print a scenario for `sim replay` that loses each zone in turn
     #[arg(long)]
     pub scenario: bool,
@@ -75,7 +75,7 @@ fn leaders(Situation { layout, leader, .. }: &Situation) -> Vec<(String, NodeId)
 }
 
 /// What a write takes in each place that works, the quickest first.
-fn write_times(situation: &Situation, leader: NodeId) -> Vec<(Span, String)> {
+fn write_times(situation: &Situation, leader: NodeId) -> Vec<(Nanos, String)> {
     let Situation { layout, delays, .. } = situation;
     let time = |members: NodeSet| members.iter().filter_map(|at| layout.write_time(delays, leader, at)).min();
     let times = places(layout).into_iter();
@@ -86,11 +86,11 @@ fn write_times(situation: &Situation, leader: NodeId) -> Vec<(Span, String)> {
 }
 
 /// The place outside `zone` that has a write first, and how long after the leader in `zone` has sent it.
-fn nearest_copy(situation: &Situation, zone: NodeSet) -> Option<(Span, String)> {
+fn nearest_copy(situation: &Situation, zone: NodeSet) -> Option<(Nanos, String)> {
     let Situation { layout, delays, lags, .. } = situation;
     let (_, leader) = leaders(situation).into_iter().find(|(_, leader)| zone.contains(*leader))?;
     let lag = |id: NodeId| {
-        let way = Span(delays.round_trip(leader, id)?.0 / 2) + *delays.syncs.get(&id)?;
+        let way = Nanos(delays.round_trip(leader, id)?.0 / 2) + *delays.syncs.get(&id)?;
         Some(way.max(lags.get(&id).copied().unwrap_or_default()))
     };
     let lag_of =
@@ -99,7 +99,7 @@ fn nearest_copy(situation: &Situation, zone: NodeSet) -> Option<(Span, String)> 
 }
 
 /// Milliseconds, with no more digits than an estimate deserves.
-fn milliseconds(time: Span) -> String {
+fn milliseconds(time: Nanos) -> String {
     let time = time.0 as f64 / 1e6;
     format!("{time:.*} ms", usize::from(time < 9.95))
 }

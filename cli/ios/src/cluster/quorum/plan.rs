@@ -3,22 +3,22 @@
 use super::Quorum;
 use crate::{
     exit::{CommandError, Exit},
-    options::span_or_zero,
+    options::duration_or_zero,
 };
 use iosdb_admin::survival::Situation;
 use iosdb_config::ClusterFile;
-use iosdb_core::{Configuration, ConfigurationDraft, Delays, Layout, NodeId, Options, QuorumSpec, Span};
+use iosdb_core::{Configuration, ConfigurationDraft, Delays, Layout, NodeId, Options, QuorumSpec, Nanos};
 use std::path::Path;
 
-const LOCAL_ROUND_TRIP: Span = Span::micros(200);
-const SYNC: Span = Span::millis(1);
+const LOCAL_ROUND_TRIP: Nanos = Nanos::micros(200);
+const SYNC: Nanos = Nanos::millis(1);
 /// No cluster works with more, and no sum of such delays overflows.
-const DELAY_MAX: Span = Span::secs(60);
+const DELAY_MAX: Nanos = Nanos::secs(60);
 
 /// Parses `WHERE=TIME`, or `TIME` with an empty `WHERE`.
-pub(super) fn delay(text: &str) -> Result<(String, Span), String> {
+pub(super) fn delay(text: &str) -> Result<(String, Nanos), String> {
     let (place, time) = text.split_once('=').unwrap_or(("", text));
-    let time = Some(span_or_zero(time)?).filter(|time| *time <= DELAY_MAX);
+    let time = Some(duration_or_zero(time)?).filter(|time| *time <= DELAY_MAX);
     Ok((place.to_owned(), time.ok_or(format!("a delay is at most {DELAY_MAX}"))?))
 }
 
@@ -58,7 +58,7 @@ fn delays(layout: &Layout, Quorum { round_trip, sync, .. }: &Quorum) -> Result<D
         let zones = if zones.is_empty() { "none".to_owned() } else { zones.join(", ") };
         return Err(format!("{option}: \"{name}\" does not name {expected}; the zones are: {zones}"));
     }
-    let given = |list: &[(String, Span)], name: &str| list.iter().rfind(|it| it.0 == name).map(|it| it.1);
+    let given = |list: &[(String, Nanos)], name: &str| list.iter().rfind(|it| it.0 == name).map(|it| it.1);
     let zone_of = |id| layout.zones.iter().find(|(_, members)| members.contains(id)).map_or("", |(zone, _)| zone);
     let mut delays = Delays::default();
     for one in layout.members().iter() {

@@ -2,14 +2,14 @@
 
 use super::places;
 use iosdb_admin::survival::Situation;
-use iosdb_core::{NodeId, NodeSet, QuorumSpec, Span};
+use iosdb_core::{NodeId, NodeSet, QuorumSpec, Nanos};
 
 /// In election timeouts: how long each loss lasts, and the time before it.
 const PERIOD_TIMEOUTS: u64 = 20;
 /// Enough for a preferred member to get the lead back.
-const HANDOVER: Span = Span::secs(30);
+const HANDOVER: Nanos = Nanos::secs(30);
 /// The pause between two writes of a client.
-const THINK: Span = Span::millis(50);
+const THINK: Nanos = Nanos::millis(50);
 /// A scenario gives these words, and those like `n0` and `c0`, another meaning.
 const RESERVED: [&str; 11] =
     ["all", "any", "auto", "follower", "it", "leader", "new", "none", "oneway", "rest", "same"];
@@ -20,10 +20,10 @@ fn zone_word(name: &str) -> String {
 }
 
 /// Rounded to what a measurement can tell.
-fn median(times: impl Iterator<Item = Span>) -> Option<Span> {
-    let mut times: Vec<Span> = times.collect();
+fn median(times: impl Iterator<Item = Nanos>) -> Option<Nanos> {
+    let mut times: Vec<Nanos> = times.collect();
     times.sort_unstable();
-    times.get(times.len().saturating_sub(1) / 2).map(|time| Span::micros(time.0.div_ceil(10_000) * 10))
+    times.get(times.len().saturating_sub(1) / 2).map(|time| Nanos::micros(time.0.div_ceil(10_000) * 10))
 }
 
 fn directive(name: &str, words: &[String]) -> String {
@@ -59,7 +59,7 @@ fn machines(situation: &Situation, zones: &[(String, NodeSet)]) -> Result<String
         let pairs = one.iter().flat_map(move |a| other.iter().filter(move |b| *b != a).map(move |b| (a, b)));
         pairs.filter_map(|(a, b)| delays.round_trip(a, b))
     };
-    let (mut members, mut trips, mut syncs, mut quickest) = (Vec::new(), Vec::new(), Vec::new(), Span::FOREVER);
+    let (mut members, mut trips, mut syncs, mut quickest) = (Vec::new(), Vec::new(), Vec::new(), Nanos::FOREVER);
     for (client, (zone, ids)) in zones.iter().enumerate() {
         let names: String = renumbered(situation, *ids).iter().map(|id| format!("{id},")).collect();
         members.push(format!("{zone}={names}c{client}"));
@@ -75,7 +75,7 @@ fn machines(situation: &Situation, zones: &[(String, NodeSet)]) -> Result<String
         }
     }
     let local = median(zones.iter().flat_map(|(_, ids)| round_trips(*ids, *ids))).unwrap_or_default();
-    let delay = Span(local.0 / 2).max(Span::micros(10));
+    let delay = Nanos(local.0 / 2).max(Nanos::micros(10));
     let common = format!("network delay={delay}\nclient-network delay={delay}\ndisk latency={quickest}\n");
     Ok(directive("zones", &members) + &directive("round-trips", &trips) + &directive("syncs", &syncs) + &common)
 }
@@ -91,13 +91,13 @@ pub(super) fn text(situation: &Situation) -> Result<String, String> {
     let (timeout, candidates) = (situation.election_timeout, situation.layout.leaders());
     let leader = situation.leader.filter(|leader| candidates.contains(*leader)).or(candidates.iter().next());
     let leader = leader.expect("a layout has a voter");
-    let (mut at, length) = (Span::ZERO, timeout.times(PERIOD_TIMEOUTS));
+    let (mut at, length) = (Nanos::ZERO, timeout.times(PERIOD_TIMEOUTS));
     // The leader's zone comes last, because the lead takes long to return to it.
     let mut losses = Vec::from_iter(&zones);
     losses.sort_by_key(|(_, members)| members.contains(leader));
     for (zone, _) in losses {
         let rank = situation.layout.members().rank(leader);
-        text += &format!("at {} transfer leader n{rank}\n", at + Span(length.0 / 4));
+        text += &format!("at {} transfer leader n{rank}\n", at + Nanos(length.0 / 4));
         text += &format!("at {} crash {zone} power for={length}\n", at + length);
         at = at + length.times(2);
     }

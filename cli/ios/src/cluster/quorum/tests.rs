@@ -45,7 +45,7 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
         "#]],
     );
     assert_eq!(to_json(&situation)["writes"][0]["takes_ns"], json!({ "west": 2_200_000, "east": 62_200_000 }));
-    situation.lags = (4..7).map(|id| (NodeId(id), Span::secs(id.into()))).collect();
+    situation.lags = (4..7).map(|id| (NodeId(id), Nanos::secs(id.into()))).collect();
     situation.down.insert(NodeId(3), "it does not answer");
     check(
         &situation,

@@ -6,7 +6,7 @@ use crate::{
     kv_commands::arguments::Etcd,
 };
 use iosdb_client::driver::connect;
-use iosdb_core::{LeaseId, Span, Time};
+use iosdb_core::{LeaseId, Nanos, Time};
 use iosdb_gateway::{
     client::{CallError, Client, ClientCall},
     messages::{
@@ -36,14 +36,14 @@ const PAGE_KEYS_MAX: i64 = 1000;
 /// Maximum number of concurrent calls.
 const CONCURRENT_CALLS_MAX: usize = 64;
 /// A server may take this long to prepare a snapshot.
-const SNAPSHOT_TIMEOUT: Span = Span::secs(300);
+const SNAPSHOT_TIMEOUT: Nanos = Nanos::secs(300);
 
 pub struct EtcdClient {
     stream: Stream,
     client: Client,
     clock: Clock,
     /// The read timeout while a call is pending.
-    timeout: Span,
+    timeout: Nanos,
     token: Option<String>,
     watch: Option<ClientCall>,
     /// The size of the next page, in keys. It is halved when a reply is too large, and grows back afterwards.
@@ -72,7 +72,7 @@ pub fn tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
 
 impl EtcdClient {
     /// Connects to a URL without a path.
-    pub fn connect(url: &str, tls: &Tls, timeout: Span) -> Result<Self, CallError> {
+    pub fn connect(url: &str, tls: &Tls, timeout: Nanos) -> Result<Self, CallError> {
         let address = url.split_once("://").map_or(url, |(_, address)| address);
         let socket = connect(address, timeout).map_err(CallError::unavailable)?;
         socket.set_nodelay(true).map_err(CallError::unavailable)?;
@@ -96,7 +96,7 @@ impl EtcdClient {
     }
 
     /// Sets how long later calls wait for the server.
-    pub fn set_timeout(&mut self, timeout: Span) {
+    pub fn set_timeout(&mut self, timeout: Nanos) {
         self.timeout = timeout;
     }
 
@@ -138,7 +138,7 @@ impl EtcdClient {
     }
 
     /// The TTLs with which the given leases were granted. Expired leases are left out.
-    pub fn ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Span)>, CallError> {
+    pub fn ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Nanos)>, CallError> {
         let mut ttls = Vec::new();
         for chunk in leases.chunks(CONCURRENT_CALLS_MAX) {
             let mut calls = Vec::new();
@@ -149,7 +149,7 @@ impl EtcdClient {
             for (lease, call) in chunk.iter().zip(calls) {
                 let response: LeaseTimeToLiveResponse = self.await_reply(call)?;
                 if response.ttl >= 0 {
-                    ttls.push((*lease, Span::secs(response.granted_ttl.max(1) as u64)));
+                    ttls.push((*lease, Nanos::secs(response.granted_ttl.max(1) as u64)));
                 }
             }
         }

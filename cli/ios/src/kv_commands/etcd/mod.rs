@@ -30,7 +30,7 @@ use crate::{
 use bytes::Bytes;
 use client::FIRST_KEY;
 use iosdb_client::{Executed, Part, Refusal, Store, StoreError, WhyNotDone};
-use iosdb_core::{LeaseId, Revision, Span, Time};
+use iosdb_core::{LeaseId, Revision, Nanos, Time};
 use iosdb_gateway::{
     Code,
     client::CallError,
@@ -65,9 +65,9 @@ const OPERATION_OVERHEAD_BYTES: usize = 32;
 /// The maximum number of leases in one refresh request.
 const REFRESH_BATCH_LEASES: usize = 10_000;
 /// The longest interval between two reads of etcd's list of leases.
-const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
+const LEASE_SYNC_INTERVAL: Nanos = Nanos::secs(1);
 /// How long etcd must receive no writes before the import finishes.
-const QUIET_PERIOD: Span = Span::secs(1);
+const QUIET_PERIOD: Nanos = Nanos::secs(1);
 /// The maximum number of comparisons of the two stores before the import gives up. Each copy is one comparison. The
 /// limit applies separately to the initial copy and to the cutover, which begins when the user presses Ctrl-C.
 const COMPARISONS_MAX: usize = 5;
@@ -132,7 +132,7 @@ struct Import<'c> {
     store: &'c Store,
     source: EtcdClient,
     /// The etcd leases that also exist in Ios, with their TTLs.
-    leases: BTreeMap<LeaseId, Span>,
+    leases: BTreeMap<LeaseId, Nanos>,
     /// When [`Self::sync_leases`] is next due.
     refresh_at: Time,
     /// The revision of Ios at its last comparison with etcd.
@@ -432,7 +432,7 @@ impl Import<'_> {
     /// Brings the next refresh forward if a lease could otherwise expire first.
     fn schedule_refresh(&mut self) {
         if let Some(shortest) = self.leases.values().min() {
-            self.refresh_at = self.refresh_at.min(self.source.now() + Span(shortest.0 / 3));
+            self.refresh_at = self.refresh_at.min(self.source.now() + Nanos(shortest.0 / 3));
         }
     }
 

@@ -10,11 +10,11 @@ mod top;
 use crate::{
     connection::moment::Moment,
     exit::{CommandError, Exit},
-    options::{Format, Global, span},
+    options::{Format, Global, duration},
     process::output::{self, columns},
 };
 use clap::Subcommand;
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_store::files::export::insert_bytes;
 use serde_json::Value;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt};
@@ -51,7 +51,7 @@ pub enum UsageCommand {
         once: bool,
         /// Redraw after this time
         #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span, conflicts_with = "once")]
-        every: Span,
+        every: Nanos,
         /// Show at most this many clients and this many prefixes [default: 20, or all in JSON]
         #[arg(long, value_name = "N")]
         limit: Option<usize>,

@@ -14,7 +14,7 @@ use iosdb_client::{
     driver::{DirectConnection, Race, find_cluster},
 };
 use iosdb_core::{
-    ClusterId, Span,
+    ClusterId, Nanos,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal, Topic},
 };
 use iosdb_gateway::messages::iospb::MissingMember;
@@ -27,7 +27,7 @@ pub struct Surveyor {
     endpoints: Vec<String>,
     /// The connection stays open between surveys, so that `ios top` does not log in again for each redraw.
     connection: Option<(String, DirectConnection)>,
-    timeout: Span,
+    timeout: Nanos,
 }
 
 impl Surveyor {

@@ -9,11 +9,11 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
     process::{
-        output::{data, format_span, line, redraw, terminal_size},
+        output::{data, format_duration, line, redraw, terminal_size},
         signals,
     },
 };
-use iosdb_core::{Span, message::Topic};
+use iosdb_core::{Nanos, message::Topic};
 use iosdb_gateway::messages::iospb::{TopClient, TopPrefix, TopResponse, Traffic};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ const RESERVED_LINES: usize = 8;
 
 /// Keeps redrawing the tables if `interval` is set, stdout is a terminal and the format is not JSON. Otherwise prints
 /// once.
-pub fn run(global: &Global, interval: Option<Span>, rows_max: usize) -> Result<Exit, CommandError> {
+pub fn run(global: &Global, interval: Option<Nanos>, rows_max: usize) -> Result<Exit, CommandError> {
     let mut surveyor = Surveyor::new(global)?;
     let top: TopResponse = surveyor.ask(Topic::Top)?;
     match interval.filter(|_| terminal_size().is_some()) {
@@ -38,7 +38,7 @@ pub fn run(global: &Global, interval: Option<Span>, rows_max: usize) -> Result<E
 fn keep_redrawing(
     mut surveyor: Surveyor,
     first: TopResponse,
-    interval: Span,
+    interval: Nanos,
     rows_max: usize,
 ) -> Result<Exit, CommandError> {
     signals::exit_on_stop()?;
@@ -77,7 +77,7 @@ fn cells(traffic: Option<Traffic>) -> Vec<String> {
     let it = traffic.unwrap_or_default();
     let rate = |rate| format!("{:.*}", usize::from((1..600).contains(&rate)), per_second(rate));
     let sizes = [it.received_bytes, it.sent_bytes].map(|bytes| format_size(bytes.div_ceil(60)));
-    let latencies = [it.mean_latency_us, it.max_latency_us].map(|us| format_span(Span(us.saturating_mul(1000))));
+    let latencies = [it.mean_latency_us, it.max_latency_us].map(|us| format_duration(Nanos(us.saturating_mul(1000))));
     [&[it.requests, it.writes, it.errors].map(rate)[..], &sizes, &latencies].concat()
 }
 

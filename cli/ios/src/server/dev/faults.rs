@@ -6,7 +6,7 @@ use crate::{
 };
 use clap::Args;
 use iosdb_config::shell_commands::{program, quoted};
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_gateway::faults::{Kind, LOG_TARGET, Plan};
 use iosdb_harness::LocalCluster;
 use std::{
@@ -22,7 +22,7 @@ const OF_MEMBERS: [(&str, &str); 3] = [
     ("partition", "partition leader | rest for=2s"),
 ];
 /// Between this time and its double passes before each fault of a member.
-const INTERVAL: Span = Span::secs(5);
+const INTERVAL: Nanos = Nanos::secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct FaultOptions {
@@ -130,7 +130,7 @@ impl Faults {
     }
 
     fn schedule(&mut self, now: Time) {
-        self.next_at = now + INTERVAL + Span(self.draw(INTERVAL.0));
+        self.next_at = now + INTERVAL + Nanos(self.draw(INTERVAL.0));
     }
 
     /// SplitMix64, so that a seed keeps its meaning in later versions.

@@ -4,7 +4,7 @@ use super::words::{MemberFault, Target, Verb};
 use crate::{exit::CommandError, process::output::notice, server::fault_variable};
 use iosdb_client::driver::ask;
 use iosdb_core::{
-    Span, Time,
+    Nanos, Time,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_gateway::faults::LOG_TARGET;
@@ -26,8 +26,8 @@ use std::{
 };
 
 /// How long a fault waits for a leader, or for a member that it has started.
-const WAIT_MAX: Span = Span::secs(20);
-const ANSWER_TIMEOUT: Span = Span::millis(500);
+const WAIT_MAX: Nanos = Nanos::secs(20);
+const ANSWER_TIMEOUT: Nanos = Nanos::millis(500);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How the members are run.
@@ -196,11 +196,11 @@ impl Members {
         Ok(length.map_or(done.clone(), |length| format!("{done} for {length}")))
     }
 
-    fn end_of(&mut self, length: Option<Span>) -> Time {
+    fn end_of(&mut self, length: Option<Nanos>) -> Time {
         length.map_or(Time::NEVER, |length| self.clock.now() + length)
     }
 
-    fn take_down(&mut self, verb: Verb, target: Target, length: Option<Span>) -> Result<String, String> {
+    fn take_down(&mut self, verb: Verb, target: Target, length: Option<Nanos>) -> Result<String, String> {
         let mut ids = self.resolve(target, &BTreeSet::new())?;
         let named = names(&ids);
         ids.retain(|id| self.outages.get(id).is_none_or(|outage| outage.is_pause && verb == Verb::Crash));
@@ -251,7 +251,7 @@ impl Members {
         Ok(format!("{} {}", names(&ids), if is_pause { "resumed" } else { "restarted" }))
     }
 
-    fn partition(&mut self, groups: &[Vec<Target>], length: Option<Span>) -> Result<String, String> {
+    fn partition(&mut self, groups: &[Vec<Target>], length: Option<Nanos>) -> Result<String, String> {
         let words = groups.iter().enumerate().flat_map(|(side, group)| group.iter().map(move |word| (side, *word)));
         let (mut words, mut sides) = (Vec::from_iter(words), vec![Vec::new(); groups.len()]);
         words.sort_by_key(|(_, word)| (*word == Target::Others, *word == Target::Follower));

@@ -8,7 +8,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::temp_dir,
 };
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 use iosdb_net::{
     child::{self, Purpose},
     clock::Clock,
@@ -25,7 +25,7 @@ use std::{
 
 pub const NAME: &str = "ios-dev";
 /// A member ends within this time after its parent.
-const STOP_TIMEOUT: Span = Span::secs(25);
+const STOP_TIMEOUT: Nanos = Nanos::secs(25);
 
 /// Dropping this keeps the directory.
 pub struct Scratch {
@@ -70,7 +70,7 @@ pub fn run_janitor() -> Result<Exit, CommandError> {
     while clock.now() < deadline {
         // A member that has just been started has no lock yet, and may create its directory again.
         #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
-        std::thread::sleep(Span::millis(200).into());
+        std::thread::sleep(Nanos::millis(200).into());
         if !root.exists() {
             return Ok(Exit::Ok);
         }

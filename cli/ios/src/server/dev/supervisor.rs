@@ -14,7 +14,7 @@ use crate::{
         signals,
     },
 };
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use signal_hook::consts::SIGHUP;
 use std::{
     ffi::OsString,
@@ -26,7 +26,7 @@ use std::{
 };
 
 /// A command is not started if the cluster takes longer than this.
-const START_TIMEOUT: Span = Span::secs(60);
+const START_TIMEOUT: Nanos = Nanos::secs(60);
 
 enum Event {
     Signal(i32),

@@ -1,7 +1,7 @@
 //! Faults of members, in the words of scenarios.
 
-use crate::options::span;
-use iosdb_core::Span;
+use crate::options::duration;
+use iosdb_core::Nanos;
 
 pub const EXAMPLES: &str =
     "crash leader for=2s, stop n1, restart n1, pause follower, resume follower, partition leader | rest, heal";
@@ -28,8 +28,8 @@ pub enum Verb {
 /// With a span, the fault ends by itself after that time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberFault {
-    Process(Verb, Target, Option<Span>),
-    Partition(Vec<Vec<Target>>, Option<Span>),
+    Process(Verb, Target, Option<Nanos>),
+    Partition(Vec<Vec<Target>>, Option<Nanos>),
     Heal,
 }
 
@@ -38,7 +38,7 @@ impl MemberFault {
         let line = line.replace('|', " | ");
         let mut words = Vec::from_iter(line.split_whitespace());
         let length = words.pop_if(|word| word.starts_with("for="));
-        let length = length.map(|word| span(&word[4..]).map_err(|why| format!("{word}: {why}"))).transpose()?;
+        let length = length.map(|word| duration(&word[4..]).map_err(|why| format!("{word}: {why}"))).transpose()?;
         let (name, members) = words.split_first().unwrap_or((&"", &[]));
         let verb = match *name {
             "restart" | "resume" | "heal" if length.is_some() => return Err(format!("`{name}` takes no `for=`")),

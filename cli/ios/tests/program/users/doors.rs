@@ -4,7 +4,7 @@ use super::{as_root, basic, protected, token};
 use crate::fixture::{connect, eventually, http::ask, pages};
 use bytes::Bytes;
 use iosdb_core::{
-    Credentials, Index, Revision, Sequence, Span,
+    Credentials, Index, Revision, Sequence, Nanos,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Topic},
     rights::Denial,
@@ -201,7 +201,7 @@ fn refusal(response: ClientResponse) -> Option<Refusal> {
 }
 
 fn write(session: iosdb_core::SessionId, payload: Bytes) -> Body {
-    Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::secs(9), payload }
+    Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::secs(9), payload }
 }
 
 fn watch() -> Body {

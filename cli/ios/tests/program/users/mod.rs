@@ -110,7 +110,7 @@ fn a_user_with_one_prefix_lists_a_lease_that_exceeds_one_reply() {
     let options = ClientOptions { credentials, ..ClientOptions::default() };
     let ada = Store::with_options(cluster.client_addresses(), Duration::from_secs(15), options).unwrap();
     let lease = iosdb_core::LeaseId(7);
-    ada.execute(iosdb_store::Operation::Grant { lease, ttl: iosdb_core::Span::secs(600) }).unwrap();
+    ada.execute(iosdb_store::Operation::Grant { lease, ttl: iosdb_core::Nanos::secs(600) }).unwrap();
     let keys: Vec<_> = (0..5).map(|number| format!("ada/{number}{}", "k".repeat(600_000)).into_bytes()).collect();
     keys.iter().for_each(|key| _ = ada.execute(iosdb_store::Operation::put_with_lease(key, b"", lease)).unwrap());
     ada.put("ada/4", "has no lease").unwrap();

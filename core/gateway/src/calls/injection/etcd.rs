@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::HeaderValue;
-use iosdb_core::{LeaseId, Revision, Span};
+use iosdb_core::{LeaseId, Revision, Nanos};
 use prost::{DecodeError, Message};
 use std::{
     cell::Cell,
@@ -24,7 +24,7 @@ use std::{
 
 const EXPIRED_TOKENS_MAX: usize = 4096;
 /// A late write waits at most this long for further calls about its key.
-const WRITE_DELAY_MAX: Span = Span::millis(1500);
+const WRITE_DELAY_MAX: Nanos = Nanos::millis(1500);
 
 /// The faults of one call.
 pub(crate) struct Injection {

@@ -14,7 +14,7 @@ use crate::faults::{Decider, Fault, Kind, LOG_TARGET};
 use bytes::Bytes;
 use http::HeaderValue;
 use iosdb_core::{
-    ConnectionId, LeaseId, Revision, Span, Time,
+    ConnectionId, LeaseId, Revision, Nanos, Time,
     client::ExecutionMode,
     message::{ClientResponse, ReadMode, RequestKey},
 };
@@ -27,12 +27,12 @@ use std::{
 };
 
 /// How long events are held back at most.
-const EVENT_DELAY: Span = Span::secs(1);
-const POLL_INTERVAL: Span = Span::millis(5);
+const EVENT_DELAY: Nanos = Nanos::secs(1);
+const POLL_INTERVAL: Nanos = Nanos::millis(5);
 /// The stream of a longer lease would stall for too long.
-const LEASE_TTL_MAX: Span = Span::secs(60);
+const LEASE_TTL_MAX: Nanos = Nanos::secs(60);
 /// Log time advances in ticks, so a lease may end this much later than its time to live says.
-const LEASE_MARGIN: Span = Span::secs(1);
+const LEASE_MARGIN: Nanos = Nanos::secs(1);
 const LOGGED_KEY_BYTES_MAX: usize = 100;
 
 /// A handle to the state of the faults, which all calls share.
@@ -113,7 +113,7 @@ impl Injector {
             let (state, end) = (&mut *self.0.borrow_mut(), call.now() + left + LEASE_MARGIN);
             state.starved = (lease, end);
             state.decider.pause(Kind::ExpiredLease, end + left);
-            let (id, seconds) = (lease.0, (left + LEASE_MARGIN).0.div_ceil(Span::secs(1).0));
+            let (id, seconds) = (lease.0, (left + LEASE_MARGIN).0.div_ceil(Nanos::secs(1).0));
             subject.log(Kind::ExpiredLease, format_args!("refreshes of lease {id:x} stall here for {seconds}s"));
         }
         let (starved, end) = self.0.borrow().starved;
@@ -123,7 +123,7 @@ impl Injector {
     }
 
     /// A key of the lease, and the time until the lease ends.
-    async fn describe_lease(&self, call: &Call, lease: LeaseId) -> Option<(Subject, Span)> {
+    async fn describe_lease(&self, call: &Call, lease: LeaseId) -> Option<(Subject, Nanos)> {
         let request = encode_list(&[Operation::ShowLease { lease, keys: true }]).into();
         let (_, reply) = call.execute(ExecutionMode::Read(ReadMode::Stale), request).await.ok()?;
         let Ok(Reply::Outcomes(mut results)) = Reply::decode(&reply) else { return None };
@@ -133,7 +133,7 @@ impl Injector {
     }
 }
 
-async fn wait_while(call: &Call, limit: Span, condition: impl Fn() -> bool) {
+async fn wait_while(call: &Call, limit: Nanos, condition: impl Fn() -> bool) {
     let end = call.now() + limit;
     while call.now() < end && condition() {
         call.sleep(POLL_INTERVAL).await;

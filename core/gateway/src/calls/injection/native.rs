@@ -10,15 +10,15 @@ use crate::{
     grpc::CallOptions,
 };
 use iosdb_core::{
-    Caller, ConnectionId, Revision, Span, Time,
+    Caller, ConnectionId, Revision, Nanos, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
 };
 use iosdb_store::{List, Operation};
 
 /// A write stalls beyond its timeout only if that is at most this long.
-const TIMEOUT_MAX: Span = Span::secs(3);
+const TIMEOUT_MAX: Nanos = Nanos::secs(3);
 /// How long it stalls otherwise, and how long beyond.
-const WRITE_DELAY: Span = Span::millis(200);
+const WRITE_DELAY: Nanos = Nanos::millis(200);
 
 /// What passes on a connection of the native protocol.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Calls {
             return Some(Traffic::Response(ClientResponse::Refused { request: id.1, refusal }));
         }
         let short_timeout = timeout.filter(|timeout| *timeout <= TIMEOUT_MAX);
-        let delay = short_timeout.unwrap_or(Span::ZERO) + WRITE_DELAY;
+        let delay = short_timeout.unwrap_or(Nanos::ZERO) + WRITE_DELAY;
         self.stall(injector, id, caller, async move |stall| {
             let seen = if short_timeout.is_some() { "times out" } else { "waits" };
             if fault.kind == Kind::LateWrite {

@@ -4,7 +4,7 @@ use crate::{Gateway, Limits, MemberStatus, PasswordJob, PasswordResult, client a
 use bytes::Bytes;
 use iosdb_core::{
     Addresses, Caller, Configuration, ConnectionId, Credentials, Envelope, Input, NodeId, NodeStep, Options, Output,
-    RamCluster, Span, StepObserver, Time,
+    RamCluster, Nanos, StepObserver, Time,
     client::{self, ClientInput, ClientOptions, ClientOutput, EndpointId},
     message::{ClientResponse, Role, Storage},
     service::{Costs, Rights, Watchable},
@@ -17,15 +17,15 @@ use std::{
 
 /// The only endpoint that a native client can reach.
 const ENDPOINT: EndpointId = EndpointId(0);
-const WAIT_MAX: Span = Span::secs(1000);
+const WAIT_MAX: Nanos = Nanos::secs(1000);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Delays {
     /// One way between a client and its member.
-    pub client: Span,
+    pub client: Nanos,
     /// One way between two members.
-    pub member: Span,
-    pub sync: Span,
+    pub member: Nanos,
+    pub sync: Nanos,
 }
 
 enum Event {
@@ -136,7 +136,7 @@ impl Cluster {
         for output in outputs {
             match output {
                 ClientOutput::Connect { endpoint: endpoint @ ENDPOINT } => {
-                    self.schedule(Span::ZERO, Event::Native(connection, ClientInput::Connected { endpoint }));
+                    self.schedule(Nanos::ZERO, Event::Native(connection, ClientInput::Connected { endpoint }));
                 }
                 ClientOutput::Send { request, .. } => {
                     let input =
@@ -163,7 +163,7 @@ impl Cluster {
         }
     }
 
-    pub fn run_for(&mut self, span: Span) {
+    pub fn run_for(&mut self, span: Nanos) {
         let end = self.ram.now + span;
         while self.ram.now < end {
             self.advance(end);
@@ -174,7 +174,7 @@ impl Cluster {
         &mut self.gateways[usize::from(id.0)]
     }
 
-    fn schedule(&mut self, after: Span, event: Event) {
+    fn schedule(&mut self, after: Nanos, event: Event) {
         self.events.entry(self.ram.now + after).or_default().push(event);
     }
 

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{ConnectionId, NodeId, Span, Time, message::ReadMode};
+use iosdb_core::{ConnectionId, NodeId, Nanos, Time, message::ReadMode};
 use iosdb_store::auth::ROOT;
 use prost::Message;
 use std::task::Poll;
@@ -64,7 +64,7 @@ impl Protocol for Etcd {
                 let request = pb::LeaseTimeToLiveRequest { id, keys: true };
                 let pb::LeaseTimeToLiveResponse { ttl, .. } =
                     self.call(cluster, "/etcdserverpb.Lease/LeaseTimeToLive", request);
-                check_time_left(Span::secs(ttl.unsigned_abs()), cluster.now().since(self.granted_at))
+                check_time_left(Nanos::secs(ttl.unsigned_abs()), cluster.now().since(self.granted_at))
             }
             Kind::Grant => _ = self.grant(cluster),
             Kind::Refresh => self.call(cluster, "/etcdserverpb.Lease/LeaseKeepAlive", pb::LeaseKeepAliveRequest { id }),
@@ -96,7 +96,7 @@ impl Etcd {
     }
 
     fn grant(&self, cluster: &mut Cluster) -> i64 {
-        let request = pb::LeaseGrantRequest { ttl: (TTL.0 / Span::secs(1).0).cast_signed(), id: 0 };
+        let request = pb::LeaseGrantRequest { ttl: (TTL.0 / Nanos::secs(1).0).cast_signed(), id: 0 };
         self.call::<pb::LeaseGrantResponse>(cluster, "/etcdserverpb.Lease/LeaseGrant", request).id
     }
 

@@ -10,16 +10,16 @@ mod native;
 use crate::messages::etcdserverpb as pb;
 use cluster::{Cluster, Delays};
 use etcd::Etcd;
-use iosdb_core::{Configuration, ConfigurationDraft, Lease, NodeId, Options, Span, Time, message::ReadMode};
+use iosdb_core::{Configuration, ConfigurationDraft, Lease, NodeId, Options, Nanos, Time, message::ReadMode};
 use native::Native;
 
 /// Added to the pause before each repetition, so that the operation meets the timers at different moments.
-const PHASES: [Span; 3] = [Span::micros(7100), Span::micros(123_400), Span::micros(238_900)];
+const PHASES: [Nanos; 3] = [Nanos::micros(7100), Nanos::micros(123_400), Nanos::micros(238_900)];
 /// A sync may wait for one that is in progress, and its batch for a client that was just answered.
 const EXTRA_SYNCS_MAX: u64 = 2;
 /// Long enough for an operation to have ended at all members.
-const PAUSE: Span = Span::millis(300);
-const TTL: Span = Span::secs(7 * 24 * 3600);
+const PAUSE: Nanos = Nanos::millis(300);
+const TTL: Nanos = Nanos::secs(7 * 24 * 3600);
 const PASSWORD: &str = "secret";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,14 +94,14 @@ struct Setup {
 }
 
 /// The digits of a latency show its three parts.
-const DELAYS: Delays = Delays { client: Span::micros(100), member: Span::millis(10), sync: Span::micros(1) };
+const DELAYS: Delays = Delays { client: Nanos::micros(100), member: Nanos::millis(10), sync: Nanos::micros(1) };
 const SETUP: Setup = Setup { members: 3, has_users: false, heartbeat_factor: 100, delays: DELAYS };
 
 impl Setup {
     fn start(&self, kind: Kind) -> Cluster {
         let mut options = Options { participant_read: kind == Kind::Read(ReadMode::Participant), ..Options::default() };
         // This driver would count the reads of the scrubber as syncs.
-        options.scrub_pause = Span::ZERO;
+        options.scrub_pause = Nanos::ZERO;
         options.heartbeat = options.heartbeat.times(self.heartbeat_factor);
         options.election_timeout = options.election_timeout.times(self.heartbeat_factor);
         let lease = Lease { duration: options.election_timeout, clock_error_ppm: 1000 };
@@ -127,7 +127,7 @@ impl Setup {
             cluster.run_for(PAUSE);
             let (mut client, mut latencies) = (P::connect(cluster, member, self.has_users), Vec::new());
             for phase in PHASES {
-                let pause = if kind == Kind::PutAfterIdling { Span::secs(61) } else { PAUSE };
+                let pause = if kind == Kind::PutAfterIdling { Nanos::secs(61) } else { PAUSE };
                 cluster.run_for(pause + phase);
                 let start = client.perform(cluster, kind);
                 latencies.push(cluster.now().since(start));
@@ -147,14 +147,14 @@ impl Setup {
 }
 
 /// Checks the remaining time of a lease that was granted `age` ago. etcd's protocol has whole seconds.
-fn check_time_left(left: Span, age: Span) {
-    let is_right = (left + age).0.abs_diff(TTL.0) < (Span::secs(1) + PAUSE).0;
+fn check_time_left(left: Nanos, age: Nanos) {
+    let is_right = (left + age).0.abs_diff(TTL.0) < (Nanos::secs(1) + PAUSE).0;
     assert!(is_right, "a lease of {TTL} has {left} left after {age}");
 }
 
 #[test]
 fn each_operation_costs_what_the_table_says() {
-    let near = Delays { client: Span::micros(2300), member: Span::micros(170), sync: Span::micros(410) };
+    let near = Delays { client: Nanos::micros(2300), member: Nanos::micros(170), sync: Nanos::micros(410) };
     for setup in [
         SETUP,
         Setup { heartbeat_factor: 1, ..SETUP },
@@ -191,10 +191,10 @@ fn idle_cluster_with_clients_and_leases_rarely_writes_and_knows_the_time() {
     let leader = cluster.leader();
     let mut native = Native::connect(cluster, leader, false);
     let mut etcd = Etcd::connect(cluster, NodeId((leader.0 + 1) % 3), false);
-    cluster.run_for(Span::secs(600));
+    cluster.run_for(Nanos::secs(600));
     cluster.syncs = 0;
     for _ in 0..36 {
-        cluster.run_for(Span::secs(100));
+        cluster.run_for(Nanos::secs(100));
         native.perform(cluster, Kind::TimeToLive);
         etcd.perform(cluster, Kind::TimeToLive);
     }

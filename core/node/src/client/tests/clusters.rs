@@ -27,7 +27,7 @@ use Endpoint::{Down, Member, NotBootstrapped, Silent};
 fn chosen_cluster(endpoints: &[(&str, Endpoint)]) -> Result<u128, String> {
     let addresses: Vec<String> = endpoints.iter().map(|(address, _)| address.to_string()).collect();
     let mut harness = Harness::without_cluster(addresses, options());
-    harness.submit(1, Access::Read, Span::secs(30));
+    harness.submit(1, Access::Read, Nanos::secs(30));
     let mut seen_bytes = 0;
     loop {
         let new_output = harness.script[seen_bytes..].to_string();
@@ -195,7 +195,7 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
           o1 done at 9: v
     "#]]);
     // The client remembers that a0 belongs to another cluster, and reports this fact when its own cluster is down.
-    harness.down(1).read(2).advance_time(Span::secs(10));
+    harness.down(1).read(2).advance_time(Nanos::secs(10));
     assert!(harness.script.contains("in time; a0 belongs to cluster"), "{}", harness.script);
 }
 
@@ -206,14 +206,14 @@ fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address
     // n0 dies, n1 is down, and a cluster with one member is bootstrapped at n0's address.
     harness.down(0);
     harness.script.clear();
-    harness.submit(1, Access::Read, Span::millis(300));
+    harness.submit(1, Access::Read, Nanos::millis(300));
     harness.await_connect(1).down(1).await_connect(0).connect(0).answer_members(
         0,
         0,
         Some(FOREIGN_CLUSTER),
         owned(&[(0, "a0")]),
     );
-    harness.advance_time(Span::millis(300));
+    harness.advance_time(Nanos::millis(300));
     let why = "a0 belongs to cluster 00000000000000000000000000000009: a client stays with its first cluster until";
     assert!(harness.script.contains(why), "{}", harness.script);
     assert!(harness.script.contains("(OtherCluster {") && !harness.script.contains("e0 <- read"), "{}", harness.script);

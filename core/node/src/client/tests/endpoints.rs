@@ -34,8 +34,8 @@ fn redirect_moves_all_operations_to_the_leader() {
 /// the leader is found.
 fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
     let mut harness =
-        Harness::with_options(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
-    harness.submit(1, Access::Read, Span::secs(3600));
+        Harness::with_options(answers.len(), ClientOptions { try_timeout: Nanos::millis(100), ..options() });
+    harness.submit(1, Access::Read, Nanos::secs(3600));
     let (mut connects, mut refusals) = (1, 0);
     while harness.client.outstanding() > 0 && connects < 100 {
         let lines: Vec<String> = harness.script.lines().map(String::from).collect();
@@ -100,7 +100,7 @@ fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
 #[test]
 fn without_a_leader_attempts_back_off() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Read, Span::secs(3600)).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
     let attempts = |harness: &Harness| harness.script.matches("<- read").count();
     let mut measure_wait = || {
         let (before, refused_at) = (attempts(&harness), harness.now);
@@ -110,10 +110,10 @@ fn without_a_leader_attempts_back_off() {
         }
         harness.now.since(refused_at)
     };
-    let waits: Vec<Span> = (0..22).map(|_| measure_wait()).collect();
+    let waits: Vec<Nanos> = (0..22).map(|_| measure_wait()).collect();
     let ClientOptions { backoff_min, backoff_max, .. } = options();
     assert!(waits[..15].iter().all(|wait| *wait <= backoff_min.times(4)), "{waits:?}");
-    assert!(waits[21] >= Span(backoff_max.0 / 2), "{waits:?}");
+    assert!(waits[21] >= Nanos(backoff_max.0 / 2), "{waits:?}");
     // The first redirect is followed at once, no matter how long the cluster had no leader.
     let before = attempts(&harness);
     harness.refuse_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
@@ -233,7 +233,7 @@ fn an_announced_address_is_used_when_the_connection_breaks() {
 #[test]
 fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     let mut harness = Harness::new(2);
-    harness.submit(1, Access::Read, Span::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
     // The leader n1 is reachable at e1, not at its reported address.
     harness.refuse_read(0, 1, leader_is(1));
     assert_eq!(harness.client.links.current(), EndpointId(3));
@@ -266,7 +266,7 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
 #[test]
 fn the_client_asks_again_if_the_leaders_address_is_unknown() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Read, Span::secs(3600)).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
     assert_eq!(harness.members_request_count(0), 1, "asked once the connection exists");
     harness.refuse_read(0, 1, leader_is(1)).refuse_read(0, 1, leader_is(1));
     assert_eq!(harness.members_request_count(0), 2, "not asked again while the answer may be in transit");
@@ -285,7 +285,7 @@ fn the_client_asks_again_if_the_leaders_address_is_unknown() {
 #[test]
 fn unanswered_members_request_is_repeated_while_no_leader_is_known() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Read, Span::secs(3600)).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
     let nobody_leads = Refusal::NotLeader { leader: None };
     harness.refuse_read(0, 1, leader_is(1));
     let mut refusals = 0;
@@ -321,8 +321,8 @@ fn overloaded_leader_is_retried_before_other_endpoints() {
 #[test]
 fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
     let mut harness = Harness::new(3);
-    harness.submit(1, Access::Write, Span::millis(20)).submit(2, Access::Read, Span::millis(20));
-    harness.down(0).wake().down(1).advance_time(Span::millis(20));
+    harness.submit(1, Access::Write, Nanos::millis(20)).submit(2, Access::Read, Nanos::millis(20));
+    harness.down(0).wake().down(1).advance_time(Nanos::millis(20));
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -343,19 +343,19 @@ fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
 #[test]
 fn hanging_connection_attempts_time_out_and_back_off() {
     let mut harness = Harness::new(3);
-    harness.submit(1, Access::Read, Span::secs(3600));
+    harness.submit(1, Access::Read, Nanos::secs(3600));
     for _ in 0..200 {
         harness.wake();
     }
     let disconnects = harness.script.matches("  disconnect").count();
     assert_eq!((harness.script.matches("  connect").count(), disconnects), (101, 100));
-    assert!(harness.now > Time::ZERO + Span::secs(100) + Span::millis(250 * 90), "too fast: {}", harness.now);
+    assert!(harness.now > Time::ZERO + Nanos::secs(100) + Nanos::millis(250 * 90), "too fast: {}", harness.now);
 }
 
 #[test]
 fn attempt_timeout_grows_for_a_slow_node() {
-    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::millis(100), ..options() });
-    harness.submit(1, Access::Read, Span::secs(10)).up(0);
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::millis(100), ..options() });
+    harness.submit(1, Access::Read, Nanos::secs(10)).up(0);
     // The node's answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
     let mut timeouts = Vec::new();
     // The client's next deadline is for sending `Inquire`. That happens after half of the timeout, so the timeout is
@@ -366,8 +366,8 @@ fn attempt_timeout_grows_for_a_slow_node() {
         let attempt_timeout = timeout(&harness);
         assert_eq!(harness.script.matches(": p1\n").count(), timeouts.len() + 1);
         timeouts.push(attempt_timeout);
-        if attempt_timeout > Span::millis(700) {
-            harness.now = sent_at + Span::millis(700);
+        if attempt_timeout > Nanos::millis(700) {
+            harness.now = sent_at + Nanos::millis(700);
             harness.answer_read(0, 1);
         } else {
             // Wait for the timeout, then for the backoffs before connecting and before the next attempt.
@@ -379,21 +379,21 @@ fn attempt_timeout_grows_for_a_slow_node() {
             }
         }
     }
-    assert_eq!(timeouts, [100, 200, 400, 800].map(Span::millis));
+    assert_eq!(timeouts, [100, 200, 400, 800].map(Nanos::millis));
     // The timeout is now twice the latency of this answer.
     harness.read(2);
-    assert_eq!(timeout(&harness), Span::millis(1400));
+    assert_eq!(timeout(&harness), Nanos::millis(1400));
     harness.answer_read(0, 2).read(3);
-    assert_eq!(timeout(&harness), Span::millis(700));
+    assert_eq!(timeout(&harness), Nanos::millis(700));
 }
 
 #[test]
 fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() {
-    let mut harness = Harness::with_options(2, ClientOptions { try_timeout: Span::millis(100), ..options() });
+    let mut harness = Harness::with_options(2, ClientOptions { try_timeout: Nanos::millis(100), ..options() });
     harness.read(0).up(0).answer_read(0, 0);
     harness.script.clear();
     for operation in 1..=3 {
-        harness.submit(operation, Access::Read, Span::millis(40)).advance_time(Span::millis(40));
+        harness.submit(operation, Access::Read, Nanos::millis(40)).advance_time(Nanos::millis(40));
     }
     harness.check(expect![[r#"
         > submit o1 Read
@@ -419,7 +419,7 @@ fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() 
 fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_answered_there() {
     let (current, reported) = (EndpointId(0), EndpointId(1));
     for is_connected in [false, true] {
-        let mut links = Links::new(addresses(2), current, Span::secs(1), Time::ZERO);
+        let mut links = Links::new(addresses(2), current, Nanos::secs(1), Time::ZERO);
         links.confirm(reported, Tag(1), NodeId(0));
         if !is_connected {
             links.record_disconnect(reported);

@@ -8,9 +8,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 const NODES: usize = 3;
 const FOREIGN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(9), members: 1, quorum: 1 };
-const TTL: Span = Span::millis(150);
-const HOSTILE_UNTIL: Time = Time(Span::millis(1_000).0);
-const END: Time = Time(Span::millis(2_000).0);
+const TTL: Nanos = Nanos::millis(150);
+const HOSTILE_UNTIL: Time = Time(Nanos::millis(1_000).0);
+const END: Time = Time(Nanos::millis(2_000).0);
 
 /// Both directions of a connection.
 #[derive(Default)]
@@ -74,9 +74,9 @@ impl World {
         let given_endpoints = if seed.is_multiple_of(2) { NODES } else { 1 };
         let options = ClientOptions {
             credentials: None,
-            try_timeout: Span::millis(20),
-            backoff_min: Span::millis(1),
-            backoff_max: Span::millis(8),
+            try_timeout: Nanos::millis(20),
+            backoff_min: Nanos::millis(1),
+            backoff_max: Nanos::millis(8),
             in_flight_max: 1 + (seed % 64) as usize,
             operations_max: 40,
             ..ClientOptions::default()
@@ -105,7 +105,7 @@ impl World {
 
     fn run(mut self) -> Self {
         while self.now < END {
-            self.now = self.now + Span::millis(1);
+            self.now = self.now + Nanos::millis(1);
             self.submit();
             self.connect();
             for endpoint in 0..self.node_at_endpoint.len() {
@@ -165,7 +165,7 @@ impl World {
     /// Submits operations: many with short deadlines while the cluster is hostile, and fewer with long ones afterwards.
     fn submit(&mut self) {
         let is_calm = self.now >= HOSTILE_UNTIL;
-        if self.now > HOSTILE_UNTIL + Span::millis(700) || random_below(&mut self.rng, if is_calm { 12 } else { 3 }) > 0
+        if self.now > HOSTILE_UNTIL + Nanos::millis(700) || random_below(&mut self.rng, if is_calm { 12 } else { 3 }) > 0
         {
             return;
         }
@@ -173,7 +173,7 @@ impl World {
         let access = if random_below(&mut self.rng, 4) == 0 { Access::Read } else { Access::Write };
         let payload = Bytes::copy_from_slice(&number.to_le_bytes());
         let timeout_millis = if is_calm { 200 } else { 5 + random_below(&mut self.rng, 300) };
-        let deadline = self.now + Span::millis(timeout_millis);
+        let deadline = self.now + Nanos::millis(timeout_millis);
         self.submitted.push((access, payload.clone(), deadline));
         self.step(ClientInput::Submit {
             operation: OperationId(number),
@@ -212,7 +212,7 @@ impl World {
         let Some(connection) = self.connections.remove(&endpoint) else { return };
         for request in connection.requests {
             if self.one_in(2) {
-                let at = self.now + Span::millis(random_below(&mut self.rng, 400));
+                let at = self.now + Nanos::millis(random_below(&mut self.rng, 400));
                 self.in_transit.push(PendingRequest { at, endpoint, connection_id: connection.connection_id, request });
             }
         }
@@ -278,7 +278,7 @@ impl World {
         } else if self.node_at_endpoint[endpoint] != self.leader {
             Some(Refusal::NotLeader { leader })
         } else if self.one_in(20) {
-            Some(Refusal::Overloaded { retry_after: Span::millis(random_below(&mut self.rng, 3) * 20) })
+            Some(Refusal::Overloaded { retry_after: Nanos::millis(random_below(&mut self.rng, 3) * 20) })
         } else if self.one_in(40) {
             Some(Refusal::Invalid("injected by the test".into()))
         } else {
@@ -288,7 +288,7 @@ impl World {
             self.answer(endpoint, connection_id, ClientResponse::Refused { request: request.key(), refusal });
         } else if !self.one_in(30) {
             let delay = if self.now < HOSTILE_UNTIL { random_below(&mut self.rng, 40) } else { 2 };
-            self.log.push(PendingRequest { at: self.now + Span::millis(delay), endpoint, connection_id, request });
+            self.log.push(PendingRequest { at: self.now + Nanos::millis(delay), endpoint, connection_id, request });
         }
     }
 
@@ -302,7 +302,7 @@ impl World {
                 self.answer(pending.endpoint, pending.connection_id, ClientResponse::Refused { request, refusal });
             }
             if self.one_in(2) {
-                pending.at = pending.at + Span::millis(random_below(&mut self.rng, 100));
+                pending.at = pending.at + Nanos::millis(random_below(&mut self.rng, 100));
                 self.log.push(pending);
             }
         }
@@ -398,7 +398,7 @@ fn outcomes_are_correct_under_random_faults() {
         for number in 0..world.submitted.len() {
             let kind = check_outcome(&world, number);
             *counts.entry(kind).or_default() += 1;
-            let is_due_after_faults = world.submitted[number].2 > HOSTILE_UNTIL + Span::millis(500);
+            let is_due_after_faults = world.submitted[number].2 > HOSTILE_UNTIL + Nanos::millis(500);
             assert!(
                 !is_due_after_faults || matches!(kind, "done" | "read"),
                 "seed {seed}: operation {number} is {kind} after the faults ended"

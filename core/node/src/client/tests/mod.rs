@@ -23,7 +23,7 @@ use alloc::{
 };
 use expect_test::Expect;
 
-const TTL: Span = Span::secs(30);
+const TTL: Nanos = Nanos::secs(30);
 /// The cluster that every member reports as its own. Only the tests about clusters use other ones.
 const OWN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 };
 
@@ -42,7 +42,7 @@ fn options() -> ClientOptions {
         in_flight_max: 2,
         operations_max: 8,
         payload_max: 100,
-        race_after: Span::FOREVER,
+        race_after: Nanos::FOREVER,
         takes_offers: false,
         ..ClientOptions::default()
     }
@@ -91,7 +91,7 @@ impl Harness {
         self
     }
 
-    fn submit(&mut self, operation: u64, access: Access, timeout: Span) -> &mut Self {
+    fn submit(&mut self, operation: u64, access: Access, timeout: Nanos) -> &mut Self {
         let label = format!("submit o{operation} {access:?}");
         let payload = Bytes::from(format!("p{operation}"));
         let (operation, deadline) = (OperationId(operation), self.now + timeout);
@@ -109,16 +109,16 @@ impl Harness {
     }
 
     fn write(&mut self, operation: u64) -> &mut Self {
-        self.submit(operation, Access::Write, Span::secs(10))
+        self.submit(operation, Access::Write, Nanos::secs(10))
     }
 
     fn read(&mut self, operation: u64) -> &mut Self {
-        self.submit(operation, Access::Read, Span::secs(10))
+        self.submit(operation, Access::Read, Nanos::secs(10))
     }
 
     fn read_as(&mut self, operation: u64, mode: ReadMode) -> &mut Self {
         let payload = Bytes::from(format!("p{operation}"));
-        let (operation, deadline) = (OperationId(operation), self.now + Span::secs(10));
+        let (operation, deadline) = (OperationId(operation), self.now + Nanos::secs(10));
         let input = ClientInput::Submit {
             operation,
             execution_mode: ExecutionMode::Read(mode),
@@ -301,7 +301,7 @@ impl Harness {
         }
     }
 
-    fn advance_time(&mut self, span: Span) -> &mut Self {
+    fn advance_time(&mut self, span: Nanos) -> &mut Self {
         self.now = self.now + span;
         self.step(&format!("{span} pass"), ClientInput::Wake)
     }
@@ -321,7 +321,7 @@ impl Harness {
     }
 
     fn close(&mut self) -> &mut Self {
-        let deadline = self.now + Span::secs(5);
+        let deadline = self.now + Nanos::secs(5);
         self.step("close", ClientInput::Close { deadline })
     }
 

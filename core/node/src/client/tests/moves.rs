@@ -9,8 +9,8 @@ use crate::message::ANNOUNCEMENT;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const MEMBERS: u8 = 3;
-const ROUND_TRIP: Span = Span::millis(1);
-const TIMEOUT: Span = Span::secs(30);
+const ROUND_TRIP: Nanos = Nanos::millis(1);
+const TIMEOUT: Nanos = Nanos::secs(30);
 
 #[derive(Default)]
 struct Network {

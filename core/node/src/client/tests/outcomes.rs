@@ -10,7 +10,7 @@ fn h15_a_write_refused_everywhere_is_not_done() {
     let mut harness = Harness::new(1);
     harness.start_session();
     // The deadline comes while the write waits for its third attempt.
-    harness.refuse_write(0, 1, NO_LEADER).wake().refuse_write(0, 1, Refusal::NotReady).advance_time(Span::secs(10));
+    harness.refuse_write(0, 1, NO_LEADER).wake().refuse_write(0, 1, Refusal::NotReady).advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 says refused: no leader is known
         > wake
@@ -25,7 +25,7 @@ fn h15_a_write_refused_everywhere_is_not_done() {
 
 #[test]
 fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
-    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::secs(60), ..options() });
     harness.start_session();
     harness.wake().written(0, 1, 1);
     harness.check(expect![[r#"
@@ -41,7 +41,7 @@ fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
 fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.wake().wake().up(1).wake().refuse_write(1, 1, NO_LEADER).advance_time(Span::secs(10));
+    harness.wake().wake().up(1).wake().refuse_write(1, 1, NO_LEADER).advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > wake
           (TimedOut { endpoint: EndpointId(0) })
@@ -69,8 +69,8 @@ fn h15_a_late_refusal_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(2);
     // A second write keeps e0 in use, so the first write's attempt is lost although its connection stays open.
     harness.start_session();
-    harness.advance_time(Span::millis(500)).write(1).progress(0, false).advance_time(Span::millis(500)).up(1).wake();
-    harness.refuse_write(0, 1, NO_LEADER).refuse_write(1, 1, NO_LEADER).advance_time(Span::secs(20));
+    harness.advance_time(Nanos::millis(500)).write(1).progress(0, false).advance_time(Nanos::millis(500)).up(1).wake();
+    harness.refuse_write(0, 1, NO_LEADER).refuse_write(1, 1, NO_LEADER).advance_time(Nanos::secs(20));
     harness.check(expect![[r#"
         > 500ms pass
           e0 <- inquire session=1/0 sequence=1
@@ -103,7 +103,7 @@ fn h15_a_refusal_from_an_earlier_connection_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(1);
     harness.start_session();
     harness.down(0).refuse_write(0, 1, NO_LEADER).wake().up(0).refuse_write(0, 1, NO_LEADER);
-    harness.wake().refuse_write(0, 1, NO_LEADER).advance_time(Span::secs(10));
+    harness.wake().refuse_write(0, 1, NO_LEADER).advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 is down
         > e0 says refused: no leader is known
@@ -151,7 +151,7 @@ fn h15_a_write_refused_by_a_deposed_leader_is_unknown() {
     let mut harness = Harness::new(1);
     harness.start_session();
     harness.refuse_write(0, 1, Refusal::Deposed { leader: None }).wake().refuse_write(0, 1, NO_LEADER);
-    harness.advance_time(Span::secs(10));
+    harness.advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 says refused: leader stepped down; outcome unknown
         > wake

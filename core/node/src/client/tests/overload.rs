@@ -3,7 +3,7 @@
 use super::*;
 use expect_test::expect;
 
-const BUSY: Refusal = Refusal::Overloaded { retry_after: Span::millis(400) };
+const BUSY: Refusal = Refusal::Overloaded { retry_after: Nanos::millis(400) };
 
 #[test]
 fn write_is_not_retried_while_node_reports_progress() {
@@ -37,7 +37,7 @@ fn write_is_not_retried_while_connection_is_active() {
     harness.start_session();
     for _ in 0..4 {
         harness
-            .advance_time(Span::millis(700))
+            .advance_time(Nanos::millis(700))
             .step("bytes arrive", ClientInput::Receiving { endpoint: EndpointId(0) });
     }
     harness.written(0, 1, 1).check(expect![[r#"
@@ -62,17 +62,17 @@ fn write_carries_its_timeout_and_honours_retry_after() {
     let mut harness = Harness::new(3);
     harness.start_session().refuse_write(0, 1, BUSY).tick();
     let waited = harness.now.since(Time::ZERO);
-    assert!((Span::millis(400)..Span::millis(820)).contains(&waited), "{waited}");
+    assert!((Nanos::millis(400)..Nanos::millis(820)).contains(&waited), "{waited}");
     let Some((EndpointId(0), ClientRequest { body: Body::Write { timeout, .. }, .. })) = harness.sent.last() else {
         panic!("{}", harness.script)
     };
-    assert_eq!(*timeout + waited, Span::secs(10));
+    assert_eq!(*timeout + waited, Nanos::secs(10));
 }
 
 #[test]
 fn a_refused_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
     let mut harness = Harness::new(3);
-    harness.start_session().written(0, 1, 1).submit(1, Access::Write, Span::millis(700));
+    harness.start_session().written(0, 1, 1).submit(1, Access::Write, Nanos::millis(700));
     harness.refuse_write(0, 2, BUSY).check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -87,9 +87,9 @@ fn a_refused_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
 fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     let mut harness = Harness::with_options(3, ClientOptions::default());
     harness.start_session().written(0, 1, 1);
-    (1..=64).for_each(|operation| _ = harness.submit(operation, Access::Write, Span::secs(60)));
+    (1..=64).for_each(|operation| _ = harness.submit(operation, Access::Write, Nanos::secs(60)));
     let (mut position, mut writes, mut keep_alives) = (2, 0, 0);
-    while harness.now < Time::ZERO + Span::secs(40) {
+    while harness.now < Time::ZERO + Nanos::secs(40) {
         position += 1;
         while harness.sent.len() <= position {
             harness.tick();

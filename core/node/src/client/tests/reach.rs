@@ -5,13 +5,13 @@ use crate::message::ANNOUNCEMENT;
 use expect_test::expect;
 
 fn racing(endpoints: usize) -> Harness {
-    Harness::with_options(endpoints, ClientOptions { race_after: Span::millis(50), ..options() })
+    Harness::with_options(endpoints, ClientOptions { race_after: Nanos::millis(50), ..options() })
 }
 
 #[test]
 fn a_slow_endpoint_is_overtaken_and_dropped_after_a_success() {
     let mut harness = racing(3);
-    harness.read(0).advance_time(Span::millis(50)).up(2).answer_read(2, 0);
+    harness.read(0).advance_time(Nanos::millis(50)).up(2).answer_read(2, 0);
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -31,7 +31,7 @@ fn a_slow_endpoint_is_overtaken_and_dropped_after_a_success() {
 #[test]
 fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
     let mut harness = racing(2);
-    harness.read(0).advance_time(Span::millis(50)).up(1).up(0).refuse_read(1, 0, NO_LEADER).wake();
+    harness.read(0).advance_time(Nanos::millis(50)).up(1).up(0).refuse_read(1, 0, NO_LEADER).wake();
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -86,7 +86,7 @@ fn a_referred_client_moves_only_when_the_leader_has_answered() {
 fn a_balancer_gets_a_new_connection_if_its_member_keeps_refusing() {
     let mut harness = racing(1);
     harness.report_members(&[(0, "a0"), (1, "a0")]).read(0).up(0).refuse_read(0, 0, NO_LEADER);
-    harness.advance_time(Span::secs(1)).refuse_read(0, 0, NO_LEADER).await_connect(0);
+    harness.advance_time(Nanos::secs(1)).refuse_read(0, 0, NO_LEADER).await_connect(0);
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -108,7 +108,7 @@ fn a_balancer_gets_a_new_connection_if_its_member_serves_only_reads() {
     let mut harness = racing(1);
     harness.report_members(&[(0, "a0"), (1, "a0")]).start_session();
     harness.refuse_write(0, 1, NO_LEADER).read(1).answer_read(0, 1);
-    harness.advance_time(Span::secs(1)).refuse_write(0, 1, NO_LEADER);
+    harness.advance_time(Nanos::secs(1)).refuse_write(0, 1, NO_LEADER);
     harness.check(expect![[r#"
         > e0 says refused: no leader is known
         > submit o1 Read

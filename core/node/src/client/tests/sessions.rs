@@ -104,8 +104,8 @@ fn late_answer_to_first_registration() -> ClientResponse {
 
 #[test]
 fn pending_registration_is_kept_for_later_writes() {
-    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::secs(2), ..options() });
-    harness.submit(1, Access::Write, Span::secs(1)).up(0).wake().registered(0, 1).write(2);
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::secs(2), ..options() });
+    harness.submit(1, Access::Write, Nanos::secs(1)).up(0).wake().registered(0, 1).write(2);
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -124,9 +124,9 @@ fn pending_registration_is_kept_for_later_writes() {
 #[test]
 fn a_write_that_waited_for_a_session_reports_why_registration_was_refused() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Write, Span::millis(20)).up(0);
+    harness.submit(1, Access::Write, Nanos::millis(20)).up(0);
     let registration = RequestKey::Tag(harness.session_request_tag(0));
-    harness.refuse(0, registration, Refusal::OVERLOADED).advance_time(Span::millis(20));
+    harness.refuse(0, registration, Refusal::OVERLOADED).advance_time(Nanos::millis(20));
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -184,7 +184,7 @@ fn an_idle_session_is_kept_alive() {
         > wake
           e0 <- keep alive 1/0 (5)
     "#]]);
-    assert_eq!(harness.now, Time::ZERO + Span::millis(19_800), "two keep-alive intervals of 33% of the lifetime");
+    assert_eq!(harness.now, Time::ZERO + Nanos::millis(19_800), "two keep-alive intervals of 33% of the lifetime");
 }
 
 #[test]
@@ -194,16 +194,16 @@ fn no_keep_alive_is_sent_while_a_write_is_waiting() {
     // A keep-alive is due by now, but a write is waiting, which keeps the session alive too. Later, the client
     // registers a new session for another write, and the answer comes late. That write is waiting too, so again no
     // keep-alive is sent.
-    harness.now = Time::ZERO + Span::millis(9_900);
+    harness.now = Time::ZERO + Nanos::millis(9_900);
     harness
         .down(0)
         .write(1)
         .wake()
         .up(0)
         .written(0, 1, 2)
-        .advance_time(Span::secs(60))
+        .advance_time(Nanos::secs(60))
         .write(2)
-        .advance_time(Span::millis(900))
+        .advance_time(Nanos::millis(900))
         .registered(0, 2);
     assert!(!harness.script.contains("keep alive"), "{}", harness.script);
 }
@@ -211,7 +211,7 @@ fn no_keep_alive_is_sent_while_a_write_is_waiting() {
 #[test]
 fn a_session_that_could_not_be_kept_alive_is_not_reused() {
     let mut harness = Harness::new(1);
-    harness.start_session().written(0, 1, 1).down(0).advance_time(Span::secs(29)).write(1).up(0);
+    harness.start_session().written(0, 1, 1).down(0).advance_time(Nanos::secs(29)).write(1).up(0);
     harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -227,10 +227,10 @@ fn a_session_that_could_not_be_kept_alive_is_not_reused() {
 
 #[test]
 fn a_session_that_may_have_expired_takes_no_new_writes() {
-    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
-    harness.submit(0, Access::Write, Span::secs(40)).up(0).registered(0, 1).advance_time(Span::secs(29));
-    harness.submit(1, Access::Write, Span::secs(60));
-    harness.advance_time(Span::secs(11)).registered(0, 2);
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::secs(60), ..options() });
+    harness.submit(0, Access::Write, Nanos::secs(40)).up(0).registered(0, 1).advance_time(Nanos::secs(29));
+    harness.submit(1, Access::Write, Nanos::secs(60));
+    harness.advance_time(Nanos::secs(11)).registered(0, 2);
     harness.check(expect![[r#"
         > submit o0 Write
           connect e0
@@ -298,7 +298,7 @@ fn closing_finishes_outstanding_operations_and_then_ends_the_session() {
 #[test]
 fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
     let mut harness = Harness::new(1);
-    harness.start_session().close().advance_time(Span::secs(5));
+    harness.start_session().close().advance_time(Nanos::secs(5));
     harness.check(expect![[r#"
         > close
         > 5s pass
@@ -308,7 +308,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           closed
     "#]]);
     let mut close_unanswered = Harness::new(1);
-    close_unanswered.start_session().written(0, 1, 1).close().advance_time(Span::secs(5));
+    close_unanswered.start_session().written(0, 1, 1).close().advance_time(Nanos::secs(5));
     close_unanswered.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -331,7 +331,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
 #[test]
 fn operations_beyond_the_count_or_size_limit_are_refused_before_anything_is_sent() {
     let mut harness = Harness::with_options(1, ClientOptions { operations_max: 2, payload_max: 2, ..options() });
-    harness.write(1).read(2).read(3).advance_time(Span::secs(20)).write(10);
+    harness.write(1).read(2).read(3).advance_time(Nanos::secs(20)).write(10);
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -353,9 +353,9 @@ fn invalid_options_are_reported_by_name() {
     assert_eq!(good().check(), Ok(()));
     assert_eq!(ClientOptions { backoff_max: good().backoff_min, ..good() }.check(), Ok(()));
     for (name, bad) in [
-        ("try_timeout", ClientOptions { try_timeout: Span::ZERO, ..good() }),
-        ("backoff_min", ClientOptions { backoff_min: Span::ZERO, ..good() }),
-        ("backoff_max", ClientOptions { backoff_max: Span::millis(1), ..good() }),
+        ("try_timeout", ClientOptions { try_timeout: Nanos::ZERO, ..good() }),
+        ("backoff_min", ClientOptions { backoff_min: Nanos::ZERO, ..good() }),
+        ("backoff_max", ClientOptions { backoff_max: Nanos::millis(1), ..good() }),
         ("in_flight_max", ClientOptions { in_flight_max: 65, ..good() }),
         ("operations_max", ClientOptions { operations_max: 0, ..good() }),
         ("payload_max", ClientOptions { payload_max: 0, ..good() }),
@@ -437,10 +437,10 @@ fn an_answer_to_a_registration_that_was_not_sent_is_ignored() {
 #[test]
 fn the_latency_of_a_session_request_sets_the_timeout() {
     let mut harness = Harness::new(1);
-    harness.write(0).up(0).advance_time(Span::millis(600)).registered(0, 1);
-    assert_eq!(harness.client.links.timeout(EndpointId(0)), Span::millis(1200));
-    harness.written(0, 1, 1).wake().advance_time(Span::millis(700)).done(0);
-    assert_eq!(harness.client.links.timeout(EndpointId(0)), Span::millis(1400), "{}", harness.script);
+    harness.write(0).up(0).advance_time(Nanos::millis(600)).registered(0, 1);
+    assert_eq!(harness.client.links.timeout(EndpointId(0)), Nanos::millis(1200));
+    harness.written(0, 1, 1).wake().advance_time(Nanos::millis(700)).done(0);
+    assert_eq!(harness.client.links.timeout(EndpointId(0)), Nanos::millis(1400), "{}", harness.script);
 }
 
 /// Submits two writes, and connects to a member that offers a session.

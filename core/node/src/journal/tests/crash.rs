@@ -208,8 +208,8 @@ pub(super) enum Action {
 
 /// The time between loop iterations, chosen so that every second group commit also writes the pending slots.
 /// The journal calls that write of slots a *seal*.
-pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
-    Span(options.seal_delay_under_load().0.div_ceil(2))
+pub(super) fn half_seal_interval(options: &JournalOptions) -> Nanos {
+    Nanos(options.seal_delay_under_load().0.div_ceil(2))
 }
 
 /// Writes the next of the snapshot's three blocks, or completes (seals) the snapshot after the last block.

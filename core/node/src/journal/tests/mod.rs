@@ -21,7 +21,7 @@ use crate::{
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     journal::{JournalOptions, Seal},
     message::Unknown,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -113,7 +113,7 @@ fn options(records: u32, bytes: u64) -> JournalOptions {
         segment_records: records,
         log_bytes: None,
         seal: Seal::Lazy,
-        seal_idle: Span::millis(5),
+        seal_idle: Nanos::millis(5),
     }
 }
 

@@ -40,7 +40,7 @@ fn waiting_slots_are_written_with_a_group_commit() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let mut slot_counts = Vec::new();
     for index in 1..=9 {
-        harness.now = harness.now + Span(options.seal_delay_under_load().0 / 4);
+        harness.now = harness.now + Nanos(options.seal_delay_under_load().0 / 4);
         harness.append(accepted(1, index));
         harness.flush();
         let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("expected a round") };
@@ -92,7 +92,7 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
     );
     assert_eq!(harness.clone().reopen(&options).recovered.commit_index, Index(2));
 
-    harness.now = harness.now + Span::secs(1);
+    harness.now = harness.now + Nanos::secs(1);
     harness.append(commit_index(3));
     harness.settle();
     assert_eq!(

@@ -43,7 +43,7 @@ use crate::{
         ChangeKind, EventCursor, KeyRange, Service,
         work::{self, Work},
     },
-    time::{Span, Time},
+    time::{Nanos, Time},
     wire::Framed,
 };
 use alloc::{
@@ -62,10 +62,10 @@ const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 const SERVE_COST_BYTES: usize = work::as_bytes(SERVE_WORK);
 const SERVE_WORK: Work = 2 * work::RESPONSE;
 /// How often the node checks for watches that need a progress notification.
-const PROGRESS_INTERVAL: Span = Span::secs(1);
+const PROGRESS_INTERVAL: Nanos = Nanos::secs(1);
 /// After a check of the rights of all watches, the next one waits this long for each watch. So a series of changes to
 /// users and roles takes a small share of the node's time. No response is sent before its watch is checked.
-const RIGHTS_PAUSE_PER_WATCH: Span = Span::micros(50);
+const RIGHTS_PAUSE_PER_WATCH: Nanos = Nanos::micros(50);
 /// A watch leaves the index when it is found this often while it is behind. Leaving and returning cost about as much.
 const IDLE_FINDS_MAX: u8 = 4;
 /// Removed watches stay in the queues until there is more than one for this many open watches.
@@ -246,7 +246,7 @@ impl Watches {
         !self.queue.is_empty() || !self.backlog.is_empty()
     }
 
-    pub fn deadline(&self, election_timeout: Span) -> Option<Time> {
+    pub fn deadline(&self, election_timeout: Nanos) -> Option<Time> {
         if self.watches.is_empty() {
             return None;
         }
@@ -594,7 +594,7 @@ impl Watches {
         service: &S,
         now: Time,
         is_following_log: bool,
-        election_timeout: Span,
+        election_timeout: Nanos,
         out: &mut Vec<Output>,
     ) {
         if is_following_log || self.watches.is_empty() {

@@ -205,8 +205,8 @@ impl World {
 
     fn serve(&mut self) {
         let mut out = Vec::new();
-        self.now = self.now + Span::millis(300);
-        self.watches.maintain(&self.service, self.now, true, Span::secs(1), &mut out);
+        self.now = self.now + Nanos::millis(300);
+        self.watches.maintain(&self.service, self.now, true, Nanos::secs(1), &mut out);
         self.watches.serve(&mut self.service, &Limits::DEFAULT, &mut out);
         for output in out.into_iter().filter(|output| !matches!(output, Output::Note(_))) {
             let Output::Reply { connection, response } = output else { panic!("{output:?}") };
@@ -386,10 +386,10 @@ fn identical_watches_share_event_buffers() {
 
 #[test]
 fn watches_time_out_without_leader() {
-    let (mut world, timeout, mut out) = (World::new(1), Span::secs(1), Vec::new());
+    let (mut world, timeout, mut out) = (World::new(1), Nanos::secs(1), Vec::new());
     world.add_watch(3, Revision(1));
     let mut maintain = |millis: u64, has_leader| {
-        world.watches.maintain(&world.service, Time::ZERO + Span::millis(millis), has_leader, timeout, &mut out);
+        world.watches.maintain(&world.service, Time::ZERO + Nanos::millis(millis), has_leader, timeout, &mut out);
         out.len()
     };
     assert_eq!([maintain(0, false), maintain(900, true), maintain(1000, false), maintain(1999, false)], [0; 4]);
@@ -424,7 +424,7 @@ fn compaction_triggers_progress_notification() {
     let mut count_responses = |world: &mut World, seconds| {
         out.clear();
         world.watches.observe_changes(&world.service);
-        world.watches.maintain(&world.service, Time::ZERO + Span::secs(seconds), true, Span::secs(1), &mut out);
+        world.watches.maintain(&world.service, Time::ZERO + Nanos::secs(seconds), true, Nanos::secs(1), &mut out);
         world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
         out.len()
     };
@@ -479,9 +479,9 @@ fn rights_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, Revision(2), u32::MAX).unwrap();
     }
     let turn = |world: &mut World| {
-        world.now = world.now + Span::millis(1);
+        world.now = world.now + Nanos::millis(1);
         world.watches.observe_changes(&world.service);
-        world.watches.maintain(&world.service, world.now, true, Span::secs(1), &mut Vec::new());
+        world.watches.maintain(&world.service, world.now, true, Nanos::secs(1), &mut Vec::new());
         world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new());
         (world.service.checks.get(), world.watches.watches.len())
     };
@@ -497,8 +497,8 @@ fn rights_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
     }
     write(&mut world);
     assert_eq!(turn(&mut world), (1500, 500), "a watch with an event is checked at once");
-    world.now = world.watches.deadline(Span::secs(1)).unwrap();
-    assert!(world.now < Time::ZERO + Span::millis(100));
+    world.now = world.watches.deadline(Nanos::secs(1)).unwrap();
+    assert!(world.now < Time::ZERO + Nanos::millis(100));
     assert_eq!(turn(&mut world), (2000, 0));
 }
 

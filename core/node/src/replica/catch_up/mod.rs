@@ -30,7 +30,7 @@ use crate::{
     limits::Limit,
     message::{PeerMessage, Quarantine},
     paxos::Diverged,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use compaction::{Compaction, room_for_gap};
@@ -81,7 +81,7 @@ pub(crate) struct Fetches {
     skipped: BTreeMap<NodeId, Time>,
     /// An answer is overdue after this time or after the retry interval, whichever is longer. The value is twice the
     /// time that the last answer took.
-    fetch_timeout: Span,
+    fetch_timeout: Nanos,
     search: FetchSearch,
 }
 
@@ -94,9 +94,9 @@ struct Fetch {
     to: Index,
     pieces: u8,
     /// Set if the request is a [sample](sources): how long the current source takes for as many pieces.
-    source_time: Option<Span>,
+    source_time: Option<Nanos>,
     /// The round trip of a probe that left just before the request.
-    latency: Option<Span>,
+    latency: Option<Nanos>,
 }
 
 impl Fetches {
@@ -203,7 +203,7 @@ impl CatchUp {
         peer: NodeId,
         to: Index,
         pieces: u8,
-        source_time: Option<Span>,
+        source_time: Option<Nanos>,
     ) {
         let message = self.new_fetch(member, to, pieces);
         let fetch = Fetch { counter: self.fetches.counter, at: turn.now, to, pieces, source_time, latency: None };
@@ -253,7 +253,7 @@ impl CatchUp {
     }
 
     /// Ends the fetch that `peer` has answered. Returns how long that took.
-    fn fetch_answered(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Span> {
+    fn fetch_answered(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Nanos> {
         let round_trip = now.since(self.fetches.forget_fetch_from(peer)?);
         self.fetches.fetch_timeout = round_trip.times(2).min(member.timeout().times(FETCH_TIMEOUT_MAX));
         Some(round_trip)
@@ -288,12 +288,12 @@ impl CatchUp {
         self.fetches.has_reload_failed = false;
     }
 
-    fn adapt_fetch_size(&mut self, member: &Member, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
+    fn adapt_fetch_size(&mut self, member: &Member, entries: &[(Index, Batch)], round_trip: Nanos, latency: Nanos) {
         let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
         let pieces =
             (entries.len() / member.options.limits.fetch_entries).max(bytes / member.options.limits.fetch_bytes);
         self.fetches.pieces =
-            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Span(member.options.heartbeat.0 / 2)));
+            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Nanos(member.options.heartbeat.0 / 2)));
     }
 }
 
@@ -366,7 +366,7 @@ impl Replica {
             return turn.ignore(Ignored::Unasked);
         };
         let (was_awaited, expected, latency) =
-            (*awaited == Some(from), *fetch_timeout, fetch.latency.unwrap_or(Span::ZERO));
+            (*awaited == Some(from), *fetch_timeout, fetch.latency.unwrap_or(Nanos::ZERO));
         if self.catch_up.is_sampling_batches_of(from)
             && !self.catch_up.judge_sample(&self.member, turn.now, from, !entries.is_empty())
         {

@@ -25,7 +25,7 @@ use crate::{
     message::PeerMessage,
     paxos::Wanted,
     replica::{Replica, election::timer::Evidence, member::Member, turn::Turn},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -41,22 +41,22 @@ pub(crate) struct Omitted {
 #[derive(Clone, Copy, Debug)]
 enum Request {
     SentAt(Time),
-    AnsweredIn(Span),
+    AnsweredIn(Nanos),
 }
 
 impl Omitted {
     /// The least is asked first. A reader comes after the voters that answer, so that a slow one delays no election.
-    fn rank(&self, member: &Member, peer: NodeId) -> (bool, bool, Span) {
+    fn rank(&self, member: &Member, peer: NodeId) -> (bool, bool, Nanos) {
         let latency = self.expected_latency(peer);
-        (latency == Span::FOREVER, member.quorums().readers().contains(peer), latency)
+        (latency == Nanos::FOREVER, member.quorums().readers().contains(peer), latency)
     }
 
     /// Zero for a peer that was never asked, so that each peer is tried.
-    fn expected_latency(&self, peer: NodeId) -> Span {
+    fn expected_latency(&self, peer: NodeId) -> Nanos {
         match self.last_requests.get(&peer) {
-            None => Span::ZERO,
+            None => Nanos::ZERO,
             Some(Request::AnsweredIn(latency)) => *latency,
-            Some(Request::SentAt(_)) => Span::FOREVER,
+            Some(Request::SentAt(_)) => Nanos::FOREVER,
         }
     }
 }

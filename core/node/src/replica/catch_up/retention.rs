@@ -10,7 +10,7 @@
 use crate::{
     ids::{Index, NodeId},
     log::Log,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ impl Retention {
     }
 
     /// Forgets the peers that have fallen silent or stand still.
-    pub(super) fn expire(&mut self, now: Time, timeout: Span) {
+    pub(super) fn expire(&mut self, now: Time, timeout: Nanos) {
         let is_recent = |at, timeouts| now.since(at) < timeout.times(timeouts);
         self.fetches.retain(|_, (_, at)| is_recent(*at, SILENCE_TIMEOUTS));
         self.pins.retain(|_, pin| {
@@ -99,7 +99,7 @@ mod tests {
                 if probes {
                     retention.probed(Time(*now), NodeId(1));
                 }
-                retention.expire(Time(*now), Span(1));
+                retention.expire(Time(*now), Nanos(1));
                 !retention.has_pin()
             })
         };

@@ -23,7 +23,7 @@ use crate::{
     ids::{Index, NodeId, NodeSet},
     journal::SnapshotMeta,
     replica::{member::Member, turn::Turn},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::BTreeMap;
 
@@ -41,11 +41,11 @@ const RESOLUTION_DIVISOR: u64 = 10;
 const SAMPLE_PIECES_MAX: u8 = 8;
 
 /// The time that a sample is assumed to have taken, if it was measured as `measured`.
-fn sample_time(member: &Member, measured: Span) -> Span {
-    measured.max(Span(member.options.heartbeat.0 / RESOLUTION_DIVISOR))
+fn sample_time(member: &Member, measured: Nanos) -> Nanos {
+    measured.max(Nanos(member.options.heartbeat.0 / RESOLUTION_DIVISOR))
 }
 
-fn pause_after(member: &Member, sample_time: Span) -> Span {
+fn pause_after(member: &Member, sample_time: Nanos) -> Nanos {
     sample_time.times(PAUSE_FACTOR).max(member.timeout().times(PAUSE_TIMEOUTS))
 }
 
@@ -68,13 +68,13 @@ struct Period {
     /// The blocks that have arrived. Samples count too, because they may have taken the source's bandwidth.
     blocks: u64,
     /// How long no block was requested, because this member's disk was behind.
-    idle: Span,
+    idle: Nanos,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     /// The source's time per block in the period before this sample.
-    source_block_time: Span,
+    source_block_time: Nanos,
     stage: Stage,
 }
 
@@ -82,7 +82,7 @@ struct Sample {
 enum Stage {
     AwaitingOffer,
     AwaitingBlock { meta: SnapshotMeta, requested_at: Time },
-    Measured { meta: SnapshotMeta, block_time: Span, valid_until: Time },
+    Measured { meta: SnapshotMeta, block_time: Nanos, valid_until: Time },
 }
 
 /// What the receiver of a snapshot should do.
@@ -96,17 +96,17 @@ pub(super) enum Decision {
 
 impl Period {
     fn starting_at(start: Time) -> Self {
-        Self { start, blocks: 0, idle: Span::ZERO }
+        Self { start, blocks: 0, idle: Nanos::ZERO }
     }
 
     /// A lower bound on the source's time per block. It is zero if this member's disk is the bottleneck.
-    fn block_time(&self, now: Time) -> Span {
+    fn block_time(&self, now: Time) -> Nanos {
         let length = now.since(self.start);
         if self.idle.times(SPEEDUP_MIN) > length {
-            return Span::ZERO;
+            return Nanos::ZERO;
         }
         // One more block may have nearly arrived.
-        Span((length.0 - self.idle.0) / (self.blocks + 1))
+        Nanos((length.0 - self.idle.0) / (self.blocks + 1))
     }
 }
 
@@ -125,7 +125,7 @@ impl SnapshotSearch {
         self.period.blocks += 1;
     }
 
-    pub(super) fn record_idle(&mut self, idle: Span) {
+    pub(super) fn record_idle(&mut self, idle: Nanos) {
         self.period.idle = self.period.idle + idle;
     }
 
@@ -188,7 +188,7 @@ impl SnapshotSearch {
         });
         let source_block_time = self.period.block_time(now);
         let speedup = SPEEDUP_MIN << self.switches.min(u32::BITS);
-        let is_beatable = source_block_time > sample_time(member, Span::ZERO).times(speedup);
+        let is_beatable = source_block_time > sample_time(member, Nanos::ZERO).times(speedup);
         if !is_beatable || source_block_time.times(missing) < member.timeout() {
             self.period = Period::starting_at(now);
             return Decision::Continue;
@@ -258,17 +258,17 @@ impl CatchUp {
             return;
         }
         // The timeout is twice the time of the last response.
-        let response_time = turn.now.since(at).max(Span(self.fetches.fetch_timeout.0 / 2));
+        let response_time = turn.now.since(at).max(Nanos(self.fetches.fetch_timeout.0 / 2));
         let sample_pieces = pieces.min(SAMPLE_PIECES_MAX);
-        let source_time = Span(response_time.0 / u64::from(pieces)).times(sample_pieces.into());
-        if source_time <= sample_time(member, Span::ZERO).times(SPEEDUP_MIN) {
+        let source_time = Nanos(response_time.0 / u64::from(pieces)).times(sample_pieces.into());
+        if source_time <= sample_time(member, Nanos::ZERO).times(SPEEDUP_MIN) {
             return;
         }
         let is_due = |peer: &NodeId| search.paused_until.get(peer).is_none_or(|until| *until <= turn.now);
         let candidates = self.idle_sources(member);
         let Some(peer) = candidates.iter().filter(is_due).min_by_key(|peer| fetch_step(member, *peer)) else { return };
         self.fetches.search.next_sample_at = turn.now + member.timeout();
-        self.fetches.search.paused_until.insert(peer, turn.now + pause_after(member, Span::ZERO));
+        self.fetches.search.paused_until.insert(peer, turn.now + pause_after(member, Nanos::ZERO));
         self.send_fetch(turn, member, peer, to, sample_pieces, Some(source_time));
     }
 

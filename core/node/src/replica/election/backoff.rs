@@ -8,7 +8,7 @@
 use crate::{
     configuration::role::Role,
     ids::NodeId,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const QUIET_WAITS: u64 = 120;
 
 #[derive(Clone, Debug)]
 pub(crate) struct HandoverBackoff {
-    first_wait: Span,
+    first_wait: Nanos,
     /// The member that last led, or was last asked to lead, with its role.
     in_office: Option<(NodeId, Role)>,
     /// For each member: its latest failure, and how often the wait has doubled.
@@ -29,7 +29,7 @@ pub(crate) struct HandoverBackoff {
 }
 
 impl HandoverBackoff {
-    pub(crate) fn new(first_wait: Span) -> Self {
+    pub(crate) fn new(first_wait: Nanos) -> Self {
         Self { first_wait, in_office: None, failures: BTreeMap::new(), paused_until: Time::ZERO }
     }
 
@@ -63,7 +63,7 @@ mod tests {
     const VOTER: NodeId = NodeId(1);
 
     fn at(seconds: u64) -> Time {
-        Time::ZERO + Span::secs(seconds)
+        Time::ZERO + Nanos::secs(seconds)
     }
 
     /// The preferred member leads at this second, and loses office at once. Returns the seconds of its wait.
@@ -75,14 +75,14 @@ mod tests {
 
     #[test]
     fn repeats_double_the_wait_until_a_quiet_hour() {
-        let backoff = &mut HandoverBackoff::new(Span::secs(30));
+        let backoff = &mut HandoverBackoff::new(Nanos::secs(30));
         let waits = [0, 1000, 2000, 3000, 4000, 5000, 8599, 12_199].map(|second| fail(backoff, second));
         assert_eq!(waits, [30, 60, 120, 240, 480, 960, 960, 30]);
     }
 
     #[test]
     fn staying_in_office_or_giving_way_to_a_better_role_is_no_failure() {
-        let mut backoff = HandoverBackoff::new(Span::secs(30));
+        let mut backoff = HandoverBackoff::new(Nanos::secs(30));
         for (leader, role) in [(VOTER, Role::Voter), (VOTER, Role::Voter), (PREFERRED, Role::Preferred)] {
             backoff.observe_leader(at(0), leader, role);
         }
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_pause_holds_back_every_handover() {
-        let mut backoff = HandoverBackoff::new(Span::secs(30));
+        let mut backoff = HandoverBackoff::new(Nanos::secs(30));
         backoff.pause(at(5));
         assert_eq!([34, 35].map(|second| backoff.allows(at(second), PREFERRED)), [false, true]);
     }

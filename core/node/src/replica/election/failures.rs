@@ -51,7 +51,7 @@ use crate::{
         member::{Member, Role},
         turn::{Turn, WithheldEffects},
     },
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use core::mem;
 
@@ -194,7 +194,7 @@ impl Replica {
 
     /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
     /// causes no election and no step-down. A broken link can still cause either.
-    pub fn expect_pause(&mut self, now: Time, time: Span) {
+    pub fn expect_pause(&mut self, now: Time, time: Nanos) {
         self.election.timer.expect_pause(now, time);
     }
 }

@@ -24,7 +24,7 @@ use crate::{
         recent_max::RecentMax,
         turn::Turn,
     },
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -36,18 +36,18 @@ const PING_FACTOR: u64 = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pace {
-    pub(super) round_trip: Span,
-    pub(super) sync: Span,
+    pub(super) round_trip: Nanos,
+    pub(super) sync: Nanos,
 }
 
 impl Pace {
     /// Twice the time of a plain answer.
-    pub(super) fn answer_timeout(self) -> Span {
+    pub(super) fn answer_timeout(self) -> Nanos {
         self.round_trip.times(2)
     }
 
     /// Twice the time of a vote, which takes a round trip and two syncs.
-    pub(super) fn vote_timeout(self) -> Span {
+    pub(super) fn vote_timeout(self) -> Nanos {
         (self.round_trip + self.sync.times(2)).times(2)
     }
 }
@@ -56,9 +56,9 @@ impl Pace {
 struct Peer {
     round_trip: RecentMax,
     /// The peer's longest recent pause. It stays out of `round_trip`, which would remember it for a second time.
-    pause: Span,
+    pause: Nanos,
     /// `None` if the disk has failed.
-    sync: Option<Span>,
+    sync: Option<Nanos>,
     /// When the newest answered ping was sent.
     answered: Time,
     /// From then on, the peer counts as gone.
@@ -66,7 +66,7 @@ struct Peer {
 }
 
 impl Peer {
-    fn delay(&self) -> Span {
+    fn delay(&self) -> Nanos {
         self.round_trip.get().max(self.pause)
     }
 }
@@ -115,35 +115,35 @@ fn quorum_pace(mut members: Vec<(NodeId, Pace)>, quorums: &QuorumSystem) -> Pace
 
 impl Member {
     /// How long a peer may be silent. It needs no disk, so slow disks do not delay the detection of a dead leader.
-    pub(crate) fn answer_timeout(&self) -> Span {
+    pub(crate) fn answer_timeout(&self) -> Nanos {
         self.options.election_timeout.max(self.paces.quorum.answer_timeout())
     }
 
     /// How long a quorum may take to make a vote durable.
-    pub(super) fn vote_timeout(&self) -> Span {
+    pub(super) fn vote_timeout(&self) -> Nanos {
         self.options.election_timeout.max(self.paces.quorum.vote_timeout())
     }
 
     /// How long bulk data counts as contact with a peer.
-    pub(crate) fn bulk_grace_period(&self) -> Span {
+    pub(crate) fn bulk_grace_period(&self) -> Nanos {
         self.options.election_timeout.times(BULK_GRACE_TIMEOUTS)
     }
 
     /// How long to wait for work that needs peers and their disks. At least `election_timeout`.
-    pub fn timeout(&self) -> Span {
+    pub fn timeout(&self) -> Nanos {
         // The leader may be further away than the quickest quorum.
         let leader = self.followed_leader.and_then(|leader| self.paces.peers.get(&leader));
-        self.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.delay().times(2)))
+        self.vote_timeout().max(leader.map_or(Nanos::ZERO, |leader| leader.delay().times(2)))
     }
 }
 
 impl Replica {
     /// Updates the timeouts, and pings the members if that is due. The retry timer has fired `late`.
-    pub(crate) fn measure_pace(&mut self, turn: &mut Turn, late: Span) {
+    pub(crate) fn measure_pace(&mut self, turn: &mut Turn, late: Nanos) {
         let timeout = self.member.options.election_timeout;
         // Processes that are throttled together answer quickly whenever they run. A longer pause is an outage.
         let is_throttled = (self.member.options.heartbeat..timeout.times(2)).contains(&late);
-        let pause = if is_throttled { late + self.member.retry_interval() } else { Span::ZERO };
+        let pause = if is_throttled { late + self.member.retry_interval() } else { Nanos::ZERO };
         self.member.paces.own_pause.record(turn.now, timeout.times(2), pause);
         self.measure_own_sync(turn);
         let is_slow = self.update_timeouts(turn.now);
@@ -196,7 +196,7 @@ impl Replica {
         );
     }
 
-    pub(crate) fn pong_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping, pause: Span, sync: Option<Span>) {
+    pub(crate) fn pong_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping, pause: Nanos, sync: Option<Nanos>) {
         let (round_trip, timeout) = (turn.now.since(ping.sent).max(pause), self.member.options.election_timeout);
         let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
         let is_own = ping.incarnation == self.member.incarnation && ping.sent <= self.member.paces.pinged_at;
@@ -222,9 +222,9 @@ mod tests {
         cluster().take(0).in_turn(|replica, turn| {
             let limit = replica.member.options.election_timeout.times(SLOWNESS_MAX);
             let ping = Ping { incarnation: replica.member.incarnation, sent: turn.now, is_candidate: false };
-            for (sync, is_measured) in [(limit, true), (limit + Span::nanos(1), false)] {
+            for (sync, is_measured) in [(limit, true), (limit + Nanos::nanos(1), false)] {
                 replica.member.paces = Paces { pinged_at: turn.now, ..Paces::default() };
-                replica.pong_received(turn, NodeId(1), ping, Span::ZERO, Some(sync));
+                replica.pong_received(turn, NodeId(1), ping, Nanos::ZERO, Some(sync));
                 assert_eq!(replica.member.paces.peers.contains_key(&NodeId(1)), is_measured);
             }
         });

@@ -9,14 +9,14 @@
 
 use crate::{
     options::Options,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
 
 /// The timeout of a candidacy doubles up to this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 /// Upper bound on an expected pause, so that a hung leader is eventually replaced.
-const EXECUTION_TIME_MAX: Span = Span::secs(60);
+const EXECUTION_TIME_MAX: Nanos = Nanos::secs(60);
 /// How long bulk data counts as contact with a peer, in election timeouts.
 pub(super) const BULK_GRACE_TIMEOUTS: u64 = 16;
 
@@ -57,8 +57,8 @@ enum Awaited {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ElectionTimer {
-    heartbeat: Span,
-    election_timeout: Span,
+    heartbeat: Nanos,
+    election_timeout: Nanos,
     /// The deadline in a quick cluster.
     deadline: Time,
     waits_for: Awaited,
@@ -97,7 +97,7 @@ impl ElectionTimer {
                 self.restart(now, rng, Awaited::Answer);
             }
             Evidence::LinkBroke if self.reconnect_by.is_none() => {
-                let reconnect_by = now + self.heartbeat.times(2).max(Span(self.election_timeout.0 / 4));
+                let reconnect_by = now + self.heartbeat.times(2).max(Nanos(self.election_timeout.0 / 4));
                 self.reconnect_by = Some(reconnect_by);
                 self.expire(self.deadline.min(reconnect_by + jitter(rng, self.heartbeat)));
             }
@@ -119,24 +119,24 @@ impl ElectionTimer {
     }
 
     /// All members execute a batch that takes `time`.
-    pub(super) fn expect_pause(&mut self, now: Time, time: Span) {
+    pub(super) fn expect_pause(&mut self, now: Time, time: Nanos) {
         self.busy_until = now + time.min(EXECUTION_TIME_MAX);
     }
 
     /// When to start a pre-vote, or to end a candidacy. Neither timeout is below `election_timeout`.
     #[inline(always)]
-    pub(super) fn deadline(&self, answer_timeout: Span, vote_timeout: Span, has_leader: bool) -> Time {
+    pub(super) fn deadline(&self, answer_timeout: Nanos, vote_timeout: Nanos, has_leader: bool) -> Time {
         let timeout = match self.waits_for {
             Awaited::Nothing => self.election_timeout,
             Awaited::Answer => answer_timeout,
             Awaited::Votes => vote_timeout.times(1 << self.slow_candidacies),
         };
-        let deadline = self.deadline + Span(timeout.0 - self.election_timeout.0);
+        let deadline = self.deadline + Nanos(timeout.0 - self.election_timeout.0);
         if has_leader && self.reconnect_by.is_none() { deadline.max(self.busy_until) } else { deadline }
     }
 
     /// Whether a follower counts its leader as failed.
-    pub(super) fn is_leader_silent(&self, now: Time, answer_timeout: Span) -> bool {
+    pub(super) fn is_leader_silent(&self, now: Time, answer_timeout: Nanos) -> bool {
         let is_silent = now.since(self.last_contact) >= answer_timeout;
         self.reconnect_by.map_or(is_silent && now >= self.busy_until, |reconnect_by| is_silent || now >= reconnect_by)
     }
@@ -157,8 +157,8 @@ impl ElectionTimer {
 }
 
 /// A random span shorter than `limit`. Uses only integers, so that every machine computes the same value.
-fn jitter(rng: &mut ChaCha8Rng, limit: Span) -> Span {
-    Span(((u128::from(rng.next_u64()) * u128::from(limit.0)) >> 64) as u64)
+fn jitter(rng: &mut ChaCha8Rng, limit: Nanos) -> Nanos {
+    Nanos(((u128::from(rng.next_u64()) * u128::from(limit.0)) >> 64) as u64)
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
     use rand_chacha::rand_core::SeedableRng;
 
     fn at(millis: u64) -> Time {
-        Time::ZERO + Span::millis(millis)
+        Time::ZERO + Nanos::millis(millis)
     }
 
     /// A timer with a heartbeat of 50 ms and a timeout of 500 ms, after this evidence at these milliseconds.
@@ -180,7 +180,7 @@ mod tests {
 
     /// In milliseconds, if a vote may take two seconds.
     fn deadline(timer: &ElectionTimer) -> u64 {
-        timer.deadline(Span::millis(500), Span::secs(2), true).0 / Span::millis(1).0
+        timer.deadline(Nanos::millis(500), Nanos::secs(2), true).0 / Nanos::millis(1).0
     }
 
     #[test]
@@ -189,10 +189,10 @@ mod tests {
         let [mut broken, mut restored] = [after(&events[..2]), after(&events)];
         assert!((650..1150).contains(&deadline(&restored)));
         for timer in [&mut broken, &mut restored] {
-            timer.expect_pause(at(0), Span::secs(9));
+            timer.expect_pause(at(0), Nanos::secs(9));
         }
         assert!((225..275).contains(&deadline(&broken)) && deadline(&restored) == 9000);
-        assert_eq!([224, 225].map(|now| broken.is_leader_silent(at(now), Span::millis(500))), [false, true]);
+        assert_eq!([224, 225].map(|now| broken.is_leader_silent(at(now), Nanos::millis(500))), [false, true]);
     }
 
     #[test]

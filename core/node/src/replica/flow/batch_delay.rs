@@ -19,17 +19,17 @@
 //!
 //! This file affects when a batch is proposed, never which batch is proposed.
 
-use crate::time::{Span, Time};
+use crate::time::{Nanos, Time};
 
 /// The longest delay of a batch, unless the leader is busy.
-const DELAY_MAX: Span = Span::millis(1);
+const DELAY_MAX: Nanos = Nanos::millis(1);
 /// A leader is busy if its recent batches had this many requests on average.
 const BUSY_REQUESTS: u64 = 8;
 /// Requests usually share a batch from this average size on.
 const SHARED_THOUSANDTHS: u64 = 1500;
 /// A client is assumed to be active if it sends its next request within this time after its previous request was
 /// executed.
-const THINK_TIME_MAX: Span = Span::millis(10);
+const THINK_TIME_MAX: Nanos = Nanos::millis(10);
 /// The length of a period, in batches. Peak concurrency is remembered for the current and the previous period.
 const BATCHES_PER_PERIOD: usize = 16;
 /// The weight of the old value in a moving average. A new measurement has weight 1.
@@ -43,9 +43,9 @@ pub(crate) struct BatchDelay {
     /// Batches proposed in this period.
     batches: usize,
     /// Moving average of the time from proposal to execution.
-    average_latency: Span,
+    average_latency: Nanos,
     /// The same for the time until a proposal is durable here, or executed.
-    average_sync: Span,
+    average_sync: Nanos,
     /// The same for the requests of a batch, in thousandths.
     average_requests: u64,
     /// When the last batch was executed.
@@ -70,7 +70,7 @@ impl BatchDelay {
     }
 
     /// A batch of `requests` was executed `latency` after its proposal. It had waited `sync` for this disk.
-    pub(super) fn record_execution(&mut self, now: Time, requests: usize, sync: Span, latency: Span) {
+    pub(super) fn record_execution(&mut self, now: Time, requests: usize, sync: Nanos, latency: Nanos) {
         let add = |average: &mut u64, value: u64| {
             *average = average.saturating_mul(AVERAGE_WEIGHT).saturating_add(value) / (AVERAGE_WEIGHT + 1);
         };
@@ -82,7 +82,7 @@ impl BatchDelay {
 
     /// Until when a batch waits, if its first request arrived at `since` and `in_flight` requests are in progress.
     pub(super) fn end(&self, since: Time, in_flight: usize) -> Time {
-        let half = |span: Span| DELAY_MAX.min(Span(span.0 / 2));
+        let half = |span: Nanos| DELAY_MAX.min(Nanos(span.0 / 2));
         if in_flight >= self.peaks[0].max(self.peaks[1]) {
             since
         } else if self.average_requests >= 1000 * BUSY_REQUESTS {
@@ -100,23 +100,23 @@ mod tests {
     use super::*;
 
     /// The state after many batches of `requests`, with `in_flight` requests in progress. A sync takes 600 us.
-    fn after_batches(requests: usize, in_flight: usize, latency: Span) -> BatchDelay {
+    fn after_batches(requests: usize, in_flight: usize, latency: Nanos) -> BatchDelay {
         let mut batch_delay = BatchDelay::default();
         for _ in 0..100 {
             batch_delay.record_arrival(Time::ZERO, in_flight);
             batch_delay.record_proposal();
-            batch_delay.record_execution(Time::ZERO, requests, Span::micros(600), latency);
+            batch_delay.record_execution(Time::ZERO, requests, Nanos::micros(600), latency);
         }
         batch_delay
     }
 
     fn with_clients(clients: usize) -> BatchDelay {
-        after_batches(clients, clients, Span::micros(800))
+        after_batches(clients, clients, Nanos::micros(800))
     }
 
     /// The delay of a request that arrives `after` the last execution. Both are in microseconds.
     fn delay(batch_delay: &BatchDelay, after: u64, in_flight: usize) -> u64 {
-        let since = Time::ZERO + Span::micros(after);
+        let since = Time::ZERO + Nanos::micros(after);
         batch_delay.end(since, in_flight).since(since).0.div_ceil(1000)
     }
 
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn delay_ends_half_a_sync_after_the_last_answer_however_far_apart_the_members_are() {
-        for batch_delay in [after_batches(1, 7, Span::micros(800)), after_batches(1, 60, Span::millis(60))] {
+        for batch_delay in [after_batches(1, 7, Nanos::micros(800)), after_batches(1, 60, Nanos::millis(60))] {
             assert_eq!([0, 100, 300].map(|after| delay(&batch_delay, after, 6)), [300, 200, 0]);
         }
     }
@@ -136,7 +136,7 @@ mod tests {
     fn delay_grows_with_the_batches_up_to_four_milliseconds() {
         assert_eq!(delay(&with_clients(4), 500, 1), 400);
         assert_eq!(delay(&with_clients(9), 500, 1), 1600);
-        assert_eq!(delay(&after_batches(9, 9, Span::millis(80)), 500, 1), 4000);
+        assert_eq!(delay(&after_batches(9, 9, Nanos::millis(80)), 500, 1), 4000);
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
         let mut batch_delay = with_clients(64);
         batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX, 1);
         assert!(delay(&batch_delay, 0, 1) > 0);
-        batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX + Span::nanos(1), 1);
+        batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX + Nanos::nanos(1), 1);
         assert_eq!(delay(&batch_delay, 0, 1), 0);
     }
 }

@@ -34,14 +34,14 @@ use crate::{
     batch::Command,
     ids::Index,
     service::Lifetimes,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
 /// The most entries that are kept for rule 2. Further ones are merged, which can only delay an expiry.
 const EXECUTED_MAX: usize = 32;
 /// A new leader delays expiries by at most this long. Its record may be too high, for example after a pause.
-const INHERITED_DELAY_MAX: Span = Span::secs(10);
+const INHERITED_DELAY_MAX: Nanos = Nanos::secs(10);
 /// The clocks of two members may differ by one part in this many. A recorded delay fades at the same rate, or else the
 /// drift would accumulate in it.
 const DRIFT_DIVISOR: u64 = 1000;
@@ -87,7 +87,7 @@ impl ExecutionDelay {
     #[inline]
     pub(super) fn executed(&mut self, now: Time, index: Index, log_time: Time) {
         let is_slowest = self.slowest.is_none_or(|slowest| {
-            let drift = Span(now.since(slowest.at).0 / DRIFT_DIVISOR);
+            let drift = Nanos(now.since(slowest.at).0 / DRIFT_DIVISOR);
             log_time <= slowest.log_time_at(now) + drift
         });
         if is_slowest && index > self.ignored_through {
@@ -100,7 +100,7 @@ impl ExecutionDelay {
 #[derive(Clone, Copy, Debug)]
 struct Proposed {
     index: Index,
-    ttl: Span,
+    ttl: Nanos,
     /// The earliest expiry that the batch can set.
     expiry: Time,
 }
@@ -142,12 +142,12 @@ impl ExpiryGuard {
     }
 
     /// The shortest TTL of the batches that are not executed yet.
-    pub(super) fn shortest_proposed_ttl(&self) -> Option<Span> {
+    pub(super) fn shortest_proposed_ttl(&self) -> Option<Nanos> {
         self.proposed.iter().map(|proposed| proposed.ttl).min()
     }
 
     /// Records a proposal whose commands start or renew nothing shorter than `ttl`.
-    pub(super) fn proposed(&mut self, index: Index, log_time: Time, ttl: Span) {
+    pub(super) fn proposed(&mut self, index: Index, log_time: Time, ttl: Nanos) {
         self.proposed.push_back(Proposed { index, ttl, expiry: log_time + ttl });
     }
 
@@ -223,7 +223,7 @@ impl ExpiryGuard {
 }
 
 fn just_before(time: Time) -> Time {
-    time - Span::nanos(1)
+    time - Nanos::nanos(1)
 }
 
 #[cfg(test)]
@@ -232,13 +232,13 @@ mod tests {
     use crate::batch::Batch;
 
     fn at(seconds: u64) -> Time {
-        Time::ZERO + Span::secs(seconds)
+        Time::ZERO + Nanos::secs(seconds)
     }
 
     #[test]
     fn ttl_counts_from_the_execution() {
         let mut guard = ExpiryGuard::default();
-        guard.proposed(Index(1), at(10), Span::secs(5));
+        guard.proposed(Index(1), at(10), Nanos::secs(5));
         assert_eq!(guard.limit(at(900), Time::NEVER), just_before(at(15)));
         assert_eq!(guard.allows_at(at(15), Time::NEVER), None);
         guard.executed(at(900), Index(1), at(10));
@@ -252,26 +252,26 @@ mod tests {
     #[test]
     fn batches_that_are_proposed_during_a_wait_do_not_prolong_it() {
         let mut guard = ExpiryGuard::default();
-        guard.proposed(Index(1), at(0), Span::secs(5));
+        guard.proposed(Index(1), at(0), Nanos::secs(5));
         guard.executed(at(900), Index(1), at(0));
         let stamp = just_before(at(5));
         // Growing TTLs keep each entry from being implied by another one.
         for number in 2..100 {
             guard.log_time_reached(stamp);
-            guard.proposed(Index(number), stamp, Span::secs(number));
-            guard.executed(at(906) + Span::millis(number), Index(number), stamp);
+            guard.proposed(Index(number), stamp, Nanos::secs(number));
+            guard.executed(at(906) + Nanos::millis(number), Index(number), stamp);
         }
         assert_eq!(guard.executed.len(), EXECUTED_MAX);
         assert_eq!(guard.allows_at(at(5), at(5)), Some(at(905)));
-        assert_eq!(guard.allows_at(stamp + Span::secs(99), at(5)), Some(at(906 + 99) + Span::millis(99)));
+        assert_eq!(guard.allows_at(stamp + Nanos::secs(99), at(5)), Some(at(906 + 99) + Nanos::millis(99)));
     }
 
     /// Every command is a refresh of a lease that expires at 5 s.
     struct OneLease;
 
     impl Lifetimes for OneLease {
-        fn shortest_ttl(&self, _batch: &Batch, _assumed: Span) -> Option<Span> {
-            Some(Span::secs(5))
+        fn shortest_ttl(&self, _batch: &Batch, _assumed: Nanos) -> Option<Nanos> {
+            Some(Nanos::secs(5))
         }
 
         fn renewed_expiry(&self, _command: &Command, after: Time) -> Option<Time> {
@@ -302,9 +302,9 @@ mod tests {
             let guard = ExpiryGuard::new(at(now), at(log_time), &delay);
             guard.allows_at(at(log_time + 1), at(log_time + 1)).map(|allowed| allowed.since(at(now + 1)))
         };
-        assert_eq!(wait_after(&[(2, 0, 3), (3, 4, 4)]), Some(Span::secs(3)));
-        assert_eq!(wait_after(&[(1, 0, 3), (3, 4, 4)]), Some(Span::ZERO));
+        assert_eq!(wait_after(&[(2, 0, 3), (3, 4, 4)]), Some(Nanos::secs(3)));
+        assert_eq!(wait_after(&[(1, 0, 3), (3, 4, 4)]), Some(Nanos::ZERO));
         assert_eq!(wait_after(&[(2, 0, 60), (3, 61, 61)]), Some(INHERITED_DELAY_MAX));
-        assert_eq!(wait_after(&[(2, 0, 3), (3, 3003, 3003)]), Some(Span::ZERO));
+        assert_eq!(wait_after(&[(2, 0, 3), (3, 3003, 3003)]), Some(Nanos::ZERO));
     }
 }

@@ -52,7 +52,7 @@ use crate::{
         turn::Turn,
     },
     service::CommandResult,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
@@ -293,7 +293,7 @@ impl Forwards {
         // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
         // A slow commit is no lag.
         let first = self.proposed.range(..=member.paxos.known_commit_index()).next();
-        let lag = first.map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
+        let lag = first.map_or(Nanos::ZERO, |(_, first)| turn.now.since(first.at));
         if request.is_urgent
             && redirects_while_lagging(member)
             && request.waiter.can_change_member()
@@ -334,13 +334,13 @@ impl Forwards {
             omit_executed_payload(&mut request.command, has_executed);
             batch.push_with_caller(request.caller.borrowed(), &request.command);
             waiters.push(Some(request.waiter));
-            timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
+            timeouts.push(u32::try_from(request.deadline.since(now).0 / Nanos::millis(1).0).unwrap_or(u32::MAX));
         };
         let mut room = BatchCapacity::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
         if is_urgent {
             backlog.take_urgent(options, number, &mut room, take);
         } else {
-            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, take);
+            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Nanos::ZERO, take);
         }
         self.waiting += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
@@ -539,7 +539,7 @@ impl Replica {
             (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
         {
             let waiter = Waiter::Forwarder { node: from, nonce, position, write: command.write_key() };
-            let deadline = turn.now + Span::millis(u64::from(*timeout));
+            let deadline = turn.now + Nanos::millis(u64::from(*timeout));
             self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
         }
         if batch.is_large() || will_wait {

@@ -36,25 +36,25 @@ use crate::{
     ids::Index,
     options::Options,
     service::Lifetimes,
-    time::{Expiries, Span, Time},
+    time::{Expiries, Nanos, Time},
 };
 
 /// The longest step of log time, unless two heartbeats take longer or commits are slow.
-pub const STAMP_STEP_MAX: Span = Span::secs(1);
+pub const STAMP_STEP_MAX: Nanos = Nanos::secs(1);
 /// The longest step while commits are slow. A commit may wait for two syncs, and a cluster works with syncs of 5 s.
-const SLOW_STEP_MAX: Span = Span::secs(10);
+const SLOW_STEP_MAX: Nanos = Nanos::secs(10);
 /// The shortest time between two ticks.
-const TICK_MIN: Span = Span::millis(1);
+const TICK_MIN: Nanos = Nanos::millis(1);
 /// The bounds of the time between two ticks at which nothing expires.
-const INTERVAL_MIN: Span = Span::secs(1);
-const INTERVAL_MAX: Span = Span::secs(300);
+const INTERVAL_MIN: Nanos = Nanos::secs(1);
+const INTERVAL_MAX: Nanos = Nanos::secs(300);
 /// The time from an election to the first such tick.
-const FIRST_INTERVAL: Span = Span::millis(125);
+const FIRST_INTERVAL: Nanos = Nanos::millis(125);
 
 /// How long log time may stand still under a working leader, if something in the service expires in `left`. That is a
 /// little more than a third of `left`, so a lease that is refreshed three times per TTL needs no tick.
-pub fn tick_interval(left: Span) -> Span {
-    Span(left.0 / 8 * 3).clamp(INTERVAL_MIN, INTERVAL_MAX).min(left)
+pub fn tick_interval(left: Nanos) -> Nanos {
+    Nanos(left.0 / 8 * 3).clamp(INTERVAL_MIN, INTERVAL_MAX).min(left)
 }
 
 #[derive(Clone, Debug, Default)]
@@ -64,13 +64,13 @@ pub(crate) struct LogClock {
     /// The log time after the last step, and the local time of that step.
     reading: (Time, Time),
     /// The part of the current step that does not count, because log time has had to wait before an expiry.
-    waited: Span,
+    waited: Nanos,
     pub(super) guard: ExpiryGuard,
     last_stamp: Time,
     /// The longest step while commits are quick.
-    quick_step_max: Span,
+    quick_step_max: Nanos,
     /// The times from proposal to commit of the last batches that did not overlap, the newest first.
-    latencies: [Span; 3],
+    latencies: [Nanos; 3],
     /// When the newest of them was committed.
     measured_at: Time,
 }
@@ -81,8 +81,8 @@ impl LogClock {
         Self { start, reading: (start, now), last_stamp: start, quick_step_max, ..Self::default() }
     }
 
-    fn step_max(&self) -> Span {
-        self.latencies.into_iter().fold(SLOW_STEP_MAX, Span::min).max(self.quick_step_max)
+    fn step_max(&self) -> Nanos {
+        self.latencies.into_iter().fold(SLOW_STEP_MAX, Nanos::min).max(self.quick_step_max)
     }
 
     pub(crate) fn read(&self, now: Time) -> Time {
@@ -92,7 +92,7 @@ impl LogClock {
 
     pub(crate) fn advance(&mut self, now: Time) {
         self.reading = (self.read(now), now);
-        self.waited = Span::ZERO;
+        self.waited = Nanos::ZERO;
     }
 
     /// Takes the step for a commit. Its latency changes only later steps, so log time never goes back.
@@ -133,7 +133,7 @@ impl LogClock {
     /// Records the expiries that the batch with the last timestamp can set.
     pub(super) fn proposed(&mut self, index: Index, batch: &Batch, lifetimes: &dyn Lifetimes) {
         // A TTL may be unknown because an earlier batch sets it. Assuming less than one step would slow log time down.
-        let assumed = self.guard.shortest_proposed_ttl().unwrap_or(Span::FOREVER).min(self.step_max());
+        let assumed = self.guard.shortest_proposed_ttl().unwrap_or(Nanos::FOREVER).min(self.step_max());
         if let Some(ttl) = lifetimes.shortest_ttl(batch, assumed) {
             self.guard.proposed(index, self.last_stamp, ttl);
         }
@@ -162,7 +162,7 @@ mod tests {
     use alloc::vec::Vec;
 
     fn at(seconds: u64) -> Time {
-        Time::ZERO + Span::secs(seconds)
+        Time::ZERO + Nanos::secs(seconds)
     }
 
     /// The seconds in which a new, idle leader proposes ticks.
@@ -197,14 +197,14 @@ mod tests {
     fn leader_that_lasts_less_than_a_second_advances_log_time() {
         let expiries = Expiries { service: Some(at(60)), ..Expiries::default() };
         let tick = LogClock::new(Time::ZERO, at(5), &Options::default()).tick_at(&expiries);
-        assert_eq!(tick, Some(at(5) + Span::millis(125)));
+        assert_eq!(tick, Some(at(5) + Nanos::millis(125)));
     }
 
     /// The log time that an outage adds after these proposals and commits, in seconds.
     fn step_after(commits: &[(u64, u64)]) -> u64 {
         let mut clock = LogClock::new(Time::ZERO, Time::ZERO, &Options::default());
         commits.iter().for_each(|&(proposed, committed)| clock.committed(at(committed), at(proposed)));
-        clock.read(at(1000)).since(clock.reading.0).0 / Span::secs(1).0
+        clock.read(at(1000)).since(clock.reading.0).0 / Nanos::secs(1).0
     }
 
     #[test]

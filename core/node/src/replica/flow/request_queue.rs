@@ -401,7 +401,7 @@ fn needs_index_first(command: &Command, has_executed: HasExecuted) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::Span;
+    use crate::time::Nanos;
 
     #[test]
     fn a_throttled_leader_sends_for_one_target_delay_and_pauses_for_twice_its_busy_time() {
@@ -409,7 +409,7 @@ mod tests {
         let (since, target) = (Time(1), queue.backlog.send_window().target());
         for (busy, pause) in [(target, target.times(2)), (target.times(5), target.times(PAUSE_FACTOR_MAX))] {
             queue.throttle = Throttle::BusySince(since);
-            assert_eq!(queue.ordinary_permitted_at(since + target - Span(1)), Some(since));
+            assert_eq!(queue.ordinary_permitted_at(since + target - Nanos(1)), Some(since));
             assert_eq!(queue.ordinary_permitted_at(since + target), None);
             queue.acknowledge(since + busy);
             assert_eq!(queue.ordinary_permitted_at(since + busy), Some(since + busy + pause));

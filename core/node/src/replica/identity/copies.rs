@@ -35,7 +35,7 @@ use crate::{
         lineage::{Conflict, RecoveredVotes, Sighting, Start},
     },
     replica::{Replica, member::Member, turn::Turn},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
 
@@ -55,7 +55,7 @@ pub(crate) struct Copies {
     unstored_since: Option<Time>,
     /// For each link that owes an echo: the latest newcomer, and how long the link has been silent. The retry timer
     /// counts that time, so a pause of this process is not held against the peer.
-    challenges: BTreeMap<NodeId, ((DiskNonce, Start), Span)>,
+    challenges: BTreeMap<NodeId, ((DiskNonce, Start), Nanos)>,
 }
 
 impl Copies {
@@ -190,7 +190,7 @@ impl Witness {
             return self.refuse_newcomer(turn, member, peer, process, why);
         }
         let outranks = !member.links.is_verified(peer) && member.links.voter(peer) == Some(hello.nonce);
-        let silence = self.copies.challenges.get(&peer).map_or(Span::ZERO, |(_, silence)| *silence);
+        let silence = self.copies.challenges.get(&peer).map_or(Nanos::ZERO, |(_, silence)| *silence);
         if process == incumbent || outranks || silence >= member.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
             return turn.out.push(admit);
         }
@@ -303,7 +303,7 @@ mod tests {
             witness.copies.unstored_since = Some(turn.now);
             // A pause at the start of the cluster would lengthen the delay.
             member.paces = Default::default();
-            for (now, is_stored) in [(due - Span::nanos(1), false), (due, true)] {
+            for (now, is_stored) in [(due - Nanos::nanos(1), false), (due, true)] {
                 turn.now = now;
                 witness.exchange_progress(turn, member);
                 assert_eq!(turn.out.iter().any(|output| matches!(output, Output::Disk { .. })), is_stored);

@@ -13,7 +13,7 @@ use crate::{
     options::Options,
     ram::cluster::RamCluster,
     service::tape::Tape,
-    time::Span,
+    time::Nanos,
 };
 use alloc::{boxed::Box, format, string::String, vec, vec::Vec};
 
@@ -52,15 +52,15 @@ fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
     let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Tape::default(), ());
     cluster.start_all();
     assert!(cluster.elect(VICTIM));
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     let removed = hello_of(&mut cluster, REMOVED);
     let edit = Edit { remove: NodeSet::only(REMOVED), ..Edit::default() };
     let change = Box::new(cluster.node(VICTIM).unwrap().roster().edited(&edit).unwrap().unwrap());
     cluster.request(VICTIM, ClientRequest::new(1, Admin::ChangeMembers { change, force: true }));
-    cluster.run_for(Span::secs(5));
+    cluster.run_for(Nanos::secs(5));
     assert!(cluster.node(REMOVED).is_none());
     cluster.request(VICTIM, ClientRequest::new(2, Admin::Transfer { to: Some(OTHER_VOTER) }));
-    cluster.run_for(Span::secs(1));
+    cluster.run_for(Nanos::secs(1));
     assert_eq!(cluster.node(VICTIM).unwrap().leader(), Some(OTHER_VOTER));
 
     let voter = hello_of(&mut cluster, VOTER);
@@ -119,7 +119,7 @@ fn successful_accusers(accuse: impl Fn(&mut Cluster, &Accuser) -> bool) -> Vec<&
     for id in [VOTER, OTHER_VOTER, READER] {
         cluster.stop(id);
     }
-    cluster.run_for(Span::secs(2));
+    cluster.run_for(Nanos::secs(2));
     accusers.iter().filter(|accuser| accuse(&mut cluster.clone(), accuser)).map(|accuser| accuser.name).collect()
 }
 
@@ -256,7 +256,7 @@ fn a_member_that_is_up_to_date_believes_only_a_voter_that_more_is_committed() {
     ];
     let (mut healthy, accusers) = cluster_and_accusers();
     healthy.stop(VOTER);
-    healthy.run_for(Span::secs(1));
+    healthy.run_for(Nanos::secs(1));
     for (number, claim) in claims.iter().enumerate() {
         let is_believed = |accuser: &&Accuser| {
             let mut cluster = healthy.clone();

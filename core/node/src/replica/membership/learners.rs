@@ -57,7 +57,7 @@ use crate::{
         turn::Turn,
     },
     service::hash_words,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
 
@@ -148,7 +148,7 @@ impl Member {
 
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
-    fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
+    fn silence_of(&self, now: Time, id: NodeId) -> Option<Nanos> {
         let last_ack = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
         last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))

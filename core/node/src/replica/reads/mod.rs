@@ -32,7 +32,7 @@ use crate::{
     interface::{Note, Output},
     limits::Limit,
     message::{ClientResponse, Refusal, RequestKey},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
@@ -257,7 +257,7 @@ impl Reads {
             if member.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
-                turn.note(Note::Slow { index, requests, first, queue, sync: Span::ZERO, consensus });
+                turn.note(Note::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
             }
             self.at_leader.confirmed.push_back((confirmed, reads));
         }

@@ -25,7 +25,7 @@ use crate::{
     ids::{NodeId, NodeSet},
     options::Options,
     replica::{recent_max::RecentMax, retry_interval},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::BTreeMap;
 
@@ -82,7 +82,7 @@ impl PeerLatency {
             return SUSPECTED;
         }
         let Some(fastest) = self.members.values().filter_map(|it| Some(it.round_trip?.get())).min() else { return 0 };
-        let unacked_for = member.unacked.map_or(Span::ZERO, |(_, sent_at)| now.since(sent_at));
+        let unacked_for = member.unacked.map_or(Nanos::ZERO, |(_, sent_at)| now.since(sent_at));
         let noise = (options.heartbeat.0 / NOISE_DIVISOR).max(1);
         let round_trip = member.round_trip.unwrap_or_default().get().max(unacked_for).0.saturating_add(noise);
         (round_trip / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
@@ -104,7 +104,7 @@ impl PeerLatency {
     }
 
     /// How long a batch may take before other members are asked.
-    pub(super) fn retry_timeout(&self, options: &Options) -> Span {
+    pub(super) fn retry_timeout(&self, options: &Options) -> Nanos {
         let timeout_max = retry_interval(options);
         self.batch_latency.map_or(timeout_max, |it| it.get().times(2).clamp(options.heartbeat, timeout_max))
     }
@@ -118,7 +118,7 @@ mod tests {
     const N2: NodeId = NodeId(2);
 
     fn at(millis: u64) -> Time {
-        Time::ZERO + Span::millis(millis)
+        Time::ZERO + Nanos::millis(millis)
     }
 
     /// Sends heartbeats every 200 ms, starting with heartbeat `first`. N1 answers after 20 ms, N2 after `n2_millis`.
@@ -166,10 +166,10 @@ mod tests {
     #[test]
     fn retry_timeout_is_twice_the_latency_within_bounds() {
         let (mut latency, options) = (PeerLatency::default(), Options::default());
-        assert_eq!(latency.retry_timeout(&options), Span::millis(100));
+        assert_eq!(latency.retry_timeout(&options), Nanos::millis(100));
         for (sent, took, timeout) in [(0, 3, 50), (10, 40, 80), (600, 3, 80), (1200, 3, 50), (1300, 70, 100)] {
             latency.batch_took(at(sent), at(sent + took), &options);
-            assert_eq!(latency.retry_timeout(&options), Span::millis(timeout));
+            assert_eq!(latency.retry_timeout(&options), Nanos::millis(timeout));
         }
     }
 }

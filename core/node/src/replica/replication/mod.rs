@@ -44,7 +44,7 @@ use crate::{
     message::{AcceptDigest, PeerMessage, Quarantine},
     options::Options,
     paxos::{Diverged, Proposal, RecoveredBatch},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use delegation::Delegation;
@@ -157,7 +157,7 @@ impl Replication {
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { send_window, retransmitted } = self.inflights.entry(peer).or_insert_with(|| Inflights {
-                send_window: SendWindow::new(Path::Commit, Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
+                send_window: SendWindow::new(Path::Commit, Nanos(timeout.0 / 2), timeout, link_bytes as u64 / 2),
                 retransmitted: Time::ZERO,
             });
             let is_full = send_window.in_flight() >= send_window.capacity();

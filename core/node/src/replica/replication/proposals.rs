@@ -7,7 +7,7 @@ use crate::{
     options::Options,
     paxos::{Proposal, Tally},
     replica::{member::Member, turn::Turn},
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
@@ -61,7 +61,7 @@ impl Flight {
     }
 
     /// Whether it is time to send the proposal again. `retry_timeout` applies if there are members left to ask.
-    pub(super) fn is_late(&self, member: &Member, now: Time, retry_timeout: Span) -> bool {
+    pub(super) fn is_late(&self, member: &Member, now: Time, retry_timeout: Nanos) -> bool {
         let interval = member.retry_interval();
         let backoff = interval.times(1 << self.resent.min(BACKOFF_DOUBLINGS_MAX));
         let backoff = backoff.min(member.options.election_timeout.max(interval));

@@ -4,28 +4,28 @@ use super::Machine;
 use crate::{
     batch::{Batch, Command},
     service::Service,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 
 /// Tells a leader how commands will affect the expiry of sessions, and of the things in the service.
 pub trait Lifetimes {
     /// The shortest time to live that a command of the batch starts or renews. `assumed` stands in for one that is not
     /// known yet. Returns `None` for a batch without commands.
-    fn shortest_ttl(&self, batch: &Batch, assumed: Span) -> Option<Span>;
+    fn shortest_ttl(&self, batch: &Batch, assumed: Nanos) -> Option<Nanos>;
 
     /// The earliest expiry later than `after` that the command would postpone, if its purpose is to postpone one.
     fn renewed_expiry(&self, command: &Command, after: Time) -> Option<Time>;
 }
 
 impl<S: Service> Lifetimes for Machine<S> {
-    fn shortest_ttl(&self, batch: &Batch, assumed: Span) -> Option<Span> {
+    fn shortest_ttl(&self, batch: &Batch, assumed: Nanos) -> Option<Nanos> {
         if batch.is_empty() {
             return None;
         }
         let requests = batch.commands().filter_map(Command::payload);
         let service_ttls = requests.filter_map(|request| self.service.shortest_ttl(request, assumed));
         // Every command renews its session.
-        Some(service_ttls.fold(self.sessions.ttl(), Span::min))
+        Some(service_ttls.fold(self.sessions.ttl(), Nanos::min))
     }
 
     fn renewed_expiry(&self, command: &Command, after: Time) -> Option<Time> {
@@ -39,7 +39,7 @@ impl<S: Service> Lifetimes for Machine<S> {
 
 /// For a replica without a state, in which nothing expires.
 impl Lifetimes for () {
-    fn shortest_ttl(&self, _batch: &Batch, _assumed: Span) -> Option<Span> {
+    fn shortest_ttl(&self, _batch: &Batch, _assumed: Nanos) -> Option<Nanos> {
         None
     }
 

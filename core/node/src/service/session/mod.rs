@@ -72,7 +72,7 @@ use crate::{
         origin::{Origin, RESTORE_GAP, RestoredLeases},
         work::{Debts, Work},
     },
-    time::{Expiries, Span, Time, unix_time::UnixTime},
+    time::{Expiries, Nanos, Time, unix_time::UnixTime},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -88,7 +88,7 @@ pub enum CommandResult {
     Registered {
         session: SessionId,
         /// The session expires after this much log time without a request.
-        ttl: Span,
+        ttl: Nanos,
     },
     /// A session was kept alive or closed.
     Done,
@@ -207,7 +207,7 @@ pub fn classify_snapshot_part(part: &[u8]) -> SnapshotPart<'_> {
 
 impl<S: Service> Machine<S> {
     /// The state before the first batch. `ttl` is the lifetime of a session without requests, in log time.
-    pub fn new(service: S, ttl: Span) -> Self {
+    pub fn new(service: S, ttl: Nanos) -> Self {
         Self {
             service,
             limits: Limits::DEFAULT,
@@ -379,7 +379,7 @@ impl<S: Service> Machine<S> {
         session.is_offered() && is_of_this_log && !self.sessions.ended.bars(session, out)
     }
 
-    pub(crate) fn session_ttl(&self) -> Span {
+    pub(crate) fn session_ttl(&self) -> Nanos {
         self.sessions.ttl()
     }
 

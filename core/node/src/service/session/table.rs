@@ -15,7 +15,7 @@ use crate::{
         hash_words,
         work::{self, Work},
     },
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::{num::NonZeroU64, ops::Bound};
@@ -28,7 +28,7 @@ use core::{num::NonZeroU64, ops::Bound};
 ///   reply is *long* if it is not stored inline and needs an allocation of its own ([`Payload::Shared`]).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sessions {
-    ttl: Span,
+    ttl: Nanos,
     by_id: BTreeMap<SessionId, Session>,
     expiry_queue: BTreeSet<(Time, SessionId)>,
     pub ended: EndedSessions,
@@ -94,7 +94,7 @@ impl CapturedSession {
 }
 
 impl Sessions {
-    pub fn new(ttl: Span) -> Self {
+    pub fn new(ttl: Nanos) -> Self {
         Self {
             ttl,
             by_id: BTreeMap::new(),
@@ -110,12 +110,12 @@ impl Sessions {
 
     /// Sets the session lifetime. The times in `expiry_queue` are lower bounds, so they stay valid as long as the
     /// lifetime only grows.
-    pub fn set_ttl(&mut self, ttl: Span) {
+    pub fn set_ttl(&mut self, ttl: Nanos) {
         assert!(ttl >= self.ttl || self.by_id.is_empty(), "the lifetime of open sessions only grows");
         self.ttl = ttl;
     }
 
-    pub fn ttl(&self) -> Span {
+    pub fn ttl(&self) -> Nanos {
         self.ttl
     }
 

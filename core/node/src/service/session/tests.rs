@@ -15,7 +15,7 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-const TTL: Span = Span(100);
+const TTL: Nanos = Nanos(100);
 
 /// A state machine to which tests apply batches at consecutive indexes.
 /// Tests refer to a session by its position in `sessions`.

@@ -16,7 +16,7 @@ fn contender() -> Contender {
 
 fn held_lock() -> Harness {
     let mut harness = Harness::new();
-    harness.change(Operation::Grant { lease: LEASE, ttl: Span::secs(900) }).change(Operation::put(b"m/holder", b""));
+    harness.change(Operation::Grant { lease: LEASE, ttl: Nanos::secs(900) }).change(Operation::put(b"m/holder", b""));
     harness
 }
 
@@ -77,7 +77,7 @@ fn run_in_random_order(seed: u64) -> usize {
             }
             Pending::Input(call, input) => {
                 let mut out = Vec::new();
-                harness.now = harness.now + Span::secs(1);
+                harness.now = harness.now + Nanos::secs(1);
                 calls[call].step(harness.now, input, &mut out);
                 pending.extend(out.into_iter().filter_map(|output| match output {
                     RecipeOutput::Submit { request, payload, .. } => Some(Pending::Request(call, request, payload)),

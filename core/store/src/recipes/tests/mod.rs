@@ -8,7 +8,7 @@ use crate::{Event, Keys, List, Operation, Store, Watch, request::encode};
 use alloc::{boxed::Box, format, string::ToString};
 use expect_test::{Expect, expect};
 use iosdb_core::{
-    Index, LeaseId, Span,
+    Index, LeaseId, Nanos,
     client::{WhyNotDone, WhyUnknown},
     message::Refusal,
     service::{ApplyContext, Service, Timed, Watchable},
@@ -16,7 +16,7 @@ use iosdb_core::{
 
 mod contenders;
 
-const TTL: Span = Span::secs(9);
+const TTL: Nanos = Nanos::secs(9);
 
 /// A store, its clients, and the script so far. Requests are executed only when the test says so.
 struct Harness {
@@ -35,7 +35,7 @@ struct Client {
 
 /// A recipe that acquires and holds `target`. Without a target, the recipe holds only a lease.
 fn claim(target: Option<Target>, seed: u64) -> Claim {
-    Claim::new(ClaimOptions { target, ttl: TTL, acquire_deadline: Time::ZERO + Span::secs(60) }, seed)
+    Claim::new(ClaimOptions { target, ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(60) }, seed)
 }
 
 impl Harness {
@@ -490,7 +490,7 @@ fn wait_times_out_and_leaves_no_key() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0);
     let options =
-        ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, acquire_deadline: Time::ZERO + Span::secs(2) };
+        ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(2) };
     harness.start(Claim::new(options, 2)).answer_all(1).clear();
     harness.wake(1).answer_all(1).check(expect![[r#"
         > b wakes at 2s
@@ -719,7 +719,7 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
 
 #[test]
 fn zero_ttl_leaves_time_for_the_grant() {
-    let options = ClaimOptions { target: None, ttl: Span::ZERO, acquire_deadline: Time::NEVER };
+    let options = ClaimOptions { target: None, ttl: Nanos::ZERO, acquire_deadline: Time::NEVER };
     let mut out = Vec::new();
     Claim::new(options, 1).step(Time::ZERO, RecipeInput::Wake, &mut out);
     assert!(matches!(out[..], [RecipeOutput::Submit { deadline, .. }] if deadline > Time::ZERO), "{out:?}");
@@ -729,7 +729,7 @@ fn zero_ttl_leaves_time_for_the_grant() {
 fn a_late_answer_does_not_revive_a_claim_and_a_claim_finishes_once() {
     let mut harness = Harness::new();
     harness.start(claim(None, 1)).answer_all(0).wake(0).clear();
-    harness.now = Time::ZERO + Span::millis(8910);
+    harness.now = Time::ZERO + Nanos::millis(8910);
     harness.answer_all(0).release(0).check(expect![[r#"
         > a gets an answer
           Ended(Lost)

@@ -7,7 +7,7 @@ use crate::{
     *,
 };
 use alloc::{format, string::String, vec};
-use iosdb_core::{Index, Span};
+use iosdb_core::{Index, Nanos};
 
 mod history;
 mod quota;
@@ -223,7 +223,7 @@ fn a_transaction_executes_one_of_its_branches() {
 fn put_can_keep_value_or_lease_and_return_previous_entry() {
     let mut harness = Harness::default();
     let lease = LeaseId(7);
-    harness.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
+    harness.check(&[Operation::Grant { lease, ttl: Nanos::secs(1) }], 1, "lease 7 1s");
     let full = Put { key: b"k", value: Some(b"1"), lease: PutLease::To(lease), previous: true };
     let put_with = |value, lease| Operation::Put(Put { value, lease, ..full });
     harness.check(&[put_with(None, PutLease::To(lease))], 1, "refused: \"k\" does not exist");
@@ -424,23 +424,23 @@ fn lease_expires_in_log_time_and_deletes_its_keys() {
     let attach =
         |key, lease| Operation::Put(Put { key, value: Some(b""), lease: PutLease::To(lease), previous: false });
     harness.check(&[attach(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
-    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
-    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 already exists");
-    harness.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
+    harness.check(&[Operation::Grant { lease, ttl: Nanos::secs(10) }], 1, "lease 7 10s");
+    harness.check(&[Operation::Grant { lease, ttl: Nanos::secs(10) }], 1, "refused: lease 7 already exists");
+    harness.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Nanos(1) }], 1, "lease 40000 100ms");
     harness.check(&[attach(b"a", lease), attach(b"b", lease), attach(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
-    harness.log_time = Time::ZERO + Span::secs(4);
+    harness.log_time = Time::ZERO + Nanos::secs(4);
     harness.check(&[Operation::ShowLease { lease, keys: true }], 3, "lease 7 6s of 10s a b");
     let both = encode_list(&[lease, LeaseId(0x40000)]);
     harness.check(&[Operation::Refresh { leases: List::new(&both) }], 3, "[\"10s\", \"0s\"]");
     harness.check(&[put(b"b", b"")], 4, "ok");
-    harness.log_time = Time::ZERO + Span::millis(13_999);
+    harness.log_time = Time::ZERO + Nanos::millis(13_999);
     harness.check(&[Operation::Leases { from: LeaseId::NONE }], 4, "[7] false");
-    assert_eq!(harness.store.next_expiry(), Some(Time::ZERO + Span::secs(14)));
-    harness.log_time = Time::ZERO + Span::secs(14);
+    assert_eq!(harness.store.next_expiry(), Some(Time::ZERO + Nanos::secs(14)));
+    harness.log_time = Time::ZERO + Nanos::secs(14);
     harness.check(&[READ_ALL], 5, "b=@2.4.2");
     assert_eq!(harness.store.next_expiry(), None);
 
-    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
+    harness.check(&[Operation::Grant { lease, ttl: Nanos::secs(10) }], 5, "lease 7 10s");
     harness.check(&[attach(b"a", lease), attach(b"b", lease)], 6, "ok; ok");
     harness.check(&[Operation::Revoke { lease }], 7, "done");
     harness.check(&[READ_ALL, Operation::count(Keys::ALL)], 7, "0; 0");
@@ -482,7 +482,7 @@ fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
 #[test]
 fn allow_large_lifts_the_lease_key_limit_and_deletion_events_are_fragmented() {
     let mut harness = Harness::default();
-    harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
+    harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Nanos::secs(1) }]);
     for key in (0..200).map(|key| vec![key; 100_000]) {
         let put = Put { key: &key, value: Some(b""), lease: PutLease::To(LeaseId(1)), previous: false };
         // The deletion event of each key counts as 100,053 bytes: the key and a fixed overhead.
@@ -518,7 +518,7 @@ fn total_size_of_continuation_keys_is_limited() {
 fn mass_lease_expiry_spans_several_batches() {
     let mut harness = Harness::default();
     for lease in 1..=3 {
-        harness.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Span::secs(1) }]);
+        harness.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Nanos::secs(1) }]);
         for group in 0..6 {
             let keys: Vec<String> = (0..1000).map(|index| format!("{lease}/{group}/{index}")).collect();
             let put = |key: &'static str| Put {
@@ -531,7 +531,7 @@ fn mass_lease_expiry_spans_several_batches() {
             harness.run(&puts);
         }
     }
-    harness.log_time = Time::ZERO + Span::secs(2);
+    harness.log_time = Time::ZERO + Nanos::secs(2);
     // Before each batch, the store revokes expired leases one by one, until it has deleted at least ten thousand keys.
     // Here that takes two leases, and the third is revoked before the next batch.
     harness.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
@@ -615,7 +615,7 @@ fn malformed_requests_are_rejected() {
         assert_eq!(check(&bytes[..end]).is_ok(), is_at_boundary, "prefix of {end}");
     }
     for single in [
-        Operation::Grant { lease: LeaseId(1), ttl: Span(1) },
+        Operation::Grant { lease: LeaseId(1), ttl: Nanos(1) },
         Operation::Refresh { leases: List::new(b"12345678") },
         Operation::Revoke { lease: LeaseId(1) },
         Operation::ShowLease { lease: LeaseId(1), keys: true },

@@ -9,7 +9,7 @@ use iosdb_core::{Capacity, message::AlarmKind};
 const QUOTA: u64 = 1000;
 const FULL: Result<(), RequestError> = Err(RequestError::Full { limit: QUOTA });
 const LEASE: LeaseId = LeaseId(7);
-const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(60) };
+const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(60) };
 
 /// A store with the key `n`, a lease, and `megabytes` filler keys of 1 MiB each. Their names begin with `j`.
 fn full_store(megabytes: u8) -> Harness {
@@ -17,7 +17,7 @@ fn full_store(megabytes: u8) -> Harness {
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let mut apply = |operation: Operation<'_>| store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
     apply(put(b"n", b"9"));
-    apply(Operation::Grant { lease: LEASE, ttl: Span::secs(60) });
+    apply(Operation::Grant { lease: LEASE, ttl: Nanos::secs(60) });
     (0..megabytes).for_each(|number| apply(put(&[b'j', number], &vec![0; 1 << 20])));
     Harness { store, index: 1, ..Harness::default() }
 }
@@ -95,7 +95,7 @@ fn above_the_ceiling_only_the_reserve_grows() {
     for growth in [put(b"n", b"10"), put(b"new", b""), detach] {
         assert!(hits_ceiling(store, &[growth]), "{growth:?}");
     }
-    let grant = |id| Operation::Grant { lease: LeaseId(id), ttl: Span::secs(60) };
+    let grant = |id| Operation::Grant { lease: LeaseId(id), ttl: Nanos::secs(60) };
     assert!((100..2000).any(|id| hits_ceiling(store, &[grant(id)])), "the reserve is bounded");
     assert!(!hits_ceiling(store, &[Operation::Revoke { lease: LEASE }]));
 }

@@ -5,14 +5,14 @@ use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
     Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, LeaseId, Node,
-    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Span, Stamp, Time,
+    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Nanos, Stamp, Time,
     backup::*,
     service::{CommandResult, Machine, Restorer, Snapshotter, Timed, Watchable},
 };
 
 /// A Unix time in 2026.
 const NOON_MICROS: u64 = 1_797_940_800_000_000;
-const TTL: Span = Span::secs(9);
+const TTL: Nanos = Nanos::secs(9);
 
 fn configuration() -> Configuration {
     Configuration::new(ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() }).unwrap()
@@ -29,7 +29,7 @@ fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId 
     let mut submit = |command: Command| {
         let mut batch = BatchBuilder::default();
         batch.push(&command);
-        let stamp = Stamp::without_leader(machine.log_time() + Span::millis(1));
+        let stamp = Stamp::without_leader(machine.log_time() + Nanos::millis(1));
         apply(machine, &batch.finish(stamp)).remove(0)
     };
     let CommandResult::Registered { session, .. } = submit(Command::Register) else { panic!("there is no session") };
@@ -42,7 +42,7 @@ fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId 
 
 /// A state with two keys, one of which has the given lease.
 fn state(lease: LeaseId) -> Machine<Store> {
-    let mut machine = Machine::new(Store::default(), Span::secs(60));
+    let mut machine = Machine::new(Store::default(), Nanos::secs(60));
     let grant = Operation::Grant { lease, ttl: TTL };
     run(&mut machine, &[grant, Operation::put_with_lease(b"b", b"2", lease), Operation::put(b"a", b"1")]);
     machine

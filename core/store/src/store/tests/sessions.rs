@@ -4,13 +4,13 @@ use crate::Store;
 use alloc::{format, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
-    BatchBuilder, Command, Index, Sequence, Span, Stamp, Time,
+    BatchBuilder, Command, Index, Sequence, Nanos, Stamp, Time,
     service::{CommandResult, Machine},
 };
 
 #[test]
 fn retried_transaction_with_uncached_reply_reports_its_branch() {
-    let mut machine = Machine::new(Store::default(), Span(100));
+    let mut machine = Machine::new(Store::default(), Nanos(100));
     let (mut out, mut index) = (Vec::new(), Index(0));
     let mut apply = |machine: &mut Machine<Store>, command: Command| {
         index = index.next();

@@ -4,7 +4,7 @@ use crate::{Operation, Store, request::encode};
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
     Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, NodeId, Sequence,
-    SessionId, Span, Stamp, Time, View,
+    SessionId, Nanos, Stamp, Time, View,
     service::{CommandResult, Machine, Service, *},
 };
 use rand_chacha::{
@@ -14,7 +14,7 @@ use rand_chacha::{
 
 fn stamp(millis: u64) -> Stamp {
     Stamp {
-        time: Time::ZERO + Span::millis(millis),
+        time: Time::ZERO + Nanos::millis(millis),
         view: View { round: 1, node: NodeId(1) },
         base_index: Index::ZERO,
         time_of_day: iosdb_core::UnixTime::UNKNOWN,
@@ -33,7 +33,7 @@ struct Workload<S> {
 
 impl<S: Service> Workload<S> {
     fn new(service: S, seed: u64) -> Self {
-        let draft = ConfigurationDraft { session_ttl: Span::millis(500), ..ConfigurationDraft::default() };
+        let draft = ConfigurationDraft { session_ttl: Nanos::millis(500), ..ConfigurationDraft::default() };
         let configuration = Configuration::new(draft).unwrap();
         Self {
             machine: Machine::new(service, configuration.session_ttl()),

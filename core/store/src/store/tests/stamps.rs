@@ -12,7 +12,7 @@ fn client(host: u8, program: &str) -> Caller {
 
 /// Applies a batch whose time of day and log time are both `millis`.
 fn run(store: &mut Store, millis: u64, caller: &Caller, operation: Operation<'_>) -> String {
-    let log_time = Time::ZERO + Span::millis(millis);
+    let log_time = Time::ZERO + Nanos::millis(millis);
     let (at, mut reply) = (ApplyContext { index: Index(1), position: 0, log_time, caller: caller.borrowed() }, vec![]);
     store.set_time_of_day(UnixTime(millis), None);
     store.advance(&at);

@@ -97,7 +97,7 @@ fn the_work_of_a_write_does_not_depend_on_compacted_deletions() {
 fn a_batch_of_puts_that_keep_a_large_value_is_bounded() {
     let mut harness = Harness::default();
     harness.run(&[Operation::put(b"k", &vec![0; 1 << 20])]);
-    let mut machine = Machine::new(harness.store, Span::secs(10));
+    let mut machine = Machine::new(harness.store, Nanos::secs(10));
     let mut apply = |index, commands: &[Command]| {
         let (mut batch, mut answers) = (BatchBuilder::default(), Vec::new());
         commands.iter().for_each(|command| batch.push(command));

@@ -7,7 +7,7 @@ use crate::auth::{
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
-use iosdb_core::{Caller, Span, Time, rights::UserLimits, service::ApplyContext};
+use iosdb_core::{Caller, Nanos, Time, rights::UserLimits, service::ApplyContext};
 
 const BUILT_IN_PREFIX: &str = "ios:";
 
@@ -198,11 +198,11 @@ impl Users {
         self.roles.get(name).ok_or(AuthError::RoleNotFound)
     }
 
-    pub fn token_ttl(&self) -> Span {
+    pub fn token_ttl(&self) -> Nanos {
         self.token_ttl.get(&()).copied().unwrap_or(DEFAULT_TOKEN_TTL)
     }
 
-    pub(super) fn set_token_ttl(&mut self, ttl: Span) -> Result<(), AuthError> {
+    pub(super) fn set_token_ttl(&mut self, ttl: Nanos) -> Result<(), AuthError> {
         require(VALID_TOKEN_TTLS.contains(&ttl), AuthError::InvalidTokenTtl)?;
         self.token_ttl.set((), Some(ttl));
         Ok(())

@@ -19,7 +19,7 @@ use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
 use iosdb_core::{
-    CallerRef, LeaseId, Span, Time,
+    CallerRef, LeaseId, Nanos, Time,
     audit::{self, AuditResult},
     fair::{Shares, Tenant},
     rights::AuthStatus,
@@ -72,7 +72,7 @@ pub(super) struct Users {
     roles: Table<String, Role, ROLE>,
     tokens: Tokens,
     /// The lifetime of tokens. The table is empty until an administrator sets it.
-    token_ttl: Table<(), Span, TOKEN_TTL>,
+    token_ttl: Table<(), Nanos, TOKEN_TTL>,
     /// The id of the user who has granted each lease. A lease that was granted while authentication was disabled has no
     /// owner.
     owners: Table<u64, NonZeroU64, OWNER>,

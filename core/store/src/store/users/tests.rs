@@ -11,7 +11,7 @@ use crate::{
 };
 use alloc::{string::ToString, vec, vec::Vec};
 use iosdb_core::{
-    Caller, Index, LeaseId, Revision, Span, Time, UnixTime,
+    Caller, Index, LeaseId, Revision, Nanos, Time, UnixTime,
     backup::RestoredLeases,
     rights::{Action, Denial, Right, UserLimits},
     service::{Access, ApplyContext, Captured, Costs, Integrity, Rights, Service, Timed, Watchable},
@@ -89,7 +89,7 @@ impl Harness {
 }
 
 const LEASE: LeaseId = LeaseId(7);
-const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(1 << 20) };
+const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Nanos::secs(1 << 20) };
 
 #[test]
 fn root_cannot_be_removed_while_authentication_is_enabled() {
@@ -144,14 +144,14 @@ fn tokens_expire_and_are_bounded() {
 
 #[test]
 fn root_sets_the_lifetime_of_later_tokens() {
-    let (mut it, set) = (Harness::new(), |seconds| AuthRequest::SetTokenTtl(Span::secs(seconds)));
+    let (mut it, set) = (Harness::new(), |seconds| AuthRequest::SetTokenTtl(Nanos::secs(seconds)));
     assert!(it.issue(1).is_ok() && !it.may("ada", Operation::Auth(set(5))));
     assert_eq!(it.manage(set(1)), Err(AuthError::InvalidTokenTtl));
     it.manage(set(5)).unwrap();
     it.reload();
     it.issue(2).unwrap();
     for (seconds, is_valid) in [(4, true), (5, false)] {
-        it.now = Time::ZERO + Span::secs(seconds);
+        it.now = Time::ZERO + Nanos::secs(seconds);
         assert_eq!((it.has_token(1), it.has_token(2)), (true, is_valid));
     }
 }
@@ -169,7 +169,7 @@ fn built_in_roles_give_their_right_and_no_keys() {
         let mut rights = vec![User, Monitor, Backup, Operate, Root];
         rights.retain(|right| it.store.authorize(user("ada").borrowed(), Action::Use(*right)).is_ok());
         assert_eq!(rights, expected);
-        let report = BackupRequest::Report { time: UnixTime(1), warn_after: Span::ZERO };
+        let report = BackupRequest::Report { time: UnixTime(1), warn_after: Nanos::ZERO };
         for request in [BackupRequest::Follow, BackupRequest::Read { position: 0, time: UnixTime(u64::MAX) }, report] {
             let verdicts = ["ada", "bob"].map(|name| it.may(name, Operation::Backup(request)));
             assert_eq!(verdicts, [role == "ios:backup", false]);
@@ -329,7 +329,7 @@ impl Random {
             Operation::PlanUndo(PlanQuery { keys, scope: Scope::after(Revision(3), true) }),
             Operation::DescribeLeases(LeaseQuery { locks: Some(keys), from }),
             Operation::DescribeLeases(LeaseQuery { locks: None, from: Default::default() }),
-            Operation::Grant { lease, ttl: Span::secs(100) },
+            Operation::Grant { lease, ttl: Nanos::secs(100) },
             Operation::Refresh { leases: List::new(&ids) },
             Operation::Revoke { lease },
             Operation::ShowLease { lease, keys: true },
@@ -387,7 +387,7 @@ fn check_noninterference(random: &mut Random) -> usize {
     let may_read = |key: &[u8]| is_covered(Allow::Write, key);
     let may_write = |key: &[u8]| is_covered(Allow::Read, key);
     let likely_keys: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
-    assert!(one.may("root", Operation::Grant { lease: LeaseId(2), ttl: Span::secs(100) }));
+    assert!(one.may("root", Operation::Grant { lease: LeaseId(2), ttl: Nanos::secs(100) }));
     let mut other = one.clone();
     for key in KEYS {
         if may_read(key) || may_write(key) {
@@ -487,14 +487,14 @@ fn user_limit_overrides_role_limit() {
         it.manage(AuthRequest::SetLimits { subject, name: "ada", limits }).unwrap();
         it.reload();
     };
-    let grant = [Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(10) }];
+    let grant = [Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(10) }];
     let granted = |it: &mut Harness| (0..9).take_while(|_| it.failure(&grant).is_none()).count();
     limit(&mut it, Subject::Role, 3);
     limit(&mut it, Subject::User, 2);
     assert_eq!((granted(&mut it), it.failure(&grant)), (2, Some(ExecutionError::TooManyLeases(2))));
     limit(&mut it, Subject::User, 0);
     assert_eq!(granted(&mut it), 1);
-    it.now = it.now + Span::secs(11);
+    it.now = it.now + Nanos::secs(11);
     assert_eq!(granted(&mut it), 3);
     it.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
     assert_eq!(granted(&mut it), 9);
@@ -515,7 +515,7 @@ fn quota_check_reads_no_keys_for_an_unauthorized_caller() {
 fn the_leases_of_one_user_leave_half_of_the_store_free() {
     let mut it = Harness::new();
     it.store.set_capacity(Some(iosdb_core::Capacity { quota_bytes: 1 << 20, ..iosdb_core::Capacity::UNLIMITED }));
-    let failure = (1..).find_map(|id| it.failure(&[Operation::Grant { lease: LeaseId(id), ttl: Span::secs(10) }]));
+    let failure = (1..).find_map(|id| it.failure(&[Operation::Grant { lease: LeaseId(id), ttl: Nanos::secs(10) }]));
     assert!(matches!(failure, Some(ExecutionError::TooManyLeases(_))), "{failure:?}");
     assert!(it.store.leases.bytes().abs_diff(512 << 10) < 1 << 10);
 }
@@ -529,13 +529,13 @@ fn cost_estimate_respects_the_work_limit() {
     let request = encode_list(&[Operation::AllowLarge, delete_all]);
     let time = |name, count| it.store.request_time(user(name).borrowed(), &request.repeat(count));
     assert_eq!(time("root", 1000), time("root", 5));
-    assert_eq!(["root", "ada"].map(|name| time(name, 1) == Span::ZERO), [false, true]);
+    assert_eq!(["root", "ada"].map(|name| time(name, 1) == Nanos::ZERO), [false, true]);
 }
 
 #[test]
 fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
     let mut it = Harness::new();
-    let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(10) };
+    let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(10) };
     for operation in [grant, Operation::put(b"k", b""), Operation::delete(b"k")].repeat(100) {
         assert!(it.may("root", operation));
     }
@@ -549,7 +549,7 @@ fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
         let before = it.store.work();
         it.store.query(&request, &mut Vec::new());
         assert!(it.store.work() - before >= 100, "{scan:?} as a read");
-        assert!(it.store.request_time(user("root").borrowed(), &request) > Span::ZERO, "{scan:?} as a write");
+        assert!(it.store.request_time(user("root").borrowed(), &request) > Nanos::ZERO, "{scan:?} as a write");
     }
 }
 

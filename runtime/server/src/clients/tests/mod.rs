@@ -18,7 +18,7 @@ use std::{
 
 impl Fixture {
     fn new(connections: usize) -> Self {
-        Self::with(ClientLimits { connections, idle: Span::ZERO, ..ClientLimits::default() })
+        Self::with(ClientLimits { connections, idle: Nanos::ZERO, ..ClientLimits::default() })
     }
 
     fn with(limits: ClientLimits) -> Self {

@@ -102,7 +102,7 @@ fn surplus_connections_are_refused_until_there_is_room() {
             session,
             sequence: Sequence(1),
             acked: Sequence(0),
-            timeout: Span::FOREVER,
+            timeout: Nanos::FOREVER,
             payload: Bytes::new(),
         },
     );
@@ -119,7 +119,7 @@ fn surplus_connections_are_refused_until_there_is_room() {
     fixture.turn_until(|fixture| fixture.inputs.contains(&Input::ClientClosed { connection }));
     fixture.inputs.clear();
     fixture.identify(&mut third);
-    fixture.now = fixture.now + Span::secs(60);
+    fixture.now = fixture.now + Nanos::secs(60);
     fixture.turns(3);
     assert!(!is_closed(&mut third), "there is room for the third connection now");
     assert_eq!((fixture.connection_count(), fixture.clients.usage().refusals.connections), (1, 1));
@@ -153,22 +153,22 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
 
 #[test]
 fn only_idle_connections_are_closed() {
-    let mut fixture = Fixture::with(ClientLimits { connections: 9, idle: Span::secs(10), ..ClientLimits::default() });
+    let mut fixture = Fixture::with(ClientLimits { connections: 9, idle: Nanos::secs(10), ..ClientLimits::default() });
     let [mut silent, mut asking, mut answered] = [fixture.connect(), fixture.connect(), fixture.connect()];
     let silent_id = fixture.identify(&mut silent);
     fixture.identify(&mut asking);
     let answered_id = fixture.identify(&mut answered);
-    fixture.now = Time(1) + Span::secs(9);
+    fixture.now = Time(1) + Nanos::secs(9);
     fixture.turn();
     fixture.identify(&mut asking);
     fixture.reply(answered_id, 10);
     fixture.turn();
-    fixture.now = Time(1) + Span::secs(10);
+    fixture.now = Time(1) + Nanos::secs(10);
     fixture.turn_until(|_| is_closed(&mut silent));
     assert_eq!(fixture.inputs, [Input::ClientClosed { connection: silent_id }]);
     fixture.turns(3);
     assert!(!is_closed(&mut asking) && !is_closed(&mut answered));
-    fixture.now = Time(1) + Span::secs(19);
+    fixture.now = Time(1) + Nanos::secs(19);
     fixture.turn_until(|_| is_closed(&mut asking) && is_closed(&mut answered));
 }
 

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::directory::{Folder, disk_error, is_shortage};
 use bytes::Bytes;
-use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Span, Time, message::Storage};
+use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Nanos, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use rustix::fs::{OFlags, fstat};
 use std::{
@@ -25,11 +25,11 @@ use std::{
 /// the sync of another file waits for one piece at most. The size doubles as long as a piece takes less than
 /// [`FAST_PIECE_TIME`].
 const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
-const FAST_PIECE_TIME: Span = Span::millis(25);
+const FAST_PIECE_TIME: Nanos = Nanos::millis(25);
 /// The time limit for filling a file with zeros. After this time the rest of the file is only allocated. Writing zeros
 /// makes later syncs faster, because those syncs need not change the file's extents. But if a disk is too slow to
 /// finish in time, the remaining zeros would gain little, and would keep the log waiting for its next segment.
-const ZEROING_TIMEOUT: Span = Span::secs(1);
+const ZEROING_TIMEOUT: Nanos = Nanos::secs(1);
 /// If the file system cannot allocate zeros, they have to be written even after [`ZEROING_TIMEOUT`]. That takes at most
 /// this many more pieces, because on a network file system a sync costs much the same for any small piece.
 const LATE_PIECES_MAX: u64 = 16;

@@ -228,7 +228,7 @@ fn old_content_is_zeroed_in_few_pieces_on_a_slow_disk() {
         let mut clock_reads = 0;
         let slow_clock = || {
             clock_reads += 1;
-            Time::ZERO + Span::millis(200 * clock_reads)
+            Time::ZERO + Nanos::millis(200 * clock_reads)
         };
         files.write_in_pieces(&mut file, &vec![0; 1 << 20], 16 << 20, allocate, slow_clock).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 16 << 20]);

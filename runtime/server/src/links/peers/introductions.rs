@@ -3,7 +3,7 @@
 use super::{HELLO_TIMEOUT, LinkState, Peers, Stage};
 use crate::source::{Source, poll};
 use iosdb_core::{
-    Input, NodeId, NodeSet, Span, Time,
+    Input, NodeId, NodeSet, Nanos, Time,
     message::{Introduction, SurveyMessage},
 };
 use iosdb_net::{ReadBuffer, clock::Clock, enqueue_once, names::host_of};
@@ -114,7 +114,7 @@ impl Peers {
     ) -> io::Result<()> {
         let (mut events, mut buffer, mut clock) = (Events::with_capacity(64), ReadBuffer::default(), Clock::default());
         while !is_done(&self.introductions, clock.now()) {
-            let wait = if self.is_ready() { Span::ZERO } else { Span::millis(20) };
+            let wait = if self.is_ready() { Nanos::ZERO } else { Nanos::millis(20) };
             poll(poller, &mut events, Some(wait.into()))?;
             for event in &events {
                 match Source::from_token(event.token()) {

@@ -35,7 +35,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Addresses, Input, NodeId, NodeSet, Options, Reservation, Roster, Span, Start, Time,
+    Addresses, Input, NodeId, NodeSet, Options, Reservation, Roster, Nanos, Start, Time,
     fair::{FairQueue, Tenant},
     lifecycle::Route,
     message::{Hello, PeerMessage, SurveyMessage},
@@ -62,23 +62,23 @@ use std::{
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
 /// No further one of those is read in a loop iteration once their reads have taken this much CPU time. Each read may be
 /// a step of a TLS handshake, which takes up to 15 ms.
-const UNIDENTIFIED_CPU_TIME_PER_ITERATION: Span = Span::millis(2);
+const UNIDENTIFIED_CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
 /// The weight of one such read in a [`FairQueue`]. It uses up a whole turn of its host.
 const UNIDENTIFIED_READ_WEIGHT: usize = 4 << 10;
 /// Maximum number of links to non-members. A limit is needed because every sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
 /// The time from the TCP handshake to the Hello, or to the end of the TLS handshake. Both take one round trip.
-const HELLO_TIMEOUT: Span = Span::secs(5);
+const HELLO_TIMEOUT: Nanos = Nanos::secs(5);
 /// TCP keepalive probes begin after this long without traffic. Such silence is normal between followers.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
 /// A peer whose TCP stack acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the TCP handshake, which bounds the round trip. A longer one would notice the end of a partition
 /// late, because the kernel backs off.
-const CONNECT_TIMEOUT: Span = Span::secs(3);
+const CONNECT_TIMEOUT: Nanos = Nanos::secs(3);
 /// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Span = Span::millis(20);
-const BACKOFF_MAX: Span = Span::millis(1000);
+const BACKOFF_MIN: Nanos = Nanos::millis(20);
+const BACKOFF_MAX: Nanos = Nanos::millis(1000);
 /// Number of TLS failures that are logged before the log is rate-limited. One would not be enough, because the failures
 /// might come from different peers.
 const REFUSAL_LOG_BURST: u32 = 10;
@@ -169,7 +169,7 @@ struct Dial {
     attempts: usize,
     /// Until then, a connection only exchanges introductions.
     links_from: Time,
-    backoff: Span,
+    backoff: Nanos,
     /// Time of the next attempt; `None` while a connection exists or an attempt is under way.
     next_at: Option<Time>,
 }

@@ -6,7 +6,7 @@ use super::peers::{Greeter, Peers, UNIDENTIFIED_MAX};
 use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
-    DiskNonce, Incarnation, Input, NodeId, NodeSet, Options, Span, Time, View,
+    DiskNonce, Incarnation, Input, NodeId, NodeSet, Options, Nanos, Time, View,
     message::{Body, ClientRequest, Hello, Introduction, PeerMessage},
     wire::{Encoder, Framed, Piece},
 };
@@ -178,7 +178,7 @@ fn run(sides: &mut [&mut PeerSide], now: &mut Time, mut done: impl FnMut(&[&mut 
         if done(sides) {
             return;
         }
-        *now = *now + Span::millis(10);
+        *now = *now + Nanos::millis(10);
         sides.iter_mut().for_each(|side| side.turn(*now));
     }
     panic!("the condition was never met: {:?}", sides.iter().map(|side| &side.inputs).collect::<Vec<_>>());
@@ -284,7 +284,7 @@ fn connect_times_out_and_is_retried() {
     let start = Time(1);
     (0..3).for_each(|_| high.turn(start));
     let mut now = high.peers.deadline().unwrap();
-    assert_eq!(now, start + Span::secs(3));
+    assert_eq!(now, start + Nanos::secs(3));
     high.turn(now);
     assert_eq!(high.peers.deadline(), Some(now), "the connection attempt is retried at once");
     run(&mut [&mut low, &mut high], &mut now, |sides| {

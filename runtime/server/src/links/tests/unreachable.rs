@@ -36,10 +36,10 @@ impl Subscriber for Log {
 }
 
 /// Advances the time in steps, and runs one iteration of the event loop after each step.
-fn run_for(side: &mut PeerSide, now: &mut Time, length: Span) {
+fn run_for(side: &mut PeerSide, now: &mut Time, length: Nanos) {
     let until = *now + length;
     while *now < until {
-        *now = *now + Span::millis(500);
+        *now = *now + Nanos::millis(500);
         side.turn(*now);
     }
 }
@@ -52,9 +52,9 @@ fn an_unreachable_member_is_logged_with_address_and_reason() {
     let log = Log::default();
     let _guard = tracing::subscriber::set_default(log.clone());
     let mut now = Time(1);
-    run_for(&mut high, &mut now, Span::secs(9));
+    run_for(&mut high, &mut now, Nanos::secs(9));
     assert_eq!(log.take(), "", "nothing is logged during the grace period for restarts");
-    run_for(&mut high, &mut now, Span::secs(6));
+    run_for(&mut high, &mut now, Nanos::secs(6));
     let lines = log.take();
     assert!(lines.contains("a member cannot be reached") && lines.lines().count() == 1, "{lines}");
     assert!(lines.contains(&addresses[0].to_string()) && lines.contains("Connection refused"), "{lines}");
@@ -69,7 +69,7 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     let [mut low, mut high, third] = members();
     let log = Log::default();
     let _guard = tracing::subscriber::set_default(log.clone());
-    run_for(&mut low, &mut Time(1), Span::secs(11));
+    run_for(&mut low, &mut Time(1), Nanos::secs(11));
     let lines = log.take();
     assert!(lines.lines().count() == 2 && lines.contains("peer=n1 ") && lines.contains("peer=n2 "), "{lines}");
     assert!(lines.contains("its configuration has an address for this member that is reachable"), "{lines}");
@@ -80,8 +80,8 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     let (own_listener, own_address) = listener();
     let mut misconfigured = PeerSide::new(2, &[(NodeId(0), address), (NodeId(2), own_address)].into(), own_listener);
     let mut now = Time(1);
-    while now < Time(1) + Span::secs(15) {
-        now = now + Span::millis(300);
+    while now < Time(1) + Nanos::secs(15) {
+        now = now + Nanos::millis(300);
         [&mut high, &mut misconfigured].into_iter().for_each(|side| side.turn(now));
     }
     let lines = log.take();

@@ -2,7 +2,7 @@
 
 use super::fixture_with_connections;
 use iosdb_core::{
-    Input, Note, Span,
+    Input, Note, Nanos,
     message::{Body, ClientRequest, ReadMode, Role, Storage},
 };
 use iosdb_server::{
@@ -30,7 +30,7 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
         slow.write_all(&[*byte]).unwrap();
         fixture.turn();
     }
-    fixture.now = fixture.now + Span::secs(10);
+    fixture.now = fixture.now + Nanos::secs(10);
     assert_eq!((fixture.read_to_end(&mut slow), fixture.read_to_end(&mut silent)), (String::new(), String::new()));
     assert_eq!(fixture.connection_count(), 1, "only the idle keep-alive connection remains");
     assert_eq!(fixture.deadline(), None, "it may stay for ever");
@@ -83,7 +83,7 @@ fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
         let mut sockets = fill_connections(&mut fixture, first_bytes);
         assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
         assert_eq!(fixture.get("/metrics").0, 200);
-        fixture.now = fixture.now + Span::secs(2);
+        fixture.now = fixture.now + Nanos::secs(2);
         assert_eq!(fixture.get("/keys/").0, 400, "an idle connection makes room for a request");
         assert!(!fixture.get("/metrics").1.contains("ios_client_connections_evicted_total 0"));
         let last = sockets.last_mut().unwrap();
@@ -95,7 +95,7 @@ fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
 fn health_and_metrics_are_served_while_many_requests_wait_for_the_cluster() {
     let mut fixture = fixture_with_connections(CONNECTIONS);
     let sockets = fill_connections(&mut fixture, b"GET /request/get/A HTTP/1.1\r\nHost: h\r\n\r\n");
-    fixture.now = fixture.now + Span::secs(2);
+    fixture.now = fixture.now + Nanos::secs(2);
     assert_eq!(fixture.get("/keys/a").0, 503, "a connection that waits for the cluster is not evicted");
     assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
     assert_eq!(fixture.get("/metrics").0, 200);
@@ -121,7 +121,7 @@ fn clients_that_expect_100_continue_get_it_at_once() {
     }
     assert_eq!(&response, b"HTTP/1.1 100 Continue\r\n\r\n");
     // `100 Continue` does not extend the timeout of the request.
-    fixture.now = fixture.now + Span::secs(10);
+    fixture.now = fixture.now + Nanos::secs(10);
     assert_eq!(fixture.read_to_end(&mut socket), "");
 }
 
@@ -155,7 +155,7 @@ fn a_client_that_sends_but_does_not_read_is_cut_off() {
     }
     assert!(is_stuck(&fixture), "the socket buffers never filled up");
     for _ in 0..4 {
-        fixture.now = fixture.now + Span::secs(10);
+        fixture.now = fixture.now + Nanos::secs(10);
         let _ = socket.write_all(b"G");
         (0..3).for_each(|_| fixture.turn());
     }
@@ -207,7 +207,7 @@ fn readiness_reports_the_failed_check() {
     check(|fixture| fixture.status.role = Role::Stopping, "[-]running failed: the node is stopping\n");
     check(|fixture| fixture.status.role = Role::Learner, "[-]running failed: the node is learner\n");
     check(
-        |fixture| fixture.behind_for = Span::secs(3),
+        |fixture| fixture.behind_for = Nanos::secs(3),
         "[-]caught-up failed: it has been too far behind to answer reads for 3s\n",
     );
     check(|fixture| fixture.lag = None, "[-]caught-up failed: it is behind, and waits for a snapshot\n");

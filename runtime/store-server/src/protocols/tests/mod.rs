@@ -4,12 +4,12 @@ mod http;
 mod shared_port;
 
 use super::{GatewayMetrics, Router, StoreGateway};
-use iosdb_core::Span;
+use iosdb_core::Nanos;
 use iosdb_gateway::{Limits, Version};
 use iosdb_server::{ClientLimits, testing::Fixture};
 
 fn fixture_with_connections(connections: usize) -> Fixture {
-    fixture_with(ClientLimits { connections, idle: Span::ZERO, ..ClientLimits::default() })
+    fixture_with(ClientLimits { connections, idle: Nanos::ZERO, ..ClientLimits::default() })
 }
 
 fn fixture_with(limits: ClientLimits) -> Fixture {

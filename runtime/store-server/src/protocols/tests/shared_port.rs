@@ -3,7 +3,7 @@
 use super::{fixture_with, fixture_with_connections};
 use bytes::Bytes;
 use iosdb_core::{
-    Input, Span,
+    Input, Nanos,
     message::{Body, ClientRequest, ClientResponse, Refusal, RequestKey},
 };
 use iosdb_server::{
@@ -69,7 +69,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     let mut native = fixture.connect();
     fixture.identify(&mut native);
     let (mut http1, _) = exchange(&mut fixture, KEEP_ALIVE, 99);
-    fixture.now = fixture.now + Span::millis(500);
+    fixture.now = fixture.now + Nanos::millis(500);
     fixture.listen(Scope::Full);
     let (mut http2, _) = exchange(&mut fixture, HTTP2, 99);
 
@@ -87,7 +87,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
 
     // The HTTP/1.1 connection is evicted. The native connection is older but stays, because it may be waiting for a
     // watch event.
-    fixture.now = fixture.now + Span::secs(2);
+    fixture.now = fixture.now + Nanos::secs(2);
     let mut fifth = fixture.connect();
     fixture.turn_until(|_| is_closed(&mut http1));
     fixture.identify(&mut fifth);
@@ -201,7 +201,7 @@ fn complete_http_head_or_http2_preface_identifies_a_connection() {
             socket
         });
     fixture.turn_until(|fixture| fixture.http_connection_count() == 3);
-    fixture.now = fixture.now + Span::secs(6);
+    fixture.now = fixture.now + Nanos::secs(6);
     fixture.turn_until(|_| is_closed(&mut sockets[0]));
     assert!(!is_closed(&mut sockets[1]) && !is_closed(&mut sockets[2]));
 }
@@ -212,7 +212,7 @@ fn connection_above_the_limit_evicts_an_idle_connection() {
     let (mut idle, _) = exchange(&mut fixture, KEEP_ALIVE, 99);
     let mut surplus = fixture.connect();
     fixture.turn_until(|fixture| fixture.connection_count() == 2);
-    fixture.now = fixture.now + Span::secs(2);
+    fixture.now = fixture.now + Nanos::secs(2);
     surplus.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
     fixture.turn_until(|fixture| !fixture.inputs.is_empty() && is_closed(&mut idle));
 }

@@ -35,7 +35,7 @@ use crate::{
 };
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, DiskError, DiskResult, Epoch, Index, Input,
-    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, Note, Options, SYNTHETIC_LEVEL, Span, Time, View,
+    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, Note, Options, SYNTHETIC_LEVEL, Nanos, Time, View,
     journal::DISK_FULL_RETRY_INTERVAL,
     message::{
         Admin, Body, ClientRequest, ClientResponse, LinkRefusal, PeerMessage, ReadMode, Refusal, RequestKey, Role,
@@ -61,30 +61,30 @@ const CHECKS_PER_TIMEOUT: u64 = 4;
 /// The delays that do not count as disturbances: `d` and `s` of the promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tolerance {
-    message: Span,
-    sync: Span,
+    message: Nanos,
+    sync: Nanos,
     /// A pause of a process adds to both.
-    pause: Span,
+    pause: Nanos,
     /// The unit of all bounds: `t` of the promise.
-    pub step: Span,
+    pub step: Nanos,
 }
 
 impl Tolerance {
-    fn new(scenario: &Scenario, message: Span, sync: Span, pause: Span) -> Self {
+    fn new(scenario: &Scenario, message: Nanos, sync: Nanos, pause: Nanos) -> Self {
         let timeout = scenario.cluster.options.election_timeout;
         // The promise ends a little above these delays.
-        let clamp = |delay: Span, timeouts| delay.clamp(Span(timeout.0 / TIMELY_DIVISOR), timeout.times(timeouts));
+        let clamp = |delay: Nanos, timeouts| delay.clamp(Nanos(timeout.0 / TIMELY_DIVISOR), timeout.times(timeouts));
         let (message, sync, pause) = (clamp(message, 3), clamp(sync, 11), pause.min(timeout.times(2)));
         Self { message, sync, pause, step: timeout.max((message + pause + sync + pause).times(4)) }
     }
 
     fn quick(scenario: &Scenario) -> Self {
-        Self::new(scenario, Span::ZERO, Span::ZERO, Span::ZERO)
+        Self::new(scenario, Nanos::ZERO, Nanos::ZERO, Nanos::ZERO)
     }
 
     /// Tolerates the lasting delays of a scenario.
     pub fn slow(scenario: &Scenario) -> Self {
-        let [mut links, mut disk, mut pause] = [Span::ZERO; 3];
+        let [mut links, mut disk, mut pause] = [Nanos::ZERO; 3];
         for line in &scenario.plan {
             match &line.action {
                 Action::SlowDown(slow) if slow.what == Component::Links => links = links.max(slow.by),
@@ -139,7 +139,7 @@ struct MemberActivity {
     last_led_at: Time,
     paused_at: Time,
     /// The longest timeout that the member has reported while requests were waiting.
-    timeout: Span,
+    timeout: Nanos,
     /// When the member last sent or received bulk data.
     last_transfer_at: Time,
     /// Whether the member is writing a snapshot of its own state.
@@ -232,11 +232,11 @@ impl Availability {
             }
             Kind::Pauses(id) => {
                 self.members[usize::from(id.0)].paused_at = event.now;
-                if self.tolerance.pause == Span::ZERO {
+                if self.tolerance.pause == Nanos::ZERO {
                     self.observe_halt(event, id);
                 }
             }
-            Kind::Slowed(id) if self.tolerance.pause == Span::ZERO => self.disturb(id, event.now),
+            Kind::Slowed(id) if self.tolerance.pause == Nanos::ZERO => self.disturb(id, event.now),
             Kind::Stops(id) => {
                 self.observe_halt(event, id);
                 self.on_stop(id, event.now);
@@ -457,7 +457,7 @@ impl Availability {
 
     /// Marks a member as disturbed if a disk operation is slow.
     #[inline]
-    fn observe_disk_latency(&mut self, event: &Event<'_>, id: NodeId, latency: Span) {
+    fn observe_disk_latency(&mut self, event: &Event<'_>, id: NodeId, latency: Nanos) {
         if latency > self.tolerance.sync {
             let until = event.now + latency;
             self.disturb(id, until);
@@ -552,13 +552,13 @@ impl Availability {
     /// - If a new leader's first proposals are lost, the leader resends them a few at a time. For a window of 512, that
     ///   takes longer than four attempts.
     /// - Late duplicates of a dead leader's heartbeats make that leader seem alive.
-    pub fn election_bound(&self, scenario: &Scenario) -> Span {
+    pub fn election_bound(&self, scenario: &Scenario) -> Nanos {
         let configuration = self.latest_configuration();
-        let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
+        let lease = configuration.lease().map_or(Nanos::ZERO, |lease| lease.duration);
         let majority = configuration.quorums().voters().len() / 2 + 1;
         let extra_attempts = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         let network = &scenario.network;
-        let duplicate_delay = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
+        let duplicate_delay = if network.late > 0 { network.late_by.1 } else { Nanos::ZERO };
         self.tolerance.step.times((4 + extra_attempts as u64) * 2)
             + lease
             + self.resend_time(scenario, configuration.window())
@@ -567,7 +567,7 @@ impl Availability {
 
     /// How long a leader takes to resend this many proposals. If a link's queue drops some, the retries back off up to
     /// an election timeout.
-    fn resend_time(&self, scenario: &Scenario, proposals: u64) -> Span {
+    fn resend_time(&self, scenario: &Scenario, proposals: u64) -> Nanos {
         let per_retry = RESEND_MAX.min(u64::from(scenario.network.queue));
         let Options { heartbeat, election_timeout, .. } = scenario.cluster.options;
         let interval = if per_retry < RESEND_MAX { election_timeout } else { heartbeat.times(2) };
@@ -586,22 +586,22 @@ impl Availability {
     ///
     /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
     /// requests wait until the last no-op is resent.
-    fn answer_bound(&self, event: &Event<'_>, step: Span) -> Span {
+    fn answer_bound(&self, event: &Event<'_>, step: Nanos) -> Nanos {
         let Options { heartbeat, delegate, .. } = &event.scenario.cluster.options;
         let requests = self.members.iter().flat_map(|activity| &activity.waiting);
         let waiting = requests.map(|pending| pending.requests_ahead).fold(self.queue_length(), usize::max);
         let window = self.latest_configuration().window();
-        let queue = Span(step.0 / 2).times(waiting as u64 / window.min(event.scenario.cluster.window));
+        let queue = Nanos(step.0 / 2).times(waiting as u64 / window.min(event.scenario.cluster.window));
         let retry = heartbeat.times(2);
         let delegates = if let Delegate::Rotate(count) = delegate { u64::from(*count) } else { 1 };
-        let resend_time = if self.may_fill_window { self.resend_time(event.scenario, window) } else { Span::ZERO };
+        let resend_time = if self.may_fill_window { self.resend_time(event.scenario, window) } else { Nanos::ZERO };
         (step + retry).times(4).max(step + retry.times(delegates + 1)) + resend_time + queue
     }
 
     // ---- Rules.
 
     /// The unit of the bounds.
-    pub fn step(&self) -> Span {
+    pub fn step(&self) -> Nanos {
         self.tolerance.step
     }
 
@@ -612,7 +612,7 @@ impl Availability {
 
     fn check_cluster(&mut self, event: &Event<'_>, has_backlog: bool) -> Verdict {
         let now = event.now;
-        self.next_check_at = now + Span(event.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
+        self.next_check_at = now + Nanos(event.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
         let mut running = Vec::with_capacity(self.nodes);
         for process in event.members() {
             let paused_for = now.since(self.members[usize::from(process.id.0)].paused_at);
@@ -702,7 +702,7 @@ impl Availability {
             if event.member(id).leading.is_some() {
                 activity.last_led_at = now;
             }
-            let own_timeout = event.cluster.node(id).map_or(Span::ZERO, Node::timeout);
+            let own_timeout = event.cluster.node(id).map_or(Nanos::ZERO, Node::timeout);
             activity.timeout =
                 if activity.waiting.is_empty() { own_timeout } else { activity.timeout.max(own_timeout) };
             let activity = &self.members[position];
@@ -858,7 +858,7 @@ impl Availability {
 
 /// Whether a message that is sent now and arrives at `arrives_at` is timely.
 pub fn is_timely(event: &Event<'_>, arrives_at: Time) -> bool {
-    arrives_at <= event.now + Span(event.timeouts(1).0 / TIMELY_DIVISOR)
+    arrives_at <= event.now + Nanos(event.timeouts(1).0 / TIMELY_DIVISOR)
 }
 
 /// Whether a member is waiting for a snapshot to replace the state that it has lost.

@@ -17,7 +17,7 @@ type Provocation = fn(&mut Availability, &Event<'_>) -> Verdict;
 /// The text of the violation in a cluster of three that has run for ten seconds. Some members have just been disturbed.
 fn violation_text(disturbed: &[u8], provoke: Provocation) -> Option<String> {
     let mut fixture = Fixture::new("");
-    fixture.now = Time::ZERO + Span::secs(10);
+    fixture.now = Time::ZERO + Nanos::secs(10);
     let mut oracle = Availability::new(&fixture.scenario);
     disturbed.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Disturbed(NodeId(*id)))).unwrap());
     let found = provoke(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false })).err()?;
@@ -44,7 +44,7 @@ fn keep_refusing(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
     follow(oracle, event, 3)?;
     let (id, connection) = (LEADER, OPERATOR);
     let response = &ClientResponse::Refused { request: RequestKey::Tag(9), refusal: Refusal::NotReady };
-    (0..100).map(|tenths| Time::ZERO + Span::millis(100 * tenths)).try_for_each(|now| {
+    (0..100).map(|tenths| Time::ZERO + Nanos::millis(100 * tenths)).try_for_each(|now| {
         oracle.observe(&Event { now, kind: Kind::Requested { id, connection, request: &REQUEST }, ..*event })?;
         oracle.observe(&Event { now, kind: Kind::Replied { id, connection, response }, ..*event })
     })
@@ -84,10 +84,10 @@ fn unresponsive_leader_must_be_replaced() {
 fn slow_members_get_more_time_but_no_excuse() {
     let mut fixture = Fixture::new("disk latency=5s");
     for (seconds, is_violated) in [(160, false), (170, true)] {
-        fixture.now = Time::ZERO + Span::secs(seconds);
+        fixture.now = Time::ZERO + Nanos::secs(seconds);
         let mut oracle = Availability::slow(&fixture.scenario).unwrap();
         for id in (0..3).map(NodeId) {
-            oracle.observe(&fixture.event(Kind::DiskSubmitted { id, latency: Span::secs(5) })).unwrap();
+            oracle.observe(&fixture.event(Kind::DiskSubmitted { id, latency: Nanos::secs(5) })).unwrap();
         }
         assert_eq!(follow(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false }), 0).is_err(), is_violated);
     }

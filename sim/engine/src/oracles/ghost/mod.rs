@@ -45,7 +45,7 @@ use crate::{
 };
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, NodeId, NodeSet, Note, Options,
-    Output, Revision, Sequence, SessionId, Span, Time, View,
+    Output, Revision, Sequence, SessionId, Nanos, Time, View,
     journal::{Fact, Recovered, SnapshotMeta},
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
 };
@@ -88,7 +88,7 @@ pub struct Ghost {
     now: Time,
     max_drift_ppm: u64,
     /// The sum of all forward clock jumps.
-    total_clock_jump: Span,
+    total_clock_jump: Nanos,
     log: Log,
     members: Vec<MemberModel>,
     /// For each machine, the checks of its latest process.
@@ -135,7 +135,7 @@ impl Ghost {
             lease_grants: BTreeMap::new(),
             now: Time::ZERO,
             max_drift_ppm: u64::from(max_drift_ppm),
-            total_clock_jump: Span::ZERO,
+            total_clock_jump: Nanos::ZERO,
             log: Log::new(configuration),
             members: machines.iter().map(MemberModel::new).collect(),
             conduct: machines.iter().map(|_| None).collect(),
@@ -187,7 +187,7 @@ impl Ghost {
     }
 
     /// Records a forward jump of a node's clock, which may advance log time.
-    pub fn on_clock_jump(&mut self, by: Span) {
+    pub fn on_clock_jump(&mut self, by: Nanos) {
         self.total_clock_jump = self.total_clock_jump + by;
     }
 

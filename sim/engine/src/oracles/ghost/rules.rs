@@ -5,7 +5,7 @@
 use super::{Finding, Ghost, epochs::EpochRange};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Span, View,
+    Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Nanos, View,
     journal::{EnteredEpoch, Identity, SnapshotMeta},
 };
 
@@ -349,7 +349,7 @@ impl Ghost {
 
 /// The minimum real time for which a lease binds the follower that granted it. The worst case is a follower's clock
 /// that runs as fast as the lease's error bound allows.
-fn min_lease_duration(lease: Lease) -> Span {
+fn min_lease_duration(lease: Lease) -> Nanos {
     let real = u128::from(lease.duration.0) * 1_000_000 / (1_000_000 + u128::from(lease.clock_error_ppm));
-    Span(real as u64)
+    Nanos(real as u64)
 }

@@ -7,7 +7,7 @@
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
-use iosdb_core::{Batch, Index, NodeId, STAMP_STEP_MAX, SessionId, Span, Time, View};
+use iosdb_core::{Batch, Index, NodeId, STAMP_STEP_MAX, SessionId, Nanos, Time, View};
 use std::collections::BTreeMap;
 
 /// Slack for log time. A node's clock never returns the same time twice, so each repeated reading adds a nanosecond.
@@ -39,18 +39,18 @@ struct ViewStamps {
     /// When the leader last committed something, or was awake with nothing to commit.
     worked_at: Time,
     /// The sum of the times between those moments, each cut to one step.
-    working_time: Span,
+    working_time: Nanos,
     last_proposed: Index,
     /// The working time and the slow step at each proposal that has not been sent.
-    proposals: BTreeMap<Index, (Span, Span)>,
+    proposals: BTreeMap<Index, (Nanos, Nanos)>,
     /// The proposals above the leader's commit index: when each was made, and whether it is committed.
     in_flight: BTreeMap<Index, (Time, bool)>,
     /// The end of the first slow commit since the last quick one.
     slow_since: Option<Time>,
     /// The latency of the last commit, if it is slow and one stall cannot explain that. Otherwise zero.
-    slow_step: Span,
+    slow_step: Nanos,
     /// The stamp that lagged most behind the working time, and the working time at its proposal.
-    baseline: (Time, Span),
+    baseline: (Time, Nanos),
 }
 
 /// The real time at which a batch was proposed, and log time after its execution.
@@ -109,13 +109,13 @@ impl Ghost {
             self.log.outcome(commit_index).map(|it| it.log_time)
         };
         if let Some(start_time) = start_time {
-            let (last, baseline) = ((commit_index, start_time), (start_time, Span::ZERO));
+            let (last, baseline) = ((commit_index, start_time), (start_time, Nanos::ZERO));
             self.stamps.views.insert(view, ViewStamps { last, baseline, worked_at: self.now, ..ViewStamps::default() });
         }
     }
 
     /// How much of a period without commits may count as log time, while commits are quick.
-    fn step_max(&self) -> Span {
+    fn step_max(&self) -> Nanos {
         STAMP_STEP_MAX.max(self.options.heartbeat.times(2))
     }
 
@@ -134,7 +134,7 @@ impl Ghost {
             let latency = self.max_clock_advance(self.now.since(proposed_at));
             stamps.slow_since = (latency > self.step_max()).then(|| stamps.slow_since.unwrap_or(self.now));
             let is_lasting = stamps.slow_since.is_some_and(|since| since <= proposed_at);
-            stamps.slow_step = if is_lasting { latency } else { Span::ZERO };
+            stamps.slow_step = if is_lasting { latency } else { Nanos::ZERO };
         }
         self.stamps.views.insert(view, stamps);
     }
@@ -159,7 +159,7 @@ impl Ghost {
         self.checks.count(Oracle::LogTime);
         let (working_time, slow_step) =
             stamps.proposals.remove(&index).unwrap_or((stamps.working_time, stamps.slow_step));
-        let earned = stamps.baseline.0 + Span(working_time.0.saturating_sub(stamps.baseline.1.0));
+        let earned = stamps.baseline.0 + Nanos(working_time.0.saturating_sub(stamps.baseline.1.0));
         stamps.baseline = (earned.min(stamp), working_time);
         let limit = earned + step.max(slow_step);
         if (last_time..=limit).contains(&stamp) {
@@ -211,14 +211,14 @@ impl Ghost {
     }
 
     /// The most that any clock of the cluster can advance during the real time `real`.
-    pub fn max_clock_advance(&self, real: Span) -> Span {
+    pub fn max_clock_advance(&self, real: Nanos) -> Nanos {
         let drift = u128::from(real.0) * u128::from(self.max_drift_ppm) / 1_000_000;
         let limit = u128::from(real.0) + drift + u128::from(self.total_clock_jump.0) + u128::from(STAMP_SLACK_NANOS);
-        Span(u64::try_from(limit).unwrap_or(u64::MAX))
+        Nanos(u64::try_from(limit).unwrap_or(u64::MAX))
     }
 
     fn describe_clocks(&self) -> String {
-        let jumps = if self.total_clock_jump > Span::ZERO {
+        let jumps = if self.total_clock_jump > Nanos::ZERO {
             format!(" that jumped by {}", self.total_clock_jump)
         } else {
             String::new()
@@ -229,7 +229,7 @@ impl Ghost {
     /// Checks the sessions that `node` expired in a batch, at the first execution of that batch. `sample` holds the
     /// batch's times. Each session must have sent no request for at least `ttl`, both in log time and in real time.
     /// Other activity of a session is ignored here, because such activity can only delay the expiry.
-    fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
+    fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Nanos) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);

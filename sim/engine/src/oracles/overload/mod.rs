@@ -26,7 +26,7 @@ use crate::{
     scenario::{Action, GATEWAY_REQUEST_TIMEOUT, Links, Order, Reach, Scenario, faults::Writes},
 };
 use iosdb_core::{
-    Batch, Command, Digest, Index, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
+    Batch, Command, Digest, Index, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Nanos, StepDown, Time, View,
     client::{ClientInput, ClientNote, ClientOutput, EndpointId},
     message::{Admin, Body, PeerMessage, Role},
 };
@@ -273,7 +273,7 @@ impl Overload {
             }
             // Losing a lease can be a violation only if the scenario sets the TTL. Otherwise the TTL is random,
             // and might be shorter than any round trip.
-            Kind::RecipeEnded { client, end: End::Lost } if event.scenario.workload.lease > Span::ZERO => {
+            Kind::RecipeEnded { client, end: End::Lost } if event.scenario.workload.lease > Nanos::ZERO => {
                 self.check_stability(event, || format!("the lease of c{client}"))?
             }
             _ => {}
@@ -330,7 +330,7 @@ impl Overload {
     /// bytes. An election that results from such a delay is not a violation.
     fn observe_send_buffer(&mut self, event: &Event<'_>, (from, to): (u8, u8), drained_at: Time) {
         let is_throttled = |end: u8| event.member(NodeId(end)).link_throttle > 0;
-        if drained_at.since(event.now) > Span(event.timeouts(1).0 / 2)
+        if drained_at.since(event.now) > Nanos(event.timeouts(1).0 / 2)
             && from.max(to) < event.scenario.cluster.nodes
             && (is_throttled(from) || is_throttled(to))
         {
@@ -369,7 +369,7 @@ impl Overload {
     /// refuse a connection, so the client must wait there for its whole timeout, which does not depend on the election
     /// timeout. This oracle blamed the cluster for that wait in seed 8823877. A default client tries the other
     /// addresses meanwhile, and gets no extra time. Nor does a client that exceeds its timeout.
-    fn allow_for_connecting(&mut self, event: &Event<'_>, interval: Span) {
+    fn allow_for_connecting(&mut self, event: &Event<'_>, interval: Nanos) {
         let timeout_max = event.scenario.cluster.client_retry.times(CONNECT_TIMEOUT_FACTOR);
         if let Backlog::Draining { until, .. } = &mut self.backlog
             && let Some((_, since)) = self.probe_connecting
@@ -593,7 +593,7 @@ impl Overload {
             self.observe_disturbance(event);
         }
         self.observe_settling(event);
-        let interval = Span(event.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
+        let interval = Nanos(event.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
         self.next_sample = self.next_sample.max(event.now - interval) + interval;
         event.count(Oracle::Stability);
         self.check_goodput(event, interval)?;
@@ -624,7 +624,7 @@ impl Overload {
         members().map(rate_of).filter(has_quorum).max().filter(|rate| *rate < u64::MAX).unwrap_or(0)
     }
 
-    fn check_goodput(&mut self, event: &Event<'_>, interval: Span) -> Verdict {
+    fn check_goodput(&mut self, event: &Event<'_>, interval: Nanos) -> Verdict {
         let (now, LatestLoad { end, rate: load_rate, value_bytes }, goodput_bytes) =
             (event.now, self.load, self.goodput_bytes);
         let leader = event.leader().filter(|_| self.is_load_the_only_disturbance(event) && now < end);
@@ -709,7 +709,7 @@ impl Overload {
     /// The size of the backlog in bytes, and the time in which the bottleneck drains it. Writes that have timed out do
     /// not count. Until a fault has settled, the executed writes count too: the quorum may need a lagging member, which
     /// must first receive all these writes as entries or as a snapshot.
-    fn backlog(&self, event: &Event<'_>) -> (u64, Span) {
+    fn backlog(&self, event: &Event<'_>) -> (u64, Nanos) {
         let (rate, deadline) = (rate_without_faults(event.scenario), event.scenario.cluster.client_deadline);
         // A gateway has a timeout of its own, and goes on with a write whose client has hung up.
         let has_gateways = event.scenario.workload.etcd.clients > 1;
@@ -738,7 +738,7 @@ fn rate_without_faults(scenario: &Scenario) -> u64 {
 /// default of 64 KiB, values of 50 kB and syncs of 5 ms.
 fn segment_rate(Scenario { cluster, disk, .. }: &Scenario) -> u64 {
     let bytes = cluster.options.journal.segment_bytes / 2;
-    (bytes * Span::secs(1).0).checked_div(disk.latency.1.times(SYNCS_PER_SEGMENT).0).unwrap_or(0)
+    (bytes * Nanos::secs(1).0).checked_div(disk.latency.1.times(SYNCS_PER_SEGMENT).0).unwrap_or(0)
 }
 
 fn bandwidth(event: &Event<'_>, from: NodeId, to: NodeId) -> u64 {

@@ -21,7 +21,7 @@ impl Run {
 
     /// Lets `timeouts` election timeouts pass. The leader executes `goodput_bytes` between two samples.
     fn advance(&mut self, timeouts: u64, goodput_bytes: u64) {
-        let interval = Span(self.fixture.scenario.cluster.options.election_timeout.0 / SAMPLES_PER_TIMEOUT);
+        let interval = Nanos(self.fixture.scenario.cluster.options.election_timeout.0 / SAMPLES_PER_TIMEOUT);
         for _ in 0..timeouts * SAMPLES_PER_TIMEOUT {
             self.fixture.now = self.fixture.now + interval;
             self.overload.goodput_bytes += goodput_bytes;
@@ -36,8 +36,8 @@ fn loaded() -> Run {
     let mut run = Run { overload: Overload::new(&fixture.scenario), fixture, violated: None };
     let note = &Note::WindowOpened { view: View { round: 1, node: N0 }, commit_index: Index::ZERO };
     run.emit(Kind::Note { id: N0, note });
-    run.fixture.now = Time::ZERO + Span::secs(3);
-    run.emit(Kind::LoadBegan(Writes { writes: 1, value: 1, over: Span::ZERO }));
+    run.fixture.now = Time::ZERO + Nanos::secs(3);
+    run.emit(Kind::LoadBegan(Writes { writes: 1, value: 1, over: Nanos::ZERO }));
     run
 }
 
@@ -67,7 +67,7 @@ fn goodput_under_overload_must_reach_half_of_the_bottleneck_rate() {
     // The link moves 12,500 bytes between two samples.
     for (goodput_bytes, verdict) in [(7000, None), (5000, Some(Oracle::Goodput))] {
         let mut run = loaded();
-        run.emit(Kind::LoadBegan(Writes { writes: 1000, value: 2000, over: Span::secs(10) }));
+        run.emit(Kind::LoadBegan(Writes { writes: 1000, value: 2000, over: Nanos::secs(10) }));
         run.advance(SETTLE_TIMEOUTS + MEASURED_TIMEOUTS + 1, goodput_bytes);
         assert_eq!(run.violated, verdict);
     }
@@ -83,7 +83,7 @@ fn small_segments_on_slow_disks_are_a_bottleneck() {
         let mut run = loaded();
         let resources = "network bandwidth=1000000\ndisk latency=10ms..20ms";
         run.fixture = Fixture::new(&format!("cluster segment_bytes={segment_bytes}\n{resources}"));
-        run.emit(Kind::LoadBegan(Writes { writes: 10_000, value: 2000, over: Span::secs(10) }));
+        run.emit(Kind::LoadBegan(Writes { writes: 10_000, value: 2000, over: Nanos::secs(10) }));
         run.advance(SETTLE_TIMEOUTS + MEASURED_TIMEOUTS + 1, goodput_bytes);
         assert_eq!(run.violated, verdict);
     }
@@ -94,7 +94,7 @@ fn goodput_is_checked_again_once_a_fault_has_settled() {
     let mut run = loaded();
     // The members of a fixture follow nobody, so the leader must be a quorum by itself.
     run.fixture = Fixture::new("cluster nodes=1\ndisk throughput=100000");
-    run.emit(Kind::LoadBegan(Writes { writes: 2000, value: 2000, over: Span::secs(20) }));
+    run.emit(Kind::LoadBegan(Writes { writes: 2000, value: 2000, over: Nanos::secs(20) }));
     run.emit(Kind::LoadSample { has_fault: true });
     run.advance(SETTLE_TIMEOUTS + MEASURED_TIMEOUTS + 1, 0);
     assert_eq!(run.violated, None);
@@ -106,7 +106,7 @@ fn goodput_is_checked_again_once_a_fault_has_settled() {
 fn service_must_resume_within_a_bound_that_grows_with_the_backlog() {
     let mut run = loaded();
     // The bottleneck needs two election timeouts for this load.
-    run.emit(Kind::LoadBegan(Writes { writes: 10, value: 10_000, over: Span::ZERO }));
+    run.emit(Kind::LoadBegan(Writes { writes: 10, value: 10_000, over: Nanos::ZERO }));
     run.advance(RESUME_TIMEOUTS + 3, 0);
     assert_eq!(run.violated, None);
     run.advance(2, 0);

@@ -5,9 +5,9 @@ use crate::scenario::{
     argument::{Argument, Keyword},
     check,
     fields::{Record, Value},
-    parse::{Words, node, record, span, unknown_word},
+    parse::{Words, node, record, duration, unknown_word},
 };
-use iosdb_core::{NodeId, NodeSet, Span, View};
+use iosdb_core::{NodeId, NodeSet, Nanos, View};
 use std::fmt;
 
 /// True if the whole machine loses power, which may lose unsynced writes. False if only the process dies; the page
@@ -219,14 +219,14 @@ impl Argument for Ppm {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shift {
     pub backward: bool,
-    pub by: Span,
+    pub by: Nanos,
 }
 
 impl Argument for Shift {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         let text = rest.next("a length of time, such as 2s or -2s")?;
         let (backward, by) = text.strip_prefix('-').map_or((false, text), |by| (true, by));
-        Ok(Self { backward, by: span(by)? })
+        Ok(Self { backward, by: duration(by)? })
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -267,12 +267,12 @@ impl Argument for Round {
 pub struct Writes {
     pub writes: u32,
     pub value: u32,
-    pub over: Span,
+    pub over: Nanos,
 }
 
 impl Default for Writes {
     fn default() -> Self {
-        Self { writes: 1, value: 8192, over: Span::ZERO }
+        Self { writes: 1, value: 8192, over: Nanos::ZERO }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::scenario::{
     fields::Value,
     parse::{Words, unknown_word},
 };
-use iosdb_core::{Configuration, ConfigurationDraft, Epoch, Setting, Span};
+use iosdb_core::{Configuration, ConfigurationDraft, Epoch, Setting, Nanos};
 use std::fmt;
 
 /// `KEY=VALUE ...`: the settings that a change modifies, and the compatibility level to which it raises the cluster.
@@ -95,12 +95,12 @@ impl Argument for Settings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retry {
     pub until: Epoch,
-    pub every: Span,
+    pub every: Nanos,
 }
 
 impl Retry {
     /// The shortest allowed interval between requests. It limits the number of requests in a run.
-    pub const EVERY_MIN: Span = Span::millis(1);
+    pub const EVERY_MIN: Nanos = Nanos::millis(1);
 }
 
 impl Argument for Retry {

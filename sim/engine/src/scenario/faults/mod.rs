@@ -22,7 +22,7 @@ use super::{
     parse::{Words, unknown_word},
 };
 use bytes::Bytes;
-use iosdb_core::{Index, NodeId, NodeSet, Span};
+use iosdb_core::{Index, NodeId, NodeSet, Nanos};
 use std::fmt;
 
 macro_rules! faults {
@@ -87,7 +87,7 @@ macro_rules! faults {
 // A second word in a name selects one of several faults with the same first word; `cX` stands for any client.
 faults! {
     /// Lets time pass before the next line without a condition.
-    "wait" Wait { time: Span }
+    "wait" Wait { time: Nanos }
         example "wait 1s"
     /// Asserts who leads.
     "expect leader" ExpectLeader { leaders: Leaders }
@@ -95,14 +95,14 @@ faults! {
 
     /// Kills a node's process. With `power`, the machine loses power: unsynced writes may be lost, and no connection is
     /// closed. The node restarts after `for`.
-    "crash" Crash { node: Target, power: Power, restart_after: Option<Span> }
+    "crash" Crash { node: Target, power: Power, restart_after: Option<Nanos> }
         example "crash leader power for=1s"
     /// Crashes the whole cluster at once.
-    "crash all" CrashAll { power: Power, restart_after: Option<Span> }
+    "crash all" CrashAll { power: Power, restart_after: Option<Nanos> }
         example "crash all power for=100ms"
     /// Requests an orderly shutdown. A leader hands over its leadership first. `for` counts from the end of
     /// the shutdown.
-    "stop" Stop { node: Target, restart_after: Option<Span> }
+    "stop" Stop { node: Target, restart_after: Option<Nanos> }
         example "stop leader for=1s"
     /// An operator tells a node to hand over its leadership. Without a second node, it chooses its successor.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
@@ -147,11 +147,11 @@ faults! {
         example "order priorities links step=20ms\nrerank"
 
     /// Every operation of the `disk`, or every message on the `links` of the node, takes this much longer.
-    "slow" SlowDown { node: Target, what: Component, by: Span, fault_duration: FaultDuration }
+    "slow" SlowDown { node: Target, what: Component, by: Nanos, fault_duration: FaultDuration }
         example "slow leader disk 40ms for=1s"
     /// The next disk operation that completes on the node fails with an I/O error. That operation's writes are
     /// readable, but no later sync makes them durable. The node stops itself; `for` counts from then.
-    "fail" FailDisk { node: Target, restart_after: Option<Span> }
+    "fail" FailDisk { node: Target, restart_after: Option<Nanos> }
         example "fail leader for=1s\nc0 put k a"
     /// The node's disk has no space for a new file or a longer one. Creating a file fails and can leave a partial file.
     /// If several such faults overlap, the disk has space again as soon as one of them ends.
@@ -250,7 +250,7 @@ faults! {
     "replace" Replace { node: Target, fault_duration: FaultDuration }
         example "replace n0 for=100ms times=5"
     /// Like `replace`, but the new disk asks for the vote itself, once the old disk has been silent that long.
-    "replace auto" AutoReplace { node: Target, after: Span }
+    "replace auto" AutoReplace { node: Target, after: Nanos }
         example "at 1s replace auto n0 200ms"
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
@@ -379,8 +379,8 @@ impl Action {
     }
 
     /// The time until the fault ends by itself for the last time; zero if it never does.
-    pub(crate) fn length(&self) -> Span {
-        self.parts().and_then(|(_, arguments)| arguments.iter().map(|it| it.length()).max()).unwrap_or(Span::ZERO)
+    pub(crate) fn length(&self) -> Nanos {
+        self.parts().and_then(|(_, arguments)| arguments.iter().map(|it| it.length()).max()).unwrap_or(Nanos::ZERO)
     }
 
     /// The member that the action applies to, if there is one.

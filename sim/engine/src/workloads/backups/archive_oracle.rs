@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Index, Revision, Span, UnixTime,
+    ClusterId, Index, Revision, Nanos, UnixTime,
     audit::{self, AuditResult, Inconsistency},
     backup::RestoredLeases,
     service::{Machine, Restorer},
@@ -32,7 +32,7 @@ const RESTORED_MOMENTS: usize = 6;
 pub struct Archive {
     /// The content of each object, and for a base its log index.
     pub objects: BTreeMap<Object, (Bytes, Index)>,
-    pub keep_for: Option<Span>,
+    pub keep_for: Option<Nanos>,
 }
 
 impl Archive {
@@ -43,7 +43,7 @@ impl Archive {
     /// `None` if one of the plan's objects is refused.
     pub fn replay(&self, plan: &Plan) -> Option<Machine<AnyService>> {
         let (content, index) = &self.objects[&Object::Base(plan.base)];
-        let mut restorer = Restorer::begin_foreign(Machine::new(AnyService::default(), Span::FOREVER));
+        let mut restorer = Restorer::begin_foreign(Machine::new(AnyService::default(), Nanos::FOREVER));
         let mut state = restorer.feed(content).and_then(|()| restorer.finish_backup(*index)).ok()?;
         let AnyService::Store(store) = state.service_mut() else { unreachable!("the default service is the store") };
         let mut replay = Replay::begin(store, plan, None)?;

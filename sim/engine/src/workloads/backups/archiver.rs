@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Index, Span, Time, UnixTime,
+    Index, Nanos, Time, UnixTime,
     client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
     message::{AlarmKind, ReadMode},
 };
@@ -64,14 +64,14 @@ enum Stage {
     Stopped,
 }
 
-fn draw_options(random: &mut Random, step: Span, has_faults: bool) -> FollowOptions {
+fn draw_options(random: &mut Random, step: Nanos, has_faults: bool) -> FollowOptions {
     FollowOptions {
-        read_every: Span(step.0 / 2),
+        read_every: Nanos(step.0 / 2),
         segment_every: step.times(1 + random.below(4)),
         empty_segment_every: step.times(6),
         base_every: step.times(if has_faults { *random.pick(&[8, 20, 100_000]) } else { 100_000 }),
         verify_every: step.times(10),
-        retry_after: Span(step.0 / 4),
+        retry_after: Nanos(step.0 / 4),
         keep_for: *random.pick(&[None, Some(step.times(20))]),
         segment_bytes: *random.pick(&[100, 1000, 1 << 20]),
         queued_segments: *random.pick(&[1, 4]),
@@ -109,7 +109,7 @@ impl Driver<'_> {
     pub(super) fn create_archiver(&mut self) {
         let step = self.world.scenario.workload.archive;
         let mut random = Random::new(self.world.choose, u8::MAX - 1, 0);
-        if step == Span::ZERO || self.world.subject.is_some() {
+        if step == Nanos::ZERO || self.world.subject.is_some() {
             return;
         }
         let options = match self.world.scenario.workload.has_bursts() {

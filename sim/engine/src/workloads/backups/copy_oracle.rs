@@ -11,7 +11,7 @@ use crate::{
     subject::{AnyService, Random},
 };
 use iosdb_core::{
-    Index, LeaseId, NodeId, Span,
+    Index, LeaseId, NodeId, Nanos,
     audit::{self, AuditResult, Inconsistency},
     message::DurableSnapshot,
     service::{Costs, Machine, Restorer, Service},
@@ -96,7 +96,7 @@ fn damage(mut stream: &[u8], random: &mut Random) -> Vec<u8> {
 struct Contents {
     entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
     /// The time to live of each lease.
-    leases: BTreeMap<LeaseId, Span>,
+    leases: BTreeMap<LeaseId, Nanos>,
     /// The replies to all queries about users and roles.
     auth_replies: Vec<Vec<u8>>,
 }
@@ -139,7 +139,7 @@ fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
     reply
 }
 
-fn ttl_of(store: &Store, lease: LeaseId) -> Option<Span> {
+fn ttl_of(store: &Store, lease: LeaseId) -> Option<Nanos> {
     let reply = query(store, Operation::ShowLease { lease, keys: false });
     let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { return None };
     let [OperationReply::Lease { ttl, .. }] = outcomes[..] else { return None };

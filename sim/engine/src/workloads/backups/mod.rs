@@ -18,7 +18,7 @@ use archive_oracle::{ArchiveCheck, ArchiveEvent};
 use archiver::Archiver;
 use copy_oracle::CopyCheck;
 use iosdb_core::{
-    Index, NodeId, Span, Time,
+    Index, NodeId, Nanos, Time,
     client::ClientOutput,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
 };
@@ -26,7 +26,7 @@ use iosdb_core::{
 /// The lowest tag of a backup request. A tag is a number that matches a response to its request.
 pub const FIRST_TAG: u64 = 1000;
 /// If the member's snapshot is missing or too old, the operator asks again after this delay, up to `RETRIES_MAX` times.
-const RETRY_DELAY: Span = Span::millis(10);
+const RETRY_DELAY: Nanos = Nanos::millis(10);
 const RETRIES_MAX: u32 = 100;
 
 /// A backup in progress.
@@ -77,7 +77,7 @@ impl Workload for Backups {
 
     fn create(&self, scenario: &Scenario) -> Option<Box<dyn WorkloadState>> {
         let has_inspection = scenario.plan.iter().any(|line| matches!(line.action, Action::Inspect(_)));
-        if scenario.workload.archive == Span::ZERO && !has_inspection {
+        if scenario.workload.archive == Nanos::ZERO && !has_inspection {
             return None;
         }
         Some(Box::new(State::default()))
@@ -209,7 +209,7 @@ impl Driver<'_> {
                 self.state().copy.tag(),
                 Admin::SnapshotBlock { meta, number: self.state().copy.blocks_received },
             );
-            return self.schedule_backup_request(from, Span::millis(1), request);
+            return self.schedule_backup_request(from, Nanos::millis(1), request);
         }
         self.world.outcome.marks.insert(Mark::BackupCopied);
         let stream = &std::mem::take(&mut self.state_mut().copy.stream);
@@ -222,7 +222,7 @@ impl Driver<'_> {
         }
     }
 
-    fn schedule_backup_request(&mut self, node: NodeId, delay: Span, request: ClientRequest) {
+    fn schedule_backup_request(&mut self, node: NodeId, delay: Nanos, request: ClientRequest) {
         let at = self.world.now() + delay;
         self.world.schedule_step(at, NextRequest { node, request });
     }

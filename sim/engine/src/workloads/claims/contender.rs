@@ -6,7 +6,7 @@
 use super::{CLAIM_NAME, ID_RANGE_SIZE};
 use bytes::Bytes;
 use iosdb_core::{
-    Span, Time,
+    Nanos, Time,
     client::{OperationId, WatchId},
 };
 use iosdb_store::recipes::{Claim, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
@@ -27,7 +27,7 @@ pub struct LeasedContender {
     /// The offset of its ids.
     first_id: u64,
     /// How long each contender waits.
-    timeout: Span,
+    timeout: Nanos,
     /// When the next one replaces it.
     retry_at: Time,
     /// The cleanup of the first contender. It is delayed until the worst moment: just after a later one has won.
@@ -40,7 +40,7 @@ pub struct LeasedContender {
 
 impl LeasedContender {
     /// `lease` must be a claim without a target, that is, a claim that takes no lock and only keeps a lease alive.
-    pub fn new(lease: Claim, acquire_deadline: Time, timeout: Span) -> Self {
+    pub fn new(lease: Claim, acquire_deadline: Time, timeout: Nanos) -> Self {
         Self {
             lease,
             holding: None,

@@ -28,7 +28,7 @@ use crate::{
 use bytes::Bytes;
 use contender::LeasedContender;
 use iosdb_core::{
-    NodeId, Span, Time,
+    NodeId, Nanos, Time,
     client::{
         ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
     },
@@ -87,9 +87,9 @@ struct SimClaim {
     running: RunningRecipe,
     /// The start of the claim's id range.
     id: u64,
-    ttl: Span,
+    ttl: Nanos,
     /// How long the application holds the claim.
-    hold_time: Span,
+    hold_time: Nanos,
     /// The claim's key and fencing token; `None` until the claim is first held.
     fence: Option<Fence>,
     /// When the claim ended, by the recipe's own clock.
@@ -278,7 +278,7 @@ impl Driver<'_> {
         self.world.check(|state: &mut State, event| state.log.observe_client(event, claim_event))
     }
 
-    fn schedule_claim_step(&mut self, client_id: u8, after: Span, step: ClaimStep) {
+    fn schedule_claim_step(&mut self, client_id: u8, after: Nanos, step: ClaimStep) {
         let process = self.world.client_process(client_id);
         self.world.schedule_step(self.world.now() + after, ScheduledClaim { process, step });
     }
@@ -294,7 +294,7 @@ impl Driver<'_> {
         if observes {
             self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(CLAIM_NAME.as_bytes()), 0));
             self.report(ClaimEvent::ObserverBegan(client_id));
-            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
+            self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
     }
 
@@ -326,7 +326,7 @@ impl Driver<'_> {
     fn schedule_claim(&mut self, client_id: u8) {
         self.recipes(client_id).claims_begun += 1;
         let rng_key = [u64::from(client_id), self.recipes(client_id).claims_begun];
-        let pause = self.world.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &rng_key);
+        let pause = self.world.choose.duration((Nanos::ZERO, Nanos::millis(50)), Stream::Claim, &rng_key);
         let at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
         self.schedule_claim_step(client_id, at.since(self.world.now()), ClaimStep::Begin);
     }
@@ -348,7 +348,7 @@ impl Driver<'_> {
             _ => return false,
         };
         if id % ID_RANGE_SIZE != WRITE_ID_OFFSET {
-            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id - id % ID_RANGE_SIZE, input));
+            self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(id - id % ID_RANGE_SIZE, input));
         }
         true
     }
@@ -421,15 +421,15 @@ impl Driver<'_> {
         let workload = &self.world.scenario.workload;
         let rng_key = [u64::from(client_id), claims_begun, 1];
         let draw = |low: u64, high: u64, salt| {
-            choose.span(
-                (Span::millis(low), Span::millis(high)),
+            choose.duration(
+                (Nanos::millis(low), Nanos::millis(high)),
                 Stream::Claim,
                 &[rng_key[0], rng_key[1], rng_key[2], salt],
             )
         };
-        let timeout = if choose.chance(250_000, Stream::Claim, &rng_key) { draw(1, 500, 0) } else { Span::secs(600) };
+        let timeout = if choose.chance(250_000, Stream::Claim, &rng_key) { draw(1, 500, 0) } else { Nanos::secs(600) };
         let (ttl, hold_time) = match workload.lease {
-            Span::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
+            Nanos::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
             ttl => (ttl, self.world.scenario.run),
         };
         let target = match workload.claim {
@@ -444,7 +444,7 @@ impl Driver<'_> {
         let recipe = Claim::new(ClaimOptions { target, ttl, acquire_deadline }, choose.u64(Stream::Claim, &rng_key));
         let running = match workload.claim {
             ClaimKind::Contender => {
-                let timeout = if workload.claim_faults { draw(10, 200, 3) } else { Span::FOREVER };
+                let timeout = if workload.claim_faults { draw(10, 200, 3) } else { Nanos::FOREVER };
                 RunningRecipe::new(LeasedContender::new(recipe, acquire_deadline, timeout), skew)
             }
             _ => RunningRecipe::new(recipe, skew),
@@ -472,7 +472,7 @@ impl Driver<'_> {
                 let longest = self.world.scenario.client_network.delay.1.times(2);
                 recipe_deadline.min(
                     self.world.now()
-                        + self.world.choose.span((Span(1), longest + Span(1)), Stream::Claim, &rng_key[..4]),
+                        + self.world.choose.duration((Nanos(1), longest + Nanos(1)), Stream::Claim, &rng_key[..4]),
                 )
             }
             Some(1 | 2) if is_proclamation(&payload) => {
@@ -483,7 +483,7 @@ impl Driver<'_> {
             // Delay the write, so that later writes can overtake it. That can happen in practice: a session keeps its
             // writes in order, but a driver may use several sessions.
             Some(3) if execution_mode == ExecutionMode::Write => {
-                let delay = self.world.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &rng_key[..4]);
+                let delay = self.world.choose.duration((Nanos::ZERO, Nanos::millis(200)), Stream::Claim, &rng_key[..4]);
                 self.schedule_claim_step(client_id, delay, ClaimStep::LateWrite(payload));
                 let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
                 self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
@@ -527,7 +527,7 @@ impl Driver<'_> {
                 {
                     claim.failures = claim.failures.saturating_add(1);
                     if claim.failures == FAILURES_MAX {
-                        self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                        self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Release));
                     }
                 }
             }
@@ -557,11 +557,11 @@ impl Driver<'_> {
             self.world.outcome.marks.record_variant(&kind);
             let is_ending = self.are_claims_ending();
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim reports that it is held");
-            let hold_time = if is_ending { Span::ZERO } else { claim.hold_time };
+            let hold_time = if is_ending { Nanos::ZERO } else { claim.hold_time };
             claim.fence = fence;
             self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));
             let choose = self.world.choose;
-            let time_during_hold = |rng_key: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, rng_key);
+            let time_during_hold = |rng_key: &[u64]| choose.duration((Nanos::ZERO, hold_time), Stream::Claim, rng_key);
             if let Some(fence) = exclusive_fence.clone() {
                 // If the cluster does not answer this write, the client retries it, even after the lock is lost.
                 self.schedule_claim_step(
@@ -583,7 +583,7 @@ impl Driver<'_> {
             }
         }
         if let Some(fence) = exclusive_fence {
-            self.schedule_claim_step(client_id, Span::millis(1), ClaimStep::Write(fence));
+            self.schedule_claim_step(client_id, Nanos::millis(1), ClaimStep::Write(fence));
         }
     }
 
@@ -652,12 +652,12 @@ impl Driver<'_> {
     /// too, because a dead holder's lease could outlast the run. Waiters also give up if the cluster is too slow to
     /// refresh all their leases.
     fn release_claims(&mut self) {
-        let do_waiters_give_up = self.world.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
+        let do_waiters_give_up = self.world.scenario.workload.lease > Nanos::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.world.scenario.cluster.clients {
             self.drop_planned_locks(client_id);
             let should_release = do_waiters_give_up || self.state().log.holding(client_id).is_some();
             if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
-                self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::{
     oracle::Oracle,
     scenario::{assertion::Expected, operation::LockRequest, words::word_of},
 };
-use iosdb_core::{Span, Time};
+use iosdb_core::{Nanos, Time};
 use iosdb_store::recipes::{Claim, ClaimOptions, End, RecipeInput, RecipeOutput, Report, Target};
 use std::mem;
 
@@ -41,12 +41,12 @@ impl Driver<'_> {
                 let running = RunningRecipe::new(Claim::new(options, self.world.choose.u64(Stream::Claim, &[id])), 0);
                 let state = State::Acquiring { operation: self.world.begin_unrecorded(line, client, request, false) };
                 self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
-                self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Wake));
+                self.schedule_claim_step(client, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Wake));
             }
             (None, Some((id, State::Held { .. }))) => {
                 let operation = self.world.begin_unrecorded(line, client, request, false);
                 self.planned_lock(client, id).state = State::Releasing { operation };
-                self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                self.schedule_claim_step(client, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
             (None, Some(_)) => {
                 let operation = self.world.begin_unrecorded(line, client, request, false);

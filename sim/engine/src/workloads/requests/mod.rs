@@ -24,7 +24,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    ConnectionId, LeaseId, Revision, Span,
+    ConnectionId, LeaseId, Revision, Nanos,
     client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
     message::ReadMode,
     service::Access,
@@ -158,11 +158,11 @@ impl Driver<'_> {
     fn schedule_store_request(&mut self, client_id: u8) {
         let (bursts, burst) = self.world.scenario.workload.bursts(self.world.scenario.run);
         let (requests_max, pause_max) = if self.sends_random_requests(client_id) || self.world.scenario.workload.users {
-            (RANDOM_REQUESTS_MAX, Span(burst.0 / RANDOM_REQUESTS_MAX * 2))
+            (RANDOM_REQUESTS_MAX, Nanos(burst.0 / RANDOM_REQUESTS_MAX * 2))
         } else if client_id < self.world.scenario.workload.bank_clients {
-            (BANK_REQUESTS_MAX, Span::millis(40))
+            (BANK_REQUESTS_MAX, Nanos::millis(40))
         } else if self.runs_undos(client_id) {
-            (UNDO_CHANCES_MAX, Span(burst.0 / UNDO_CHANCES_MAX * 2))
+            (UNDO_CHANCES_MAX, Nanos(burst.0 / UNDO_CHANCES_MAX * 2))
         } else {
             return;
         };
@@ -170,9 +170,9 @@ impl Driver<'_> {
         client.requests_begun += 1;
         let number = client.requests_begun;
         if number <= requests_max * bursts + client.undo_client.request_count {
-            let pause_max = if client.undo_client.is_busy() { Span::ZERO } else { pause_max };
+            let pause_max = if client.undo_client.is_busy() { Nanos::ZERO } else { pause_max };
             let pause =
-                self.world.choose.span((Span::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
+                self.world.choose.duration((Nanos::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
             let at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
             self.world.schedule_step(at, NextRequest { process: self.world.client_process(client_id) });
         }
@@ -248,7 +248,7 @@ impl Driver<'_> {
             (_, 4..6) => encode_list(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST_ID - 1))]),
             (_, 6) => {
                 let lease = *lease.insert(LeaseId(FIRST_ID + (u64::from(client_id) << 32) + *number));
-                encode_list(&[Operation::Grant { lease, ttl: Span::millis(draw(100, 1000, 4)) }])
+                encode_list(&[Operation::Grant { lease, ttl: Nanos::millis(draw(100, 1000, 4)) }])
             }
             _ => {
                 // A restored cluster has no revisions before its first change.

@@ -15,7 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Index, Sequence, Span,
+    Index, Sequence, Nanos,
     message::{Admin, Body, ClientRequest},
     rights::{Action, Right, UserLimits},
 };
@@ -46,7 +46,7 @@ const LOW_LIMITS: UserLimits =
 const QUOTA_PREFIXES: [&[u8]; 3] = [b"~", b"~a", b"~b"];
 /// Follows [`SETUP`] in a run with `user_limits`.
 const LIMITS_SETUP: [AuthRequest<'_>; 7] = [
-    AuthRequest::SetTokenTtl(Span::secs(2)),
+    AuthRequest::SetTokenTtl(Nanos::secs(2)),
     AuthRequest::SetQuota { prefix: b"~a", limit: Some(300) },
     AuthRequest::AddUser { name: LIMITED_USER, password: Some("first") },
     AuthRequest::AddRole { name: "c" },
@@ -112,7 +112,7 @@ fn limits_request(random: &mut Random) -> Bytes {
         3..5 => AuthRequest::ShowLimits { subject, name },
         5..8 => AuthRequest::SetQuota { prefix, limit },
         8 | 9 => AuthRequest::Quotas,
-        10 => AuthRequest::SetTokenTtl(Span::secs(1 + random.below(3))),
+        10 => AuthRequest::SetTokenTtl(Nanos::secs(1 + random.below(3))),
         11 => AuthRequest::AddRole { name: role },
         12 => AuthRequest::GrantRole { user: LIMITED_USER, role },
         13 => AuthRequest::TokenTtl,
@@ -191,7 +191,7 @@ impl Driver<'_> {
         let (victim, payload) = (write.callers[0].borrowed().user(), write.request.clone());
         victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {
             1.. if is_harmless => {
-                Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload }
+                Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload }
             }
             _ => Body::KeepAlive { session },
         })

@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Span,
+    Revision, Nanos,
     client::{ClientInput, ClientOutput, WatchEnd, WatchId},
     message::Refusal,
 };
@@ -172,7 +172,7 @@ impl Driver<'_> {
         for number in 0..self.world.scenario.workload.watches {
             let rng_key = [u64::from(client_id), u64::from(incarnation), u64::from(number)];
             let at = self.world.now()
-                + self.world.choose.span((Span::ZERO, Span(self.world.scenario.run.0 / 2)), Stream::Watch, &rng_key);
+                + self.world.choose.duration((Nanos::ZERO, Nanos(self.world.scenario.run.0 / 2)), Stream::Watch, &rng_key);
             // Some watches begin at the first revision, some later, and some wait for a revision that does not exist
             // yet.
             let from =
@@ -235,7 +235,7 @@ impl Driver<'_> {
             false if payload.is_empty() => return,
             false => WatchStep::Consume { watch, bytes: payload.len() },
         };
-        let at = self.world.now() + self.world.choose.span((Span::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
+        let at = self.world.now() + self.world.choose.duration((Nanos::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
         self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
     }
 
@@ -265,7 +265,7 @@ impl Driver<'_> {
             WatchEnd::Refused(Refusal::Denied(_)) => {
                 let step = WatchStep::Begin { number: watch.0 as u8, from: next };
                 if self.world.phase == Phase::Safety {
-                    let at = self.world.now() + Span(self.world.scenario.run.0 / 20);
+                    let at = self.world.now() + Nanos(self.world.scenario.run.0 / 20);
                     self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
                 }
             }

@@ -28,7 +28,7 @@ mod file;
 use super::extents::Extents;
 use bytes::Bytes;
 use file::{CachedWrite, DirEntry, File};
-use iosdb_core::{DiskAction, DiskError, FileId, OpId, ReadDisk, Span};
+use iosdb_core::{DiskAction, DiskError, FileId, OpId, ReadDisk, Nanos};
 
 /// A disk writes whole sectors, so writes tear at sector boundaries.
 pub const SECTOR: u64 = 512;
@@ -78,7 +78,7 @@ struct PendingOp {
     nth: u32,
     incarnation: u32,
     action: DiskAction,
-    latency: Span,
+    latency: Nanos,
 }
 
 /// One node's disk.
@@ -152,7 +152,7 @@ impl SimDisk {
     /// Performs `action` at once and durably. Used to format a data directory before the run.
     pub fn apply_now(&mut self, action: DiskAction) {
         self.operations += 1;
-        self.perform(&PendingOp { op: OpId(0), nth: self.operations, incarnation: 0, action, latency: Span::ZERO });
+        self.perform(&PendingOp { op: OpId(0), nth: self.operations, incarnation: 0, action, latency: Nanos::ZERO });
     }
 
     /// The number that will be assigned to the next operation.
@@ -172,7 +172,7 @@ impl SimDisk {
 
     /// Submits an operation with the given latency. Returns whether it runs at once; otherwise it waits for another
     /// operation on the same file.
-    pub fn submit(&mut self, op: OpId, incarnation: u32, action: DiskAction, latency: Span) -> bool {
+    pub fn submit(&mut self, op: OpId, incarnation: u32, action: DiskAction, latency: Nanos) -> bool {
         self.operations += 1;
         let runs_now = !self.pending.iter().any(|operation| operation.action.file() == action.file());
         self.pending.push(PendingOp { op, nth: self.operations, incarnation, action, latency });
@@ -181,7 +181,7 @@ impl SimDisk {
 
     /// Completes an operation successfully: its writes are durable. Returns its action, and the id and latency of the
     /// next operation on the same file.
-    pub fn complete(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Span)>) {
+    pub fn complete(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Nanos)>) {
         let operation = self.take_pending(op);
         self.perform(&operation);
         let next = self.next_operation_on(operation.action.file());
@@ -189,7 +189,7 @@ impl SimDisk {
     }
 
     /// Fails an operation: its writes are readable, but no later sync makes them durable.
-    pub fn fail(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Span)>) {
+    pub fn fail(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Nanos)>) {
         let operation = self.take_pending(op);
         self.write_to_cache(&operation, usize::MAX);
         let is_write = !matches!(operation.action, DiskAction::Read { .. });
@@ -308,7 +308,7 @@ impl SimDisk {
         &mut self,
         op: OpId,
         progress: impl FnOnce(UnsyncedWrite, usize) -> usize,
-    ) -> (DiskAction, Option<(OpId, Span)>) {
+    ) -> (DiskAction, Option<(OpId, Nanos)>) {
         let operation = self.take_pending(op);
         let (file, steps) = (operation.action.file(), operation.steps());
         let unsynced = UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
@@ -333,7 +333,7 @@ impl SimDisk {
         operation
     }
 
-    fn next_operation_on(&self, file: FileId) -> Option<(OpId, Span)> {
+    fn next_operation_on(&self, file: FileId) -> Option<(OpId, Nanos)> {
         self.pending
             .iter()
             .find(|operation| operation.action.file() == file)

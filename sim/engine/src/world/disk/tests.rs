@@ -20,7 +20,7 @@ fn write(disk: &mut SimDisk, op: u64, offset: u64, content: Bytes) {
 }
 
 fn submit(disk: &mut SimDisk, op: u64, incarnation: u32, action: DiskAction) -> bool {
-    disk.submit(OpId(op), incarnation, action, Span::millis(op))
+    disk.submit(OpId(op), incarnation, action, Nanos::millis(op))
 }
 
 fn read_byte(disk: &mut SimDisk, offset: u64) -> u8 {

@@ -4,7 +4,7 @@
 use super::*;
 use crate::scenario::Liveness;
 use iosdb_core::{
-    Batch, ConfigurationDraft, DiskNonce, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Span, Time,
+    Batch, ConfigurationDraft, DiskNonce, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Nanos, Time,
     journal::{self, Journal, Record},
 };
 
@@ -23,7 +23,7 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     let mut budget = FaultBudget::default();
     let mut scenario: Scenario = "ios-scenario 1\nat 1ms rot n0 body index=1 whole".parse().unwrap();
     scenario.cluster.quorum = quorum;
-    scenario.liveness = Liveness::Core { nodes: core.iter().copied().map(NodeId).collect(), within: Span::secs(1) };
+    scenario.liveness = Liveness::Core { nodes: core.iter().copied().map(NodeId).collect(), within: Nanos::secs(1) };
     budget.reset(&scenario);
     for id in configuration.members().to_vec() {
         let mut disk = crate::world::disk::SimDisk::default();

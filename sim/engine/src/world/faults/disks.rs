@@ -12,7 +12,7 @@ use crate::{
         trace_event::{FaultText, TraceEvent},
     },
 };
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 use std::mem;
 
 impl Fault for SlowDown {
@@ -26,13 +26,13 @@ impl Fault for SlowDown {
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        world.set_slowness(occurrence.node(), self.what, Span::ZERO);
+        world.set_slowness(occurrence.node(), self.what, Nanos::ZERO);
         true
     }
 }
 
 impl World {
-    fn set_slowness(&mut self, node: NodeId, what: Component, by: Span) {
+    fn set_slowness(&mut self, node: NodeId, what: Component, by: Nanos) {
         if self.is_traced() {
             self.trace(TraceEvent::Slowed { node, what, by });
         }
@@ -108,7 +108,7 @@ impl Fault for WipeDisk {
             return false;
         }
         if world.processes[usize::from(node.0)].is_running() {
-            world.crash(node, true, Some(Span::millis(10)));
+            world.crash(node, true, Some(Nanos::millis(10)));
         }
         world.processes[usize::from(node.0)].disk.wipe();
         world.budget.record_wipe(node);

@@ -10,7 +10,7 @@ use crate::{
     },
     world::{World, client::Origin, scheduled::Scheduled, trace_event::FaultText},
 };
-use iosdb_core::{NodeId, Span};
+use iosdb_core::{NodeId, Nanos};
 
 /// The number of distinct keys that a `Load` fault writes.
 const KEY_COUNT: u32 = 4;
@@ -29,7 +29,7 @@ impl Fault for Load {
         }
         if nth + 1 < writes {
             let next = Scheduled::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
-            world.schedule_after(Some(Span(over.0 / u64::from(writes))), next);
+            world.schedule_after(Some(Nanos(over.0 / u64::from(writes))), next);
         }
         // All clients except client 0 take turns. Client 0 writes only if it is the only client.
         let other_clients = u32::from(world.scenario.cluster.clients) - 1;

@@ -11,10 +11,10 @@ use crate::{
     },
     world::{World, lying_disk::DiskVersion, scheduled::Scheduled, trace_event::FaultText},
 };
-use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span, journal};
+use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Nanos, journal};
 
 /// How long a machine with an empty disk takes to start.
-const JOIN_DELAY: Span = Span::millis(10);
+const JOIN_DELAY: Nanos = Nanos::millis(10);
 
 impl Fault for Replace {
     /// Replaces the disk, if the member may lose a whole disk (rule 4 in `fault_budget/`). Once the new disk has

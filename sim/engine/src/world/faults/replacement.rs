@@ -9,12 +9,12 @@ use crate::{
     scenario::{Action, Target, faults::AutoReplace},
     world::{World, client::SimClient, trace_event::FaultText},
 };
-use iosdb_core::{Edit, NodeId, NodeSet, Span, Time, message::VoteRequest};
+use iosdb_core::{Edit, NodeId, NodeSet, Nanos, Time, message::VoteRequest};
 
 /// A disk that waits for its vote.
 #[derive(Debug)]
 pub struct NewDisk {
-    replace_after: Span,
+    replace_after: Nanos,
     /// On the clock of its machine.
     started_at: Time,
     has_asked: bool,
@@ -22,7 +22,7 @@ pub struct NewDisk {
 
 impl NewDisk {
     /// Each start waits for the whole time, which this returns.
-    pub fn begin_wait(&mut self, local_time: Time) -> Span {
+    pub fn begin_wait(&mut self, local_time: Time) -> Nanos {
         self.started_at = local_time;
         self.replace_after
     }

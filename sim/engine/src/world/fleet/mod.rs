@@ -35,7 +35,7 @@ use crate::{
     subject::AnyService,
 };
 use iosdb_core::{
-    Addresses, Input, Node, NodeId, NodeSet, Span, Time, UnixTime,
+    Addresses, Input, Node, NodeId, NodeSet, Nanos, Time, UnixTime,
     lifecycle::{Gate, Metadata},
     recover::identity_in,
     service,
@@ -43,10 +43,10 @@ use iosdb_core::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a process dials, and checks its connections.
-const TICK: Span = Span::millis(250);
+const TICK: Nanos = Nanos::millis(250);
 const TICKS_PER_SECOND: u64 = 4;
 /// The time for one change of a directory, or for a supervisor's restart. A crash may fall between any two.
-const STEP_TIME: Span = Span::millis(20);
+const STEP_TIME: Nanos = Nanos::millis(20);
 /// The time of day at which a run begins.
 const FIRST_UNIX_NS: u64 = 1_800_000_000_000_000_000;
 
@@ -236,7 +236,7 @@ impl World {
         self.tell(at, "wiped", || "loses its data directory".into());
     }
 
-    fn kill(&mut self, at: NodeId, lost_power: bool, restart_after: Option<Span>) -> bool {
+    fn kill(&mut self, at: NodeId, lost_power: bool, restart_after: Option<Nanos>) -> bool {
         let had_process = self.has_process(at);
         if had_process {
             self.outcome.counters.count(if lost_power { Counter::CrashesPower } else { Counter::CrashesProcess });
@@ -262,7 +262,7 @@ impl World {
         self.fleet.machines[usize::from(at.0)].driver = None;
     }
 
-    fn after(&mut self, delay: Span, at: NodeId, step: FleetStep) {
+    fn after(&mut self, delay: Nanos, at: NodeId, step: FleetStep) {
         self.schedule_after(Some(delay), Scheduled::Fleet { node: (at, self.incarnation_of(at)), step });
     }
 

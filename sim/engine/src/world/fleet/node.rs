@@ -14,7 +14,7 @@ use crate::{
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    ConnectionId, DiskAction, DiskResult, Input, Node, NodeId, NodeSet, Note, OpId, Output, ReadDisk, Sequence, Span,
+    ConnectionId, DiskAction, DiskResult, Input, Node, NodeId, NodeSet, Note, OpId, Output, ReadDisk, Sequence, Nanos,
     Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode},
 };
@@ -152,7 +152,7 @@ impl World {
         match *response {
             ClientResponse::Registered { session, .. } => {
                 let payload = encode_list(&[Operation::put(key.as_bytes(), b"v")]).into();
-                let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Span::FOREVER);
+                let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Nanos::FOREVER);
                 return self.request(at, connection, Body::Write { session, sequence, acked, timeout, payload });
             }
             ClientResponse::Written { revision, .. } => {

@@ -19,14 +19,14 @@ use crate::{
     world::{Phase, World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    ClusterId, ConnectionId, Edit, NodeId, NodeSet, Reservation, Roster, RosterDisk, Span, Time, View,
+    ClusterId, ConnectionId, Edit, NodeId, NodeSet, Reservation, Roster, RosterDisk, Nanos, Time, View,
     message::{Admin, LinkRefusal, Quarantine, Report, Role},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-const ROUND: Span = Span::millis(500);
+const ROUND: Nanos = Nanos::millis(500);
 /// How long the operator waits for a leader. That suffices for a half-open connection to end, and for an election.
-const PATIENCE: Span = Span::secs(9);
+const PATIENCE: Nanos = Nanos::secs(9);
 /// No seed uses this token.
 const NEW_TOKEN: u8 = u8::MAX;
 
@@ -40,7 +40,7 @@ struct Operator {
 }
 
 impl World {
-    pub(super) fn restore_service(&mut self, within: Span) {
+    pub(super) fn restore_service(&mut self, within: Nanos) {
         let (began, nodes) = (self.now(), self.machine_names().collect());
         self.outcome.checks.count(Oracle::Liveness);
         self.phase = Phase::Liveness(began + within);
@@ -51,7 +51,7 @@ impl World {
             _ = self.incarnation_of(at) > 0 && self.launch(at);
         }
         let (mut operator, mut waits_since) = (Operator::default(), began);
-        self.run_fleet_for(Span::secs(3));
+        self.run_fleet_for(Nanos::secs(3));
         for at in nodes.iter() {
             if self.machine(at).image.address != at {
                 self.advise(format!("switches off {at}, which announces the address of another machine"));
@@ -85,7 +85,7 @@ impl World {
         }
     }
 
-    fn run_fleet_for(&mut self, time: Span) {
+    fn run_fleet_for(&mut self, time: Nanos) {
         let until = self.now() + time;
         while self.outcome.violation.is_none() && self.advance_fleet(until) {}
     }

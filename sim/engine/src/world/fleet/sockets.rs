@@ -11,15 +11,15 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Input, Node, NodeId, Span, Start, Time,
+    Input, Node, NodeId, Nanos, Start, Time,
     lifecycle::{Gate, Route},
     message::{Hello, Introduction, PeerMessage},
 };
 use std::mem;
 
-const TCP_TIMEOUT: Span = Span::secs(5);
+const TCP_TIMEOUT: Nanos = Nanos::secs(5);
 /// After this time without a link, the member with the lower id dials too.
-const DIAL_BACK: Span = Span::secs(1);
+const DIAL_BACK: Nanos = Nanos::secs(1);
 
 #[derive(Clone, Debug)]
 pub enum Frame {

@@ -10,7 +10,7 @@ use crate::{
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    Configuration, ConfigurationDraft, DiskAction, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Roster, Span,
+    Configuration, ConfigurationDraft, DiskAction, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Roster, Nanos,
     backup::{Restoration, RestoredLeases},
     journal::{self, UnsealedDisk},
     lifecycle::{Contents, Gate, Intent, Joiner, Metadata, Startup, Step, Survivor, WhenEmpty},
@@ -21,8 +21,8 @@ use iosdb_core::{
 use std::{collections::BTreeMap, mem};
 
 /// For how long a founder listens, and a survivor asks its peers.
-const LISTEN_TIME: Span = Span::millis(2500);
-const REPLACE_AFTER: Span = Span::secs(1);
+const LISTEN_TIME: Nanos = Nanos::millis(2500);
+const REPLACE_AFTER: Nanos = Nanos::secs(1);
 
 #[derive(Default)]
 pub(super) struct Start {
@@ -224,7 +224,7 @@ impl World {
     }
 
     /// Returns the time until the next step.
-    fn begin_takeover(&mut self, at: NodeId) -> Span {
+    fn begin_takeover(&mut self, at: NodeId) -> Nanos {
         let Some(survivor) = self.survivor(at) else {
             self.tell(at, "no takeover", || "has no cluster to take over".into());
             return STEP_TIME;

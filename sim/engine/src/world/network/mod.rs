@@ -22,7 +22,7 @@ use crate::{
         order::RANKS,
     },
 };
-use iosdb_core::{Index, NodeId, NodeSet, Span, Time, View};
+use iosdb_core::{Index, NodeId, NodeSet, Nanos, Time, View};
 
 /// The size of the hash table that counts repetitions of equal messages. A collision is harmless: it only correlates
 /// two random decisions.
@@ -83,9 +83,9 @@ struct Link {
     /// The number of active blocks that delay this link's messages.
     clogs: u16,
     /// Additional delay because the ends are in different zones. It is no fault, and never heals.
-    distance: Span,
+    distance: Nanos,
     /// Additional delay because other links have priority.
-    priority_delay: Span,
+    priority_delay: Nanos,
     /// Whether the link works without faults for the rest of the run. See [`Network::heal_permanently`].
     is_healed: bool,
 }
@@ -115,7 +115,7 @@ pub struct Network {
     client_settings: Links,
     links: Vec<Link>,
     /// For each member, the additional delay of every message that the member sends or receives.
-    slowdowns: Vec<Span>,
+    slowdowns: Vec<Nanos>,
     order: Order,
     /// How many times priorities have been assigned.
     rankings: u64,
@@ -160,7 +160,7 @@ impl Network {
             self.links[position].distance = scenario.sites.distance(from, to);
         }
         self.slowdowns.clear();
-        self.slowdowns.resize(usize::from(self.nodes), Span::ZERO);
+        self.slowdowns.resize(usize::from(self.nodes), Nanos::ZERO);
         (self.order, self.rankings) = (scenario.order, 0);
         self.assign_priorities();
         self.blocks.clear();
@@ -233,9 +233,9 @@ impl Network {
 
     /// The delay of a link notification (a reset, a new connection) between two endpoints. Notifications are neither
     /// lost nor ordered. `rng_key` selects the random delay.
-    pub fn notification_delay(&self, from: u8, to: u8, rng_key: u64) -> Span {
+    pub fn notification_delay(&self, from: u8, to: u8, rng_key: u64) -> Nanos {
         let settings = self.settings(from, to);
-        self.choose.span(settings.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, rng_key])
+        self.choose.duration(settings.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, rng_key])
             + self.links[self.position(from, to)].distance
     }
 
@@ -258,9 +258,9 @@ impl Network {
             for to in 0..self.nodes {
                 let position = self.position(from, to);
                 self.links[position].priority_delay = match self.order {
-                    Order::Independent => Span::ZERO,
+                    Order::Independent => Nanos::ZERO,
                     Order::SlowLink { from: sender, to: receiver, by } if (sender.0, receiver.0) == (from, to) => by,
-                    Order::SlowLink { .. } => Span::ZERO,
+                    Order::SlowLink { .. } => Nanos::ZERO,
                     Order::Priorities { by, step } => {
                         let receiver_key = if by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
                         let rng_key = [u64::from(from), receiver_key, self.rankings];
@@ -272,8 +272,8 @@ impl Network {
     }
 
     /// The links that currently have an additional delay, with that delay.
-    pub fn priority_delays(&self) -> impl Iterator<Item = ((u8, u8), Span)> {
-        let delayed = self.links.iter().enumerate().filter(|(_, link)| link.priority_delay > Span::ZERO);
+    pub fn priority_delays(&self) -> impl Iterator<Item = ((u8, u8), Nanos)> {
+        let delayed = self.links.iter().enumerate().filter(|(_, link)| link.priority_delay > Nanos::ZERO);
         delayed.map(|(position, link)| (self.link(position as u16), link.priority_delay))
     }
 
@@ -337,7 +337,7 @@ impl Network {
     }
 
     /// Delays every message from and to a node by this much.
-    pub fn slow_down(&mut self, node: NodeId, by: Span) {
+    pub fn slow_down(&mut self, node: NodeId, by: Nanos) {
         self.slowdowns[usize::from(node.0)] = by;
     }
 
@@ -357,7 +357,7 @@ impl Network {
             }
         }
         for node in nodes.iter() {
-            self.slowdowns[usize::from(node.0)] = Span::ZERO;
+            self.slowdowns[usize::from(node.0)] = Nanos::ZERO;
         }
         self.rules.clear();
         (self.member_settings.queue, self.client_settings.queue) = (QUEUE_MAX, QUEUE_MAX);
@@ -411,7 +411,7 @@ impl Network {
     ) -> Arrivals {
         let (position, choose) = (self.position(from, to), self.choose);
         let link = self.links[position];
-        let slowdown = if link.is_healed { Span::ZERO } else { self.slowdown_of(from) + self.slowdown_of(to) };
+        let slowdown = if link.is_healed { Nanos::ZERO } else { self.slowdown_of(from) + self.slowdown_of(to) };
         let slowdown = slowdown + link.distance;
         let settings = self.settings(from, to).clone();
         let is_healed = link.is_healed;
@@ -422,9 +422,9 @@ impl Network {
             counters.count(Counter::MessagesDropped);
             return arrivals;
         }
-        let priority_delay = if is_healed { Span::ZERO } else { link.priority_delay };
-        counters.add(Counter::MessagesDeprioritized, u64::from(priority_delay > Span::ZERO));
-        let delay = choose.span(settings.delay, Stream::Delay, &[key]) + slowdown + priority_delay;
+        let priority_delay = if is_healed { Nanos::ZERO } else { link.priority_delay };
+        counters.add(Counter::MessagesDeprioritized, u64::from(priority_delay > Nanos::ZERO));
+        let delay = choose.duration(settings.delay, Stream::Delay, &[key]) + slowdown + priority_delay;
         let is_stream = from >= self.nodes || to >= self.nodes;
         let mut in_order = true;
         let mut first_arrival = match effect {
@@ -436,18 +436,18 @@ impl Network {
                 in_order = false;
                 counters.count(Counter::MessagesReordered);
                 let reorder_delay = choose.between(1, settings.delay.1.times(10).0.max(1), Stream::Reorder, &[key, 1]);
-                now + delay + Span(reorder_delay)
+                now + delay + Nanos(reorder_delay)
             }
             _ => now + delay,
         };
         let late_delay =
-            chance(settings.late, Stream::Late).then(|| choose.span(settings.late_by, Stream::Late, &[key, 1]));
+            chance(settings.late, Stream::Late).then(|| choose.duration(settings.late_by, Stream::Late, &[key, 1]));
         if late_delay.is_some() {
             counters.count(Counter::MessagesLate);
         }
         arrivals.damage = chance(settings.damage, Stream::Damage).then(|| choose.u64(Stream::Damage, &[key, 1]));
         if is_stream {
-            first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Span::ZERO));
+            first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Nanos::ZERO));
             arrivals.times[0] = Some(first_arrival);
             self.links[position].last_arrival = first_arrival;
             return arrivals;
@@ -465,15 +465,15 @@ impl Network {
             arrivals.times[1] = Some(now + after);
         } else if chance(settings.duplicate, Stream::Duplicate) {
             counters.count(Counter::MessagesDuplicated);
-            arrivals.times[1] = Some(now + choose.span(settings.delay, Stream::Duplicate, &[key, 1]) + slowdown);
+            arrivals.times[1] = Some(now + choose.duration(settings.delay, Stream::Duplicate, &[key, 1]) + slowdown);
         }
         // Between members, a late message is an additional copy. The original still arrives on time.
         arrivals.times[2] = late_delay.map(|late_delay| now + late_delay);
         arrivals
     }
 
-    pub fn slowdown_of(&self, end: u8) -> Span {
-        self.slowdowns.get(usize::from(end)).copied().unwrap_or(Span::ZERO)
+    pub fn slowdown_of(&self, end: u8) -> Nanos {
+        self.slowdowns.get(usize::from(end)).copied().unwrap_or(Nanos::ZERO)
     }
 }
 

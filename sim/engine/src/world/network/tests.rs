@@ -94,14 +94,14 @@ fn block_can_be_toggled_until_removed() {
 #[test]
 fn low_priority_links_are_delayed_and_priorities_change() {
     let mut scenario = scenario();
-    scenario.network.delay = (Span::millis(1), Span::millis(1));
+    scenario.network.delay = (Nanos::millis(1), Nanos::millis(1));
     let delays = |scenario: &Scenario, rankings: usize| {
         let mut network = network(scenario);
         (1..rankings).for_each(|_| network.assign_priorities());
         [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1), (3, 0)]
             .map(|link| send(&mut network, 0, link, 1)[0].0 / 1_000_000)
     };
-    let step = Span::millis(100);
+    let step = Nanos::millis(100);
     scenario.order = Order::Priorities { by: RankedBy::Links, step };
     let first = delays(&scenario, 1);
     assert!(first[..6].iter().all(|delay| delay % 100 == 1 && *delay <= 301), "{first:?}");
@@ -143,7 +143,7 @@ fn each_override_counts_its_matches_and_the_first_that_applies_decides() {
         nth,
         effect,
     };
-    scenario.overrides = vec![rule(Some(2), Delivery::Drop), rule(None, Delivery::Duplicate(Span::millis(500)))];
+    scenario.overrides = vec![rule(Some(2), Delivery::Drop), rule(None, Delivery::Duplicate(Nanos::millis(500)))];
     let mut network = network(&scenario);
     let mut used = [false; 2];
     let mut counters = Counters::default();

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::{self, Outcome};
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{NodeId, Nanos, Time};
 use std::{collections::BTreeSet, mem};
 
 /// How long a line without a condition waits for a leader, or the end for a watch, in election timeouts.
@@ -137,16 +137,16 @@ impl World {
             return None;
         }
         let is_client = |party: &Party| matches!(party, Party::Named(Endpoint::Client(_)));
-        let slows = |line: &Line| matches!(&line.action, Action::SlowDown(slow) if slow.by > Span::ZERO);
+        let slows = |line: &Line| matches!(&line.action, Action::SlowDown(slow) if slow.by > Nanos::ZERO);
         match action {
             Action::Replace(_) | Action::Members(_) => None,
-            _ if action.fault_duration().is_some_and(|it| it.time == Some(Span::ZERO)) => Some("it lasts no time"),
+            _ if action.fault_duration().is_some_and(|it| it.time == Some(Nanos::ZERO)) => Some("it lasts no time"),
             Action::Heal(_) if !self.network.has_blocks() => Some("no link is cut or clogged"),
             Action::Partition(it) if it.sides.groups.iter().flatten().all(is_client) => {
                 Some("clients have no links to each other")
             }
             Action::SlowDown(_) if !self.scenario.plan.iter().any(slows) => Some("it adds no time"),
-            Action::Jump(Jump { by, .. }) | Action::SetDate(SetDate { by, .. }) if by.by == Span::ZERO => {
+            Action::Jump(Jump { by, .. }) | Action::SetDate(SetDate { by, .. }) if by.by == Nanos::ZERO => {
                 Some("it adds no time")
             }
             Action::Skew(skew) => {
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    fn wait(&mut self, line: Option<usize>, limit: Span, awaited: Awaited) {
+    fn wait(&mut self, line: Option<usize>, limit: Nanos, awaited: Awaited) {
         self.script.waits.push(Wait { line, deadline: self.now() + limit, awaited });
     }
 
@@ -203,9 +203,9 @@ impl World {
     }
 
     /// How long a line waits for its request.
-    pub fn time_limit(&self, line: Option<usize>) -> Span {
+    pub fn time_limit(&self, line: Option<usize>) -> Nanos {
         let Some(line) = line else {
-            return self.timeouts(ELECTION_TIMEOUTS) + self.scenario.cluster.lease.map_or(Span::ZERO, |it| it.duration);
+            return self.timeouts(ELECTION_TIMEOUTS) + self.scenario.cluster.lease.map_or(Nanos::ZERO, |it| it.duration);
         };
         let within = self.scenario.plan[line].action.expectation().and_then(|it| it.within);
         within.unwrap_or(self.scenario.cluster.client_deadline)
@@ -224,7 +224,7 @@ impl World {
         match action {
             Action::Wait(wait) => self.wait(Some(line), wait.time, Awaited::Deadline),
             Action::ExpectLeader(it) => {
-                self.wait(Some(line), it.leaders.within.unwrap_or(Span::ZERO), Awaited::Leader(it.leaders))
+                self.wait(Some(line), it.leaders.within.unwrap_or(Nanos::ZERO), Awaited::Leader(it.leaders))
             }
             Action::Client { client, expect: Some(expectation), .. } if action.watch().is_some() => {
                 match expectation.within {

@@ -7,7 +7,7 @@ use crate::{
     world::disk::CrashDamage,
 };
 use iosdb_checker::history::{Answer, Outcome};
-use iosdb_core::{Note, Span, journal::Fact};
+use iosdb_core::{Note, Nanos, journal::Fact};
 use std::fmt;
 
 fn short(text: &dyn fmt::Display) -> String {
@@ -171,7 +171,7 @@ impl TraceEvent {
                 delays.iter().try_for_each(|((from, to), by)| write!(f, " {from}>{to} by {by}"))
             }
             TraceEvent::Fault { node, text } => write!(f, "{node} {}", short(&text.trace)),
-            TraceEvent::Slowed { node, what, by: Span::ZERO } => write!(f, "{node} {} as fast as before", what.word()),
+            TraceEvent::Slowed { node, what, by: Nanos::ZERO } => write!(f, "{node} {} as fast as before", what.word()),
             TraceEvent::Slowed { node, what, by } => write!(f, "{node} {} slower by {by}", what.word()),
             TraceEvent::Healed { nodes } => write!(f, "{nodes} heal for good"),
             TraceEvent::Violated(violation) => write!(f, "VIOLATION of {}", short(violation)),

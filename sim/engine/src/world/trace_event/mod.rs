@@ -26,7 +26,7 @@ use crate::{
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    Digest, DiskError, Fault, FileId, Index, NodeId, NodeSet, Note, OpId, Span, Time, View, client::ClientNote,
+    Digest, DiskError, Fault, FileId, Index, NodeId, NodeSet, Note, OpId, Nanos, Time, View, client::ClientNote,
     journal::Fact,
 };
 
@@ -260,7 +260,7 @@ pub enum TraceEvent {
     /// The priorities that decide the order of messages have changed.
     PrioritiesChanged {
         /// The links that have an extra delay, each with that delay.
-        delays: Vec<((Endpoint, Endpoint), Span)>,
+        delays: Vec<((Endpoint, Endpoint), Nanos)>,
     },
     /// A fault of a member took effect or ended. This variant describes the fault only as text; a fault that programs
     /// must recognise has its own variant.
@@ -272,7 +272,7 @@ pub enum TraceEvent {
     Slowed {
         node: NodeId,
         what: Component,
-        by: Span,
+        by: Nanos,
     },
     /// The phase with faults (the safety phase) is over: no more faults are injected into these members. The links
     /// among these members work, and so do the links of all clients.

@@ -38,7 +38,7 @@ use crate::{
     message::{ClientResponse, Refusal, RequestKey},
     options::Options,
     replica::turn::Turn,
-    time::{Span, Time},
+    time::{Nanos, Time},
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
@@ -49,7 +49,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const SEND_WINDOW_MAX: u64 = 8 << 20;
 /// The send window's target delay is a quarter of the election timeout, but at most this long. The delay is bounded
 /// because a lease refresh waits behind the commands in the send window.
-const TARGET_DELAY_MAX: Span = Span::millis(125);
+const TARGET_DELAY_MAX: Nanos = Nanos::millis(125);
 /// The longest expected queueing delay at which a command is still admitted, in election timeouts. If a commit
 /// takes longer than two even without a queue, the unit is that time.
 const DELAY_MAX: u64 = 4;
@@ -59,12 +59,12 @@ const BYPASS_RATIO: usize = 16;
 /// No command bypasses the queue while this many urgent commands are waiting.
 const BYPASS_MAX: usize = 16;
 /// A batch is *costly* once its estimated execution time reaches this value. No further command is added to it.
-const COSTLY_BATCH_TIME: Span = Span::millis(10);
+const COSTLY_BATCH_TIME: Nanos = Nanos::millis(10);
 /// In the fair queue, this much execution time costs a tenant as much as one byte.
-const BYTE_TIME: Span = Span::nanos(16);
+const BYTE_TIME: Nanos = Nanos::nanos(16);
 
 /// Estimates how long the payload of a write takes to execute. The estimate is zero for a write that touches few keys.
-pub type ExecutionTime<'a> = &'a dyn Fn(CallerRef<'_>, &[u8]) -> Span;
+pub type ExecutionTime<'a> = &'a dyn Fn(CallerRef<'_>, &[u8]) -> Nanos;
 
 /// The recipient of a command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,8 +146,8 @@ impl Request {
     }
 
     /// The longest expected queueing delay at which this request is still admitted.
-    pub(super) fn delay_max(&self, now: Time, unit: Span) -> Span {
-        Span(self.deadline.since(now).0 / 2).min(unit.times(DELAY_MAX))
+    pub(super) fn delay_max(&self, now: Time, unit: Nanos) -> Nanos {
+        Nanos(self.deadline.since(now).0 / 2).min(unit.times(DELAY_MAX))
     }
 }
 
@@ -273,7 +273,7 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     pub(super) fn new(options: &Options) -> Self {
-        let target = Span(options.election_timeout.0 / 4).min(TARGET_DELAY_MAX);
+        let target = Nanos(options.election_timeout.0 / 4).min(TARGET_DELAY_MAX);
         Self {
             urgent: FairQueue::default(),
             ordinary: FairQueue::default(),
@@ -424,19 +424,19 @@ impl Backlog {
         other_commands: usize,
         tenant: Tenant,
         request: &Request,
-    ) -> Option<Span> {
+    ) -> Option<Nanos> {
         let is_full = !self.has_room(options, other_commands, tenant, request.is_urgent);
         if request.is_urgent || !self.is_congested(now) {
-            return is_full.then_some(Span::ZERO);
+            return is_full.then_some(Nanos::ZERO);
         }
         let latency = self.send_window.latency(now);
         let unit = if latency > options.election_timeout.times(2) { latency } else { options.election_timeout };
         let request_delay_max = request.delay_max(now, unit);
         // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
-        let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
+        let waited = self.ordinary.front_of(tenant).map_or(Nanos::ZERO, |first| now.since(first.arrived));
         let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_until_dequeued(tenant, request.size());
         let delay = self.send_window.time_for(bytes_ahead as u64).unwrap_or(waited);
-        (is_full || delay > request_delay_max).then(|| Span(delay.0 / 2).min(options.election_timeout))
+        (is_full || delay > request_delay_max).then(|| Nanos(delay.0 / 2).min(options.election_timeout))
     }
 
     /// Whether the queue has room for another command of `tenant`. Urgent and ordinary commands are counted separately,
@@ -535,7 +535,7 @@ impl Backlog {
         }
         let free = self.send_window.limit(turn.now).saturating_sub(self.send_window.in_flight());
         let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
-        let mut batch_time = Span::ZERO;
+        let mut batch_time = Nanos::ZERO;
         while self.costly_send.is_none() {
             self.expire_front(turn);
             let fits = |queued: &Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
@@ -543,7 +543,7 @@ impl Backlog {
             let Some(queued) = next else { break };
             bytes += queued.request.size();
             if let Command::Request { payload, .. } = &queued.request.command
-                && let time @ Span(1..) = execution_time(queued.request.caller.borrowed(), payload)
+                && let time @ Nanos(1..) = execution_time(queued.request.caller.borrowed(), payload)
             {
                 self.ordinary.charge(queued.request.caller.borrowed().tenant(), (time.0 / BYTE_TIME.0) as usize);
                 batch_time = batch_time + time;
@@ -721,7 +721,7 @@ fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
 
 /// Refuses a command because this node is overloaded.
 #[cold]
-pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
+pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Nanos) {
     refuse(turn, waiter, Refusal::Overloaded { retry_after });
     turn.note(Note::Shed);
 }

@@ -16,7 +16,7 @@ const SESSION: SessionId = SessionId { index: Index(1), position: 0 };
 const KIB: usize = 1 << 10;
 
 fn at(millis: u64) -> Time {
-    Time::ZERO + Span::millis(millis)
+    Time::ZERO + Nanos::millis(millis)
 }
 
 fn key(sequence: u64) -> RequestKey {
@@ -63,7 +63,7 @@ impl Fixture {
     }
 
     /// Runs `act` at the time `millis`. Returns the `retry_after` of each command that is refused for overload.
-    fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut Turn, &Options)) -> Vec<Span> {
+    fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut Turn, &Options)) -> Vec<Nanos> {
         let (mut rng, mut out) = (ChaCha8Rng::seed_from_u64(0), Vec::new());
         let mut turn = Turn { now: at(millis), rng: &mut rng, journal: &mut self.journal, out: &mut out };
         act(&mut self.backlog, &mut turn, &self.options);
@@ -78,7 +78,7 @@ impl Fixture {
     }
 
     /// Offers a request to the backlog. Returns its `retry_after` if it is refused, and `None` if it is queued.
-    fn admit(&mut self, millis: u64, request: Request) -> Option<Span> {
+    fn admit(&mut self, millis: u64, request: Request) -> Option<Nanos> {
         self.run(millis, |backlog, turn, options| backlog.admit(turn, options, 0, request)).pop()
     }
 
@@ -86,7 +86,7 @@ impl Fixture {
     fn send(&mut self, millis: u64, number: u64) -> usize {
         let (mut room, mut count) = (BatchCapacity::new(usize::MAX, usize::MAX), 0);
         self.run(millis, |backlog, turn, options| {
-            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, |_| count += 1);
+            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Nanos::ZERO, |_| count += 1);
         });
         count
     }
@@ -155,7 +155,7 @@ fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
         (2001, write(2, KIB), Some(500)),
     ] {
         let mut test = Fixture::new([write(1, KIB)]);
-        assert_eq!(test.admit(millis, request), retry_after.map(Span::millis), "at {millis} ms");
+        assert_eq!(test.admit(millis, request), retry_after.map(Nanos::millis), "at {millis} ms");
     }
 }
 
@@ -176,7 +176,7 @@ fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
     let mut test = Fixture::new([]);
     test.options.queue_max = 2;
     let refusals = [1, 2, 3].map(|sequence| test.admit(0, write(sequence, 50)));
-    assert_eq!(refusals, [None, None, Some(Span::ZERO)]);
+    assert_eq!(refusals, [None, None, Some(Nanos::ZERO)]);
     assert_eq!([4, 5, 6].map(|sequence| test.admit(0, urgent(write(sequence, 50)))), refusals);
     for (mebibytes, is_queued_urgent, is_urgent, is_refused) in
         [(63, false, false, false), (64, false, false, true), (72, false, true, false), (64, true, true, true)]
@@ -203,8 +203,8 @@ fn command_expires_after_three_quarters_of_its_timeout() {
     let requests = [with_deadline(400, write(1, KIB)), write(2, KIB), with_deadline(400, write(3, KIB))];
     let mut test = Fixture::new(requests);
     assert_eq!(test.run(300, |backlog, turn, _| backlog.expire(turn)), []);
-    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire_front(turn)), [Span::millis(125)]);
-    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire(turn)), [Span::millis(125)]);
+    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire_front(turn)), [Nanos::millis(125)]);
+    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire(turn)), [Nanos::millis(125)]);
     assert_eq!([1, 2, 3].map(|sequence| test.backlog.has(key(sequence))), [false, true, false]);
     assert_eq!(test.backlog.bytes(), KIB);
 }
@@ -246,7 +246,7 @@ fn flood_of_writes_does_not_starve_another_user() {
     let mut taken = Vec::new();
     test.run(5000, |backlog, turn, options| {
         let take = |queued: Queued| taken.extend(queued.request.waiter.write());
-        backlog.take_ordinary(turn, options, 1, &mut BatchCapacity::new(5, usize::MAX), &|_, _| Span::ZERO, take);
+        backlog.take_ordinary(turn, options, 1, &mut BatchCapacity::new(5, usize::MAX), &|_, _| Nanos::ZERO, take);
     });
     assert_eq!(taken, [1, 2, 3, 4, 2000].map(key));
 }
@@ -269,7 +269,7 @@ fn only_the_writes_of_a_second_user_shorten_the_send_window() {
 fn a_costly_command_ends_its_batch_and_the_turn_of_its_tenant() {
     let of_ada = Request { caller: Caller::ANONYMOUS.with_user("ada").unwrap(), ..write(99, REQUEST_OVERHEAD) };
     let mut test = Fixture::new((1..=50).map(|sequence| write(sequence, 60)).chain([of_ada]));
-    let cost = |_: CallerRef<'_>, payload: &[u8]| if payload.is_empty() { Span::ZERO } else { COSTLY_BATCH_TIME };
+    let cost = |_: CallerRef<'_>, payload: &[u8]| if payload.is_empty() { Nanos::ZERO } else { COSTLY_BATCH_TIME };
     for (number, expected) in [(1, vec![key(1)]), (2, vec![key(99), key(2)])] {
         let mut taken = Vec::new();
         test.run(0, |backlog, turn, options| {

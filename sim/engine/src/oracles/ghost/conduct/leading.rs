@@ -3,7 +3,7 @@
 use super::{EpochRange, Finding, Process};
 use crate::oracle::Oracle::{self, Leadership, Once, Read, Recovery, Window};
 use iosdb_core::{
-    ConnectionId, Incarnation, Index, NodeId, NodeSet, Note, Output, Span, StepDown, Time, View,
+    ConnectionId, Incarnation, Index, NodeId, NodeSet, Note, Output, Nanos, StepDown, Time, View,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,7 +187,7 @@ impl Leading {
         epoch.lease().is_some_and(|lease| {
             let error = u128::from(lease.clock_error_ppm);
             let safe = u128::from(lease.duration.0) * (1_000_000 - error) / (1_000_000 + error);
-            epoch.quorums.phase2(self.followers_since(process, process.now - Span(safe as u64)))
+            epoch.quorums.phase2(self.followers_since(process, process.now - Nanos(safe as u64)))
         })
     }
 }

@@ -53,7 +53,7 @@ fn acceptances_of_different_views_do_not_form_a_quorum() {
 fn detects_commit_of_unchosen_batch() {
     let cases: [fn(&mut Fixture, u64); 6] = [
         |test, number| test.commits(N2, 1, number),
-        |test, number| test.applies(N2, 1, number, Span::ZERO, 0),
+        |test, number| test.applies(N2, 1, number, Nanos::ZERO, 0),
         |test, number| test.durable(N2, Fact::Committed { index: Index(1), digest: digest(number) }),
         |test, number| {
             let chosen =
@@ -86,7 +86,7 @@ fn detects_reply_before_execution() {
         test.chooses(1, 1);
         test.executes(N0, 1, 0, 1);
         if valid {
-            test.applies(N0, 1, 1, Span::ZERO, 0);
+            test.applies(N0, 1, 1, Nanos::ZERO, 0);
         }
         test.answers(N0, 1, 1);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Commit, "has executed up to 0") }
@@ -316,7 +316,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
     ] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N0, 1, 1, Span::ZERO, 0);
+        test.applies(N0, 1, 1, Nanos::ZERO, 0);
         let send_report = |test: &mut Fixture, report: Option<(NodeId, u64)>| {
             if let Some((node, high)) = report {
                 test.ghost.on_send(test.now, node, NodeSet::only(N2), &high_water(high));
@@ -326,7 +326,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         test.ghost.on_request(N2, connection, &read);
         send_report(&mut test, after);
         if has_caught_up {
-            test.applies(N2, 1, 1, Span::ZERO, 0);
+            test.applies(N2, 1, 1, Nanos::ZERO, 0);
         }
         test.ghost.on_reply(test.now, N2, connection, &answer);
         match violation {
@@ -372,17 +372,17 @@ fn detects_out_of_order_execution_and_state_divergence() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
         test.chooses(2, 2);
-        test.applies(node, index, index, Span::ZERO, 0);
+        test.applies(node, index, index, Nanos::ZERO, 0);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Application, "executes 2 right after 0") }
     }
     for (hash, valid) in [(7, true), (8, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N0, 1, 1, Span::ZERO, 7);
-        test.applies(N1, 1, 1, Span::ZERO, hash);
+        test.applies(N0, 1, 1, Nanos::ZERO, 7);
+        test.applies(N1, 1, 1, Nanos::ZERO, hash);
         // After a restart a member executes everything again.
         test.opens(N0, view(1, N0), 2);
-        test.applies(N0, 1, 1, Span::ZERO, 7);
+        test.applies(N0, 1, 1, Nanos::ZERO, 7);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Application, "elsewhere") }
     }
 }
@@ -428,7 +428,7 @@ fn detects_inconsistent_or_unrequested_reply() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
         test.executes(N0, 1, 0, 1);
-        test.applies(N0, 1, 1, Span::ZERO, 0);
+        test.applies(N0, 1, 1, Nanos::ZERO, 0);
         test.answers(N0, 1, 1);
         test.answers(N0, sequence, revision);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Once, "") }
@@ -445,10 +445,10 @@ fn detects_log_time_that_runs_fast_or_backward() {
     for (log_time, valid) in [(1_000, true), (1_101, true), (1_103, false), (99, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N0, 1, 1, Span::millis(100), 0);
-        test.now = test.now + Span::secs(1);
+        test.applies(N0, 1, 1, Nanos::millis(100), 0);
+        test.now = test.now + Nanos::secs(1);
         test.chooses(2, 2);
-        test.applies(N0, 2, 2, Span::millis(log_time), 0);
+        test.applies(N0, 2, 2, Nanos::millis(log_time), 0);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::LogTime, "") }
     }
 }
@@ -458,11 +458,11 @@ fn log_time_jump_is_bounded_by_clock_jump() {
     for (log_time, valid) in [(5_101, true), (5_103, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N0, 1, 1, Span::millis(100), 0);
-        test.now = test.now + Span::secs(1);
-        test.ghost.on_clock_jump(Span::secs(4));
+        test.applies(N0, 1, 1, Nanos::millis(100), 0);
+        test.now = test.now + Nanos::secs(1);
+        test.ghost.on_clock_jump(Nanos::secs(4));
         test.chooses(2, 2);
-        test.applies(N0, 2, 2, Span::millis(log_time), 0);
+        test.applies(N0, 2, 2, Nanos::millis(log_time), 0);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::LogTime, "that jumped by 4s") }
     }
 }
@@ -483,7 +483,7 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
                 prefix: Default::default(),
             },
         );
-        test.now = test.now + Span::micros(micros);
+        test.now = test.now + Nanos::micros(micros);
         test.note(N0, Note::LeaseRead { index: Index(0) });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "only {n0} are certain to honour it") }
     }
@@ -494,7 +494,7 @@ fn detects_log_time_that_passes_without_commits() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     for (index, stamp) in [(1, 500), (2, 1_000), (3, 1_500)] {
         test.assert_ok();
-        test.now = test.now + Span::millis(500);
+        test.now = test.now + Nanos::millis(500);
         test.sends_accept(view(1, N0), index, stamp, 0);
     }
     test.assert_violation(Oracle::LogTime, "is stamped");
@@ -506,14 +506,14 @@ fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
         // The number of a batch is also its stamp, in milliseconds of log time.
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 100);
-        test.now = test.now + Span::secs(2);
-        test.applies(N0, 1, 100, Span::millis(100), 0);
+        test.now = test.now + Nanos::secs(2);
+        test.applies(N0, 1, 100, Nanos::millis(100), 0);
         // The rule holds within one view (`test`) and across a view change (`failover`). In `failover`, the new leader
         // starts from the log time after index 1.
         let new_view = view(2, N1);
         let mut failover = Fixture::with_leader(N0, N1, 1);
         failover.chooses(1, 100);
-        failover.applies(N0, 1, 100, Span::millis(100), 0);
+        failover.applies(N0, 1, 100, Nanos::millis(100), 0);
         failover.note(N1, Note::Promised { view: new_view });
         failover.stores_identity(N1, new_view, 1);
         failover.note(N1, Note::WindowOpened { view: new_view, commit_index: Index(1) });
@@ -539,17 +539,17 @@ fn detects_early_session_expiry() {
     {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N0, 1, 1, Span::millis(100), 0);
-        test.now = test.now + Span::secs(3);
+        test.applies(N0, 1, 1, Nanos::millis(100), 0);
+        test.now = test.now + Nanos::secs(3);
         test.chooses(2, 2);
         if has_request {
             test.executes(N0, 2, 0, 1);
         }
-        test.applies(N0, 2, 2, Span::millis(600), 0);
-        test.now = test.now + Span::secs(1);
+        test.applies(N0, 2, 2, Nanos::millis(600), 0);
+        test.now = test.now + Nanos::secs(1);
         test.chooses(3, 3);
         test.note(N0, Note::Expired { session: SESSION });
-        test.applies(N0, 3, 3, Span::millis(log_time), 0);
+        test.applies(N0, 3, 3, Nanos::millis(log_time), 0);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::LogTime, "expires on n0 after") }
     }
 }
@@ -559,7 +559,7 @@ fn detects_session_that_outlives_its_close() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     test.ghost.on_request(N0, ConnectionId(1), &ClientRequest::new(5, Body::Close { session: SESSION }));
     test.chooses(1, 1);
-    test.applies(N0, 1, 1, Span::ZERO, 0);
+    test.applies(N0, 1, 1, Nanos::ZERO, 0);
     test.ghost.on_reply(test.now, N0, ConnectionId(1), &ClientResponse::Done { tag: 5 });
     // n1 has not executed the `Close` yet, so it may still execute a request of the session.
     test.executes(N1, 1, 0, 1);

@@ -35,18 +35,18 @@ impl Run {
         Self::elected(0).opens().sends(heartbeat(OWN, 1))
     }
 
-    fn steps(mut self, after: Span, input: Input) -> Self {
+    fn steps(mut self, after: Nanos, input: Input) -> Self {
         self.0.now = self.0.now + after;
         self.0.ghost.on_input(self.0.now, self.0.now, N0, &input);
         self
     }
 
     fn waits(self, millis: u64) -> Self {
-        self.steps(Span::millis(millis), Input::Wake)
+        self.steps(Nanos::millis(millis), Input::Wake)
     }
 
     fn gets(self, message: PeerMessage) -> Self {
-        self.steps(Span(1), Input::Peer { from: N1, message })
+        self.steps(Nanos(1), Input::Peer { from: N1, message })
     }
 
     /// Only the last output of a run may break a rule.
@@ -86,7 +86,7 @@ impl Run {
     }
 
     fn gets_request(self, body: Body) -> Self {
-        self.steps(Span(1), Input::Client { connection: ConnectionId(0), request: ClientRequest::new(1, body) })
+        self.steps(Nanos(1), Input::Client { connection: ConnectionId(0), request: ClientRequest::new(1, body) })
     }
 
     fn replies(self, response: ClientResponse) -> Self {
@@ -220,7 +220,7 @@ fn a_read_index_covers_what_was_executed_before_the_read() {
     ] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N1, 1, 1, Span::millis(1), 7);
+        test.applies(N1, 1, 1, Nanos::millis(1), 7);
         test.sends(N1, heartbeat_ack(view(1, N0), 1));
         test.sends(N1, read_index_ask(view(1, N0)));
         confirms(&mut test, 1);
@@ -236,7 +236,7 @@ fn a_leader_steps_down_then_hands_over_and_then_hears_its_successor() {
     let request = || Input::Client { connection, request: ClientRequest::new(1, Admin::Transfer { to: None }) };
     let done = || Output::Reply { connection, response: ClientResponse::Done { tag: 1 } };
     let handed_over = || {
-        let run = Run::leader().steps(Span(1), request()).steps_down(StepDown::Transferred);
+        let run = Run::leader().steps(Nanos(1), request()).steps_down(StepDown::Transferred);
         run.sends(PeerMessage::Transfer { view: OWN })
     };
     handed_over().gets(heartbeat(NEXT, 1)).outputs(done()).passes();
@@ -325,11 +325,11 @@ fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so()
     queues(queues(Run::leader(), OWN), OWN).fails("twice");
     queues(Run::leader(), OLD).fails("does not lead");
 
-    let write = || Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload: "w".into() };
+    let write = || Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload: "w".into() };
     let sent = || Run::follower().gets_request(write()).sends(forward(OLD));
     let refusal =
         || ClientResponse::Refused { request: RequestKey::Write(session, sequence), refusal: Refusal::OVERLOADED };
-    let outcome = ForwardOutcome::Overloaded { first: 0, count: 1, retry_after: Span::ZERO };
+    let outcome = ForwardOutcome::Overloaded { first: 0, count: 1, retry_after: Nanos::ZERO };
     sent().gets(PeerMessage::Forwarded { nonce, outcome }).replies(refusal()).passes();
     sent().replies(refusal()).fails("not done");
     sent().sends(forward(OLD)).fails("forwards a write twice");

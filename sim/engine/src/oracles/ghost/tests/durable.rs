@@ -277,7 +277,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     let set_up = || {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N0, 1, 1, Span::millis(1), 77);
+        test.applies(N0, 1, 1, Nanos::millis(1), 77);
         test
     };
     let meta = SnapshotMeta { index: Index(1), state_hash: 77, log_hash: 0, block: 64, length: 100, checksum: 5 };
@@ -399,7 +399,7 @@ fn detects_read_after_snapshot_loss() {
     for lost in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        test.applies(N0, 1, 1, Span::ZERO, 0);
+        test.applies(N0, 1, 1, Nanos::ZERO, 0);
         if lost {
             test.note(N1, Note::SnapshotLost { index: Index(1) });
         }

@@ -222,7 +222,7 @@ fn a_lease_ends_with_its_epoch() {
     test.note(N0, Note::Applied { index: Index(1), digest, log_time: Time::ZERO, state_hash: 1 });
     test.note(N0, Note::LeaseRead { index: Index(1) });
     test.assert_ok();
-    test.applies(N0, 2, 2, Span::millis(2), 2);
+    test.applies(N0, 2, 2, Nanos::millis(2), 2);
     test.note(N0, Note::LeaseRead { index: Index(2) });
     test.assert_violation(Oracle::Read, "n0 relies on a lease of 1.n0, but has executed that view's whole epoch");
 }

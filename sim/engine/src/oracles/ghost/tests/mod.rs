@@ -10,7 +10,7 @@ mod refinement;
 use super::*;
 use iosdb_core::{
     Batch, BatchBuilder, Command, ConfigurationDraft, ConnectionId, Digest, DiskNonce, Incarnation, Learned,
-    QuorumSpec, Span, Stamp, StepDown,
+    QuorumSpec, Nanos, Stamp, StepDown,
     journal::{Identity, RecoveredEntry},
     message::{Hello, Promise, PromiseEntry, ReadMode, Refusal, RequestKey, Unknown},
 };
@@ -26,14 +26,14 @@ fn view(round: u64, node: NodeId) -> View {
 
 /// The batch that the tests identify by `number`. It is stamped with `number` milliseconds, so its digest is unique.
 fn batch(number: u64) -> Batch {
-    BatchBuilder::default().finish(Stamp::without_leader(Time::ZERO + Span::millis(number)))
+    BatchBuilder::default().finish(Stamp::without_leader(Time::ZERO + Nanos::millis(number)))
 }
 
 /// A batch with one client command.
 fn client_batch(number: u64) -> Batch {
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Register);
-    batch.finish(Stamp::without_leader(Time::ZERO + Span::millis(number)))
+    batch.finish(Stamp::without_leader(Time::ZERO + Nanos::millis(number)))
 }
 
 fn digest(number: u64) -> Digest {
@@ -55,7 +55,7 @@ impl Fixture {
             members,
             quorum,
             window: 2,
-            session_ttl: Span::secs(1),
+            session_ttl: Nanos::secs(1),
             lease: Some("100ms/100000ppm".parse().unwrap()),
             ..ConfigurationDraft::default()
         };
@@ -153,7 +153,7 @@ impl Fixture {
     }
 
     /// Reports that `node` has executed the whole batch `number` at `index`.
-    fn applies(&mut self, node: NodeId, index: u64, number: u64, log_time: Span, state_hash: u64) {
+    fn applies(&mut self, node: NodeId, index: u64, number: u64, log_time: Nanos, state_hash: u64) {
         let (index, digest, log_time) = (Index(index), digest(number), Time::ZERO + log_time);
         self.note(node, Note::Applied { index, digest, log_time, state_hash });
     }
@@ -259,7 +259,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     test.note(N0, Note::Chosen { view, index: Index(1), digest: digest(number) });
     test.commits(N0, 1, number);
     test.executes(N0, 1, 0, 1);
-    test.applies(N0, 1, number, Span::millis(1), 7);
+    test.applies(N0, 1, number, Nanos::millis(1), 7);
     test.answers(N0, 1, 1);
     test.ghost.on_request(
         N0,
@@ -278,7 +278,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     test.durable(N2, Fact::Committed { index: Index(1), digest: digest(number) });
     test.durable(N2, Fact::CommitIndex { index: Index(1) });
     test.executes(N2, 1, 0, 1);
-    test.applies(N2, 1, number, Span::millis(1), 7);
+    test.applies(N2, 1, number, Nanos::millis(1), 7);
     test.note(N2, Note::Repeated { session: SESSION, sequence: Sequence(1) });
     test.note(N0, Note::SteppedDown { view, why: StepDown::Stopping });
     test.assert_ok();
