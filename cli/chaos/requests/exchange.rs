@@ -48,7 +48,7 @@ pub struct Exchange {
     /// The number of answers that are not refusals.
     pub successes: usize,
     /// The text of the latest refusal.
-    pub refusal: Option<String>,
+    pub rejection: Option<String>,
     /// The short native responses.
     pub responses: Vec<ClientResponse>,
     /// The latest message of a gRPC call.
@@ -108,7 +108,7 @@ impl Exchange {
         links.retain_mut(|link| {
             let result = self.receive(link, &mut buffer).and_then(|received| Ok(received + link.send()?));
             if let Err(error) = &result {
-                self.refusal.get_or_insert_with(|| error.to_string());
+                self.rejection.get_or_insert_with(|| error.to_string());
             }
             result.map(|bytes| moved += bytes).is_ok()
         });
@@ -124,10 +124,10 @@ impl Exchange {
         };
         self.received_bytes += length;
         let (mut bytes, is_first) = (&buffer[..length], link.unanswered > 0);
-        let mut count = |refusal: Option<String>| {
+        let mut count = |rejection: Option<String>| {
             link.unanswered = link.unanswered.saturating_sub(1);
-            self.successes += usize::from(refusal.is_none());
-            self.refusal = refusal.or(self.refusal.take());
+            self.successes += usize::from(rejection.is_none());
+            self.rejection = rejection.or(self.rejection.take());
         };
         match &mut link.protocol {
             Protocol::Native(reader) => {
@@ -135,7 +135,7 @@ impl Exchange {
                     if response.payload_len() > SHORT_BYTES {
                         count(None);
                     } else if !response.is_announcement() {
-                        count(refusal_in(&response));
+                        count(rejection_in(&response));
                         self.responses.push(response);
                     }
                 }
@@ -180,12 +180,12 @@ impl Link {
     }
 }
 
-fn refusal_in(response: &ClientResponse) -> Option<String> {
+fn rejection_in(response: &ClientResponse) -> Option<String> {
     match response {
-        ClientResponse::Refused { refusal, .. } => Some(refusal.to_string()),
+        ClientResponse::Rejected { rejection, .. } => Some(rejection.to_string()),
         ClientResponse::Read { payload, .. } | ClientResponse::Written { payload, .. } => {
             match Reply::decode(payload) {
-                Ok(Reply::Refused(why)) => Some(why.to_string()),
+                Ok(Reply::Rejected(why)) => Some(why.to_string()),
                 _ => None,
             }
         }

@@ -92,7 +92,7 @@ impl User {
 fn done(outcome: Outcome) -> io::Result<(Revision, Bytes)> {
     let Outcome::Done { revision, reply } = outcome else { return Err(io::Error::other(format!("{outcome:?}"))) };
     match Reply::decode(&reply) {
-        Ok(Reply::Refused(why)) => Err(io::Error::other(why)),
+        Ok(Reply::Rejected(why)) => Err(io::Error::other(why)),
         _ => Ok((revision, reply)),
     }
 }
@@ -133,7 +133,7 @@ impl Sender {
         let mut login =
             stranger.prepare(member, &Wire::Grpc { path: "/etcdserverpb.Auth/Authenticate", messages }, 1)?;
         login.await_answers()?;
-        login.refusal.map_or(Ok(()), |why| Err(io::Error::other(why)))?;
+        login.rejection.map_or(Ok(()), |why| Err(io::Error::other(why)))?;
         Ok(Self { login: Some((name, AuthenticateResponse::decode(login.message)?.token)) })
     }
 

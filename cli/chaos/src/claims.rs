@@ -195,7 +195,7 @@ impl LockOrLeaseClient {
         let token = fence.token.to_string();
         let put = Operation::put(FENCED_KEY, token.as_bytes());
         let late = ignore_transient(self.store.commit(&Transaction::new().when(fence.compare()).then(put)))?;
-        self.records.refused_writes += u64::from(late.is_some_and(|late| !late.succeeded));
+        self.records.rejected_writes += u64::from(late.is_some_and(|late| !late.succeeded));
         Ok(())
     }
 

@@ -241,7 +241,7 @@ impl<'a> Attacker<'a> {
             }
             pause(TICK);
         }
-        tracing::info!(state, %case, copies, exchange.successes, exchange.refusal, "sent");
+        tracing::info!(state, %case, copies, exchange.successes, exchange.rejection, "sent");
         self.load = Load { batches: self.load.batches + 1, successes: self.load.successes + exchange.successes };
     }
 }

@@ -227,7 +227,7 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.stop(id)?;
     rename(&data, &original)?;
     rename(&copy, &data)?;
-    let reason = expect_refusal(cluster, id, &["an old copy or a clone"])?;
+    let reason = expect_rejection(cluster, id, &["an old copy or a clone"])?;
     remove_directory(&data)?;
     rename(&original, &data)?;
     cluster.start(id)?;
@@ -247,7 +247,7 @@ pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     expect_usage_error(cluster, id, "is empty")?;
     cluster.members.get(id).format()?;
     // Behind the relay, the others may know the member by another address. It is then refused, but not displaced.
-    let reason = expect_refusal(cluster, id, &["it began empty", "empty or replaced", "from the same backup"])?;
+    let reason = expect_rejection(cluster, id, &["it began empty", "empty or replaced", "from the same backup"])?;
     remove_directory(&data)?;
     rename(&original, &data)?;
     cluster.start(id)?;
@@ -255,7 +255,7 @@ pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
 }
 
 /// Starts a member, waits until it is in quarantine or refused for an expected reason, and stops it.
-fn expect_refusal(cluster: &mut TestCluster, id: u8, expected: &[&str]) -> Result<String, RunError> {
+fn expect_rejection(cluster: &mut TestCluster, id: u8, expected: &[&str]) -> Result<String, RunError> {
     cluster.start(id)?;
     let mut reason = String::new();
     cluster.require(REACTION_TIMEOUT, &format!("n{id} is kept out: {expected:?}"), |cluster| {

@@ -297,7 +297,7 @@ fn the_page_shows_the_examples() {
 }
 
 #[test]
-fn late_write_of_a_paused_holder_is_refused() {
+fn late_write_of_a_paused_holder_is_rejected() {
     late_write(Setup::Certificate);
 }
 

@@ -91,7 +91,7 @@ fn page_line(part: &str, host: Ipv4Addr) -> String {
     line.replace("10.0.0.7", &host.to_string()).replace("/var/lib/etcd", "etcd")
 }
 
-fn refusal(place: &Cluster, file: &str) -> String {
+fn rejection(place: &Cluster, file: &str) -> String {
     let output = shell(place, &format!("ios restore {file} --data refused")).output().unwrap();
     assert!(output.status.code() == Some(4) && !place.root.path().join("refused").exists(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
@@ -132,7 +132,7 @@ fn etcd_moves_to_ios_and_back_by_snapshots() {
     let cuts = [100, end / 2, end - 32, end - 1].map(|length| (&whole[..length], "is cut off"));
     for (bytes, expected) in cuts.into_iter().chain([(&flipped[..], "is damaged")]) {
         fs::write(path("bad.db"), bytes).unwrap();
-        assert!(refusal(&place, "bad.db").contains(expected), "{} of {end} bytes", bytes.len());
+        assert!(rejection(&place, "bad.db").contains(expected), "{} of {end} bytes", bytes.len());
     }
     let ios = restored(3, &path("etcd.db"));
     let mut addresses = (0..3).map(|id| ios.etcd_address(id).to_string());
@@ -187,12 +187,12 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     let etcd = filled_etcd(host, &place);
     let (address, original) = (etcd.address.clone(), contents(&etcd.address, &["lease"]));
     run(&place, &page_line("save etcd.db", host));
-    assert!(refusal(&place, "etcd/member/snap/db").contains("running etcd"));
+    assert!(rejection(&place, "etcd/member/snap/db").contains("running etcd"));
     ask(&address, "put late 1");
     drop(etcd);
     // As after a crash, the last write is only in the WAL.
     run(&place, "head -c -32 etcd.db >etcd/member/snap/db");
-    assert!(refusal(&place, "etcd/member/snap/db").contains("may lack writes"));
+    assert!(rejection(&place, "etcd/member/snap/db").contains("may lack writes"));
     let refused = shell(&place, &ios_etcd("etcd", host)).output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--for-etcd"), "{refused:?}");
 

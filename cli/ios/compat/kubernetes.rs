@@ -214,8 +214,8 @@ fn deploy_and_scale(kubernetes: &Kubernetes) {
     let first_version = kubernetes.expect(201, "POST", DEPLOYMENTS, &deployment.to_string());
     kubernetes.await_pods(2);
     kubernetes.scale(12);
-    let refusal = kubernetes.expect(409, "PUT", &format!("{DEPLOYMENTS}/web"), &first_version.to_string());
-    assert_eq!(refusal["reason"], "Conflict");
+    let rejection = kubernetes.expect(409, "PUT", &format!("{DEPLOYMENTS}/web"), &first_version.to_string());
+    assert_eq!(rejection["reason"], "Conflict");
 }
 
 /// Kills the leader while four clients create ConfigMaps. Returns the acknowledged ConfigMaps.

@@ -39,7 +39,7 @@ fn run(cluster: &Cluster, line: &str) -> String {
 }
 
 #[track_caller]
-fn assert_refused(cluster: &Cluster, line: &str, why: &str) -> String {
+fn assert_rejected(cluster: &Cluster, line: &str, why: &str) -> String {
     let (code, text) = code_and_text(&mut sh(cluster, &format!("timeout -s KILL 20 {line}")));
     assert!(code != 0 && text.contains(why), "{line}: exit {code} without {why:?}: {text}");
     text
@@ -150,7 +150,7 @@ fn a_member_of_root_survives_a_chown_and_hands_over_only_new_files() {
         drop(start(&cluster, serve));
         if chown == "chown" {
             assert_eq!(run(&cluster, "stat -c %u n0/member/ios/identity n0/member/ios/log"), "0\n0\n");
-            let error = assert_refused(&cluster, &format!("{AS_OWNER} {serve}"), "belongs to user root");
+            let error = assert_rejected(&cluster, &format!("{AS_OWNER} {serve}"), "belongs to user root");
             run(&cluster, error.lines().last().unwrap());
         }
         let _member = start(&cluster, &format!("{AS_OWNER} {serve}"));
@@ -183,10 +183,10 @@ fn root_opens_nothing_that_the_owner_has_planted_in_a_data_directory() {
         for (plant, why) in TRAPS {
             run(&cluster, &format!("rm -rf n0; cp -al intact n0; rm -rf n0/{name}; {plant} n0/{name}"));
             for line in [SERVE, &as_etcd(&cluster), "./ios fsck n0", "./ios recover seal n0"] {
-                assert_refused(&cluster, line, why);
+                assert_rejected(&cluster, line, why);
             }
             // This may stop earlier, because the directory has data.
-            assert_refused(&cluster, "./ios init --data n0", "");
+            assert_rejected(&cluster, "./ios init --data n0", "");
         }
     }
     // Hard links to the owner's own files do no harm.
@@ -198,7 +198,7 @@ fn root_opens_nothing_that_the_owner_has_planted_in_a_data_directory() {
     );
     drop(start(&cluster, SERVE));
     run(&cluster, "rm -r n0/member/*; ln -s $PWD/vault/secret n0/member/restored.backup");
-    assert_refused(&cluster, &as_etcd(&cluster), "is a symbolic link");
+    assert_rejected(&cluster, &as_etcd(&cluster), "is a symbolic link");
     run(&cluster, "rm -r n0/member/*; ln -s $PWD/vault n0/member/ios.tmp; ./ios init --data n0");
     assert_vault_is_untouched(&cluster);
 }
@@ -213,7 +213,7 @@ fn root_follows_no_link_in_its_own_directory_if_others_may_write_there() {
             &cluster,
             &format!("rm -rf n0; mkdir -m {mode} n0; mkdir n0/member; ln -s $PWD/vault/secret n0/member/LOCK"),
         );
-        assert_refused(&cluster, SERVE, "is a symbolic link");
+        assert_rejected(&cluster, SERVE, "is a symbolic link");
     }
     assert_vault_is_untouched(&cluster);
 }
@@ -290,7 +290,7 @@ fn root_opens_nothing_that_the_owner_has_planted_among_backups_and_certificates(
     ] {
         for (plant, why) in TRAPS {
             run(&cluster, &format!("rm -rf {name}; {plant} {name}"));
-            assert_refused(&cluster, line, why);
+            assert_rejected(&cluster, line, why);
         }
     }
     assert_vault_is_untouched(&cluster);

@@ -127,7 +127,7 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 }
 
 #[test]
-fn invalid_certificates_are_refused() {
+fn invalid_certificates_are_rejected() {
     let mut member = Member::prepare();
     // There are two invalid issuers: `impostor` is an untrusted CA with the same subject as the trusted CA, and `good`
     // is a trusted certificate that is not a CA.

@@ -5,7 +5,7 @@ use iosdb_client::{BriefReply, ExecutionError, MemberError, MemberErrors, StoreE
 use iosdb_core::{
     Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
-    message::Refusal,
+    message::Rejection,
 };
 use iosdb_harness::LaunchError;
 use iosdb_server::ServerError;
@@ -75,13 +75,13 @@ pub enum Cause {
 impl Cause {
     pub fn of(error: &MemberError) -> Option<Self> {
         match error {
-            MemberError::Refused(refusal) => Self::of_refusal(refusal),
+            MemberError::Refused(rejection) => Self::of_rejection(rejection),
             _ => access_advice(error).map(Self::Tls),
         }
     }
 
-    fn of_refusal(refusal: &Refusal) -> Option<Self> {
-        matches!(refusal, Refusal::Denied(_)).then_some(Self::Denied)
+    fn of_rejection(rejection: &Rejection) -> Option<Self> {
+        matches!(rejection, Rejection::Denied(_)).then_some(Self::Denied)
     }
 }
 
@@ -165,14 +165,14 @@ impl CommandError {
             WhyNotDone::Deadline { last: Some(last) } => {
                 matches!(
                     last,
-                    Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::NoData | Refusal::Deposed { .. }
+                    Rejection::NotLeader { .. } | Rejection::NotReady | Rejection::NoData | Rejection::Deposed { .. }
                 )
             }
             _ => false,
         };
         let exit = if is_unreachable { Exit::Unreachable } else { Exit::NotDone };
         let cause = match why {
-            WhyNotDone::Refused(refusal) | WhyNotDone::Deadline { last: Some(refusal) } => Cause::of_refusal(refusal),
+            WhyNotDone::Refused(rejection) | WhyNotDone::Deadline { last: Some(rejection) } => Cause::of_rejection(rejection),
             _ => None,
         };
         Self { exit, message: format!("not done: {why}"), cause }
@@ -217,7 +217,7 @@ impl From<StoreError> for CommandError {
 impl From<ReplyError> for CommandError {
     fn from(error: ReplyError) -> Self {
         match error {
-            ReplyError::Refused(error) => Self::new(Exit::NotDone, format!("not done: {error}")),
+            ReplyError::Rejected(error) => Self::new(Exit::NotDone, format!("not done: {error}")),
             ReplyError::Unexpected => Self::new(Exit::Error, "invalid answer: it does not match the command"),
         }
     }
@@ -235,18 +235,18 @@ mod tests {
     use iosdb_core::rights::Denial;
 
     #[test]
-    fn no_answer_and_a_refusal_have_different_exit_codes() {
+    fn no_answer_and_a_rejection_have_different_exit_codes() {
         let exit = |why| CommandError::not_done(&why).exit;
         assert_eq!(exit(WhyNotDone::Deadline { last: None }), Exit::Unreachable);
-        assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::NotReady) }), Exit::Unreachable);
-        assert_eq!(exit(WhyNotDone::Deadline { last: Some(Refusal::OVERLOADED) }), Exit::NotDone);
-        assert_eq!(exit(WhyNotDone::Refused(Refusal::TooLarge { limit: 1, actual: 2 })), Exit::NotDone);
+        assert_eq!(exit(WhyNotDone::Deadline { last: Some(Rejection::NotReady) }), Exit::Unreachable);
+        assert_eq!(exit(WhyNotDone::Deadline { last: Some(Rejection::OVERLOADED) }), Exit::NotDone);
+        assert_eq!(exit(WhyNotDone::Refused(Rejection::TooLarge { limit: 1, actual: 2 })), Exit::NotDone);
     }
 
     #[test]
     fn cause_does_not_depend_on_the_text() {
-        let error = |refusal| CommandError::not_done(&WhyNotDone::Refused(refusal));
-        assert!(error(Refusal::Denied(Denial::Forbidden)).is_denial());
-        assert!(!error(Refusal::Invalid(Denial::Forbidden.to_string())).is_denial());
+        let error = |rejection| CommandError::not_done(&WhyNotDone::Refused(rejection));
+        assert!(error(Rejection::Denied(Denial::Forbidden)).is_denial());
+        assert!(!error(Rejection::Invalid(Denial::Forbidden.to_string())).is_denial());
     }
 }

@@ -3,12 +3,12 @@
 //! Clients compare the whole text of an error, so these texts must not change.
 
 pub(crate) use crate::code::Code;
-use crate::refusals::{Limit, REFUSALS_METRIC};
+use crate::rejections::{Limit, REJECTIONS_METRIC};
 use bytes::Bytes;
 use iosdb_core::{
     Revision,
     client::{Outcome, WhyNotDone},
-    message::{AlarmKind, Refusal},
+    message::{AlarmKind, Rejection},
     rights::Denial,
 };
 use iosdb_store::{ExecutionError, ReplyError, auth::AuthError};
@@ -62,7 +62,7 @@ impl Error {
     /// The error for exceeding a limit that has no equivalent error in etcd. The text names the limit, and the
     /// metric that counts such refusals.
     pub fn beyond(code: Code, limit: Limit, what: impl std::fmt::Display) -> Self {
-        Self::with_text(code, format!("limit `{}` in `{REFUSALS_METRIC}`: {what}", limit.name())).at(limit)
+        Self::with_text(code, format!("limit `{}` in `{REJECTIONS_METRIC}`: {what}", limit.name())).at(limit)
     }
 
     pub fn reply_too_long(limit: Limit, bytes_max: usize) -> Self {
@@ -203,7 +203,7 @@ impl From<ExecutionError> for Error {
 impl From<ReplyError> for Error {
     fn from(error: ReplyError) -> Self {
         match error {
-            ReplyError::Refused(error) => error.into(),
+            ReplyError::Rejected(error) => error.into(),
             ReplyError::Unexpected => UNEXPECTED_REPLY,
         }
     }
@@ -237,25 +237,25 @@ impl From<AuthError> for Error {
     }
 }
 
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::NoData => NO_LEADER,
-            Refusal::Overloaded { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
-            Refusal::TooLarge { .. } => REQUEST_TOO_LARGE.at(Limit::MaxRequestBytes),
-            Refusal::Full { .. } => NO_SPACE.at(Limit::MaxStateBytes),
-            Refusal::NoStorage | Refusal::Alarm(AlarmKind::NoSpace) => NO_SPACE,
-            Refusal::Alarm(AlarmKind::Corrupt) => CORRUPT,
-            Refusal::Compacted { .. } => COMPACTED,
-            Refusal::RateLimited { .. } | Refusal::TooManyWatches { .. } => {
-                Error::beyond(ResourceExhausted, Limit::User, refusal)
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::NotLeader { .. } | Rejection::NotReady | Rejection::NoData => NO_LEADER,
+            Rejection::Overloaded { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
+            Rejection::TooLarge { .. } => REQUEST_TOO_LARGE.at(Limit::MaxRequestBytes),
+            Rejection::Full { .. } => NO_SPACE.at(Limit::MaxStateBytes),
+            Rejection::NoStorage | Rejection::Alarm(AlarmKind::NoSpace) => NO_SPACE,
+            Rejection::Alarm(AlarmKind::Corrupt) => CORRUPT,
+            Rejection::Compacted { .. } => COMPACTED,
+            Rejection::RateLimited { .. } | Rejection::TooManyWatches { .. } => {
+                Error::beyond(ResourceExhausted, Limit::User, rejection)
             }
-            Refusal::Denied(Denial::NoUser) => NO_USER,
-            Refusal::Denied(Denial::Credentials) => INVALID_TOKEN,
-            Refusal::Denied(Denial::Forbidden | Denial::ForbiddenBecause(_)) => PERMISSION_DENIED,
-            Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale => TIMED_OUT,
-            Refusal::Invalid(_) | Refusal::NotServed { .. } => Error::with_text(InvalidArgument, refusal.to_string()),
-            Refusal::NoTransfer(_) | Refusal::NoChange(_) => Error::with_text(FailedPrecondition, refusal.to_string()),
+            Rejection::Denied(Denial::NoUser) => NO_USER,
+            Rejection::Denied(Denial::Credentials) => INVALID_TOKEN,
+            Rejection::Denied(Denial::Forbidden | Denial::ForbiddenBecause(_)) => PERMISSION_DENIED,
+            Rejection::Deposed { .. } | Rejection::Expired | Rejection::Stale => TIMED_OUT,
+            Rejection::Invalid(_) | Rejection::NotServed { .. } => Error::with_text(InvalidArgument, rejection.to_string()),
+            Rejection::NoTransfer(_) | Rejection::NoChange(_) => Error::with_text(FailedPrecondition, rejection.to_string()),
         }
     }
 }
@@ -264,7 +264,7 @@ impl From<WhyNotDone> for Error {
     fn from(why: WhyNotDone) -> Self {
         match why {
             WhyNotDone::QueueFull { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
-            WhyNotDone::Refused(refusal) | WhyNotDone::Deadline { last: Some(refusal) } => refusal.into(),
+            WhyNotDone::Refused(rejection) | WhyNotDone::Deadline { last: Some(rejection) } => rejection.into(),
             WhyNotDone::Deadline { last: None } => TIMED_OUT,
             WhyNotDone::OtherCluster(_) | WhyNotDone::Closed => STOPPED,
         }

@@ -10,7 +10,7 @@ use crate::{
     grpc::CallOptions,
     json::{self, Encoder, Method},
     limits::{STRANGER_BYTES_MAX, pop_and_shrink},
-    refusals::Limit,
+    rejections::Limit,
     services,
     transport::{Event, ReplyPart},
 };
@@ -53,14 +53,14 @@ pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
 pub(crate) struct PartialBody {
     bytes: Vec<u8>,
     /// Once this is set, the body is discarded. An earlier response would reach many clients as a broken connection.
-    refusal: Option<Box<Response<Bytes>>>,
+    rejection: Option<Box<Response<Bytes>>>,
 }
 
 impl PartialBody {
     /// Returns an [`Event::LongBody`] when the body passes [`STRANGER_BYTES_MAX`].
     pub fn push(&mut self, stream: u32, head: &http::request::Parts, data: &[u8]) -> Option<Event> {
         let was_short = self.bytes.len() <= STRANGER_BYTES_MAX;
-        if self.refusal.is_none() {
+        if self.rejection.is_none() {
             self.bytes.extend_from_slice(data);
         }
         (was_short && self.bytes.len() > STRANGER_BYTES_MAX).then(|| Event::LongBody {
@@ -70,8 +70,8 @@ impl PartialBody {
         })
     }
 
-    pub fn refuse(&mut self, response: Response<Bytes>) {
-        *self = Self { bytes: Vec::new(), refusal: Some(Box::new(response)) };
+    pub fn reject(&mut self, response: Response<Bytes>) {
+        *self = Self { bytes: Vec::new(), rejection: Some(Box::new(response)) };
     }
 
     pub fn buffered_bytes(&self) -> usize {
@@ -80,7 +80,7 @@ impl PartialBody {
 
     /// The complete body, or its refusal.
     pub fn take(&mut self) -> Result<Bytes, Box<Response<Bytes>>> {
-        self.refusal.take().map_or_else(|| Ok(std::mem::take(&mut self.bytes).into()), Err)
+        self.rejection.take().map_or_else(|| Ok(std::mem::take(&mut self.bytes).into()), Err)
     }
 }
 
@@ -153,20 +153,20 @@ impl Exchange {
     }
 
     /// Refuses a request whose body is longer than `max`.
-    pub fn refuse_long_body(&mut self, max: usize) {
+    pub fn reject_long_body(&mut self, max: usize) {
         let what = format!("a body may have at most {max} bytes");
         let why = match max {
             MONITORING_BODY_MAX => Error::with_text(Code::InvalidArgument, what),
             _ => Error::beyond(Code::InvalidArgument, Limit::MaxRequestBytes, what),
         };
-        self.respond(refusal(StatusCode::PAYLOAD_TOO_LARGE, &why));
+        self.respond(rejection(StatusCode::PAYLOAD_TOO_LARGE, &why));
     }
 
     /// Refuses a request with more than [`HEADER_COUNT_MAX`] headers.
-    pub fn refuse_many_headers(&mut self) {
+    pub fn reject_many_headers(&mut self) {
         let why =
             Error::with_text(Code::InvalidArgument, format!("a request may have at most {HEADER_COUNT_MAX} headers"));
-        self.respond(refusal(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &why));
+        self.respond(rejection(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &why));
     }
 
     /// Responds with a whole body.
@@ -284,22 +284,22 @@ impl Exchange {
             }
             // If part of a long message was already sent, the body is left as invalid JSON, so that no client mistakes
             // it for a complete reply.
-            Err(error) => self.respond(refusal(error.code.http_status(), &error)),
+            Err(error) => self.respond(rejection(error.code.http_status(), &error)),
         }
     }
 }
 
 /// The response to a request that `rules` refuse, or to the preflight request of a page that they allow.
 fn answer_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
-    let refuse = |status, code, why: &str| Some(refusal(status, &Error::with_text(code, why.to_owned())));
+    let refuse = |status, code, why: &str| Some(rejection(status, &Error::with_text(code, why.to_owned())));
     if !rules.admits_host(request) {
-        refuse(
+        reject(
             StatusCode::MISDIRECTED_REQUEST,
             Code::PermissionDenied,
             "without TLS, the host must be in --host-whitelist",
         )
     } else if !rules.serves_path(request.uri().path()) {
-        refuse(
+        reject(
             StatusCode::NOT_FOUND,
             Code::NotFound,
             "--enable-grpc-gateway is off, so HTTP serves only health and metrics",
@@ -317,22 +317,22 @@ fn decode(
     request: &Request<Bytes>,
     http_rules: &HttpRules,
 ) -> Result<(&'static Method, Option<Vec<Bytes>>), Response<Bytes>> {
-    let method = method.map_err(|why| refusal(StatusCode::NOT_FOUND, &why))?;
+    let method = method.map_err(|why| rejection(StatusCode::NOT_FOUND, &why))?;
     if request.method() != http::Method::POST {
-        let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, &error::METHOD_NOT_ALLOWED);
+        let mut response = rejection(StatusCode::METHOD_NOT_ALLOWED, &error::METHOD_NOT_ALLOWED);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return Err(response);
     }
-    let refuse = |why| refusal(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
+    let refuse = |why| rejection(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
     browsers::check(request, http_rules, Access::Write).map_err(refuse)?;
     let is_long = request.body().len() > STRANGER_BYTES_MAX;
     if is_long && services::is_public(&method.path) {
-        return Err(refusal(StatusCode::BAD_REQUEST, &error::REQUEST_TOO_LARGE));
+        return Err(rejection(StatusCode::BAD_REQUEST, &error::REQUEST_TOO_LARGE));
     }
     if is_long || json::count_elements(request.body()) > SIMPLE_ELEMENTS_MAX {
         return Ok((method, None));
     }
-    let messages = method.decode(request.body()).map_err(|why| refusal(why.code.http_status(), &why))?;
+    let messages = method.decode(request.body()).map_err(|why| rejection(why.code.http_status(), &why))?;
     Ok((method, Some(messages)))
 }
 
@@ -344,17 +344,17 @@ fn response(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
 }
 
 /// The response to a request that has failed. The fields have etcd's order, because scripts compare the text.
-pub(crate) fn refusal(status: StatusCode, error: &Error) -> Response<Bytes> {
+pub(crate) fn rejection(status: StatusCode, error: &Error) -> Response<Bytes> {
     let (text, code) = (json!(error.text), error.code as u32);
     response(status, format!(r#"{{"error":{text},"code":{code},"message":{text}}}"#))
 }
 
 /// The response to a long request whose caller has not passed the check. It has the status that a short one gets.
-pub(crate) fn refusal_of_stranger(error: &Error, is_json: bool) -> Response<Bytes> {
+pub(crate) fn rejection_of_stranger(error: &Error, is_json: bool) -> Response<Bytes> {
     if is_json || !error.is_denial() {
-        return refusal(error.code.http_status(), error);
+        return rejection(error.code.http_status(), error);
     }
-    let mut response = refusal(StatusCode::UNAUTHORIZED, error);
+    let mut response = rejection(StatusCode::UNAUTHORIZED, error);
     response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     response
 }

@@ -8,7 +8,7 @@ use crate::{
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
-    exchange::refusal_of_stranger,
+    exchange::rejection_of_stranger,
     faults::{Decider, Plan},
     grpc::CallOptions,
     http2::STREAM_OVERHEAD_BYTES,
@@ -16,7 +16,7 @@ use crate::{
     json,
     limits::{Limits, ReachedLimits},
     passwords::{PasswordJob, PasswordResult},
-    refusals::{Limit, Refusals},
+    rejections::{Limit, Rejections},
     services,
     sessions::StoreRequest,
     shared_replies::SharedReplies,
@@ -121,7 +121,7 @@ pub struct Gateway {
     /// The number of calls and unanswered requests, by connection. Idle connections are not listed.
     in_flight_counts: BTreeMap<ConnectionId, usize>,
     response_counts: BTreeMap<u16, u64>,
-    refused_calls: u64,
+    rejected_calls: u64,
     call_counts: CallCounts,
 }
 
@@ -152,7 +152,7 @@ impl Gateway {
             unanswered_requests: BTreeMap::new(),
             in_flight_counts: BTreeMap::new(),
             response_counts: BTreeMap::new(),
-            refused_calls: 0,
+            rejected_calls: 0,
             call_counts: CallCounts::default(),
         }
     }
@@ -380,13 +380,13 @@ impl Gateway {
     }
 
     /// Number of calls refused for overload, by the gateway or by the cluster.
-    pub fn refused_calls(&self) -> u64 {
-        self.refused_calls
+    pub fn rejected_calls(&self) -> u64 {
+        self.rejected_calls
     }
 
     /// Number of calls, watches and requests refused, per limit.
-    pub fn refusals(&self) -> Refusals {
-        self.reached_limits.refusals()
+    pub fn rejections(&self) -> Rejections {
+        self.reached_limits.rejections()
     }
 
     pub fn call_counts(&self) -> CallCounts {
@@ -594,7 +594,7 @@ impl Gateway {
             (Unverified::LongBody { stream, .. }, Ok(caller)) => self.record_login(stream.connection, caller),
             (Unverified::LongBody { stream, is_json }, Err(error)) => {
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
-                    protocol.refuse_body(stream.number, refusal_of_stranger(&error, is_json));
+                    protocol.reject_body(stream.number, rejection_of_stranger(&error, is_json));
                 }
             }
             (Unverified::Request(request), Ok(caller)) => {
@@ -604,7 +604,7 @@ impl Gateway {
                 self.requests.push(HttpRequest { caller, ..*request });
             }
             (Unverified::Request(request), Err(error)) => {
-                self.respond_to(request.id, crate::exchange::refusal(error.code.http_status(), &error));
+                self.respond_to(request.id, crate::exchange::rejection(error.code.http_status(), &error));
             }
         }
     }
@@ -893,11 +893,11 @@ impl Gateway {
                     self.check_long_body(stream_id(stream), credentials, is_json);
                 }
             }
-            Event::Refused(limit) => self.reached_limits.count_refusal(limit),
+            Event::Rejected(limit) => self.reached_limits.count_rejection(limit),
             Event::Responded(status) => {
                 *self.response_counts.entry(status.as_u16()).or_default() += 1;
                 if status == http::StatusCode::PAYLOAD_TOO_LARGE && self.scope(connection) != Scope::Monitoring {
-                    self.reached_limits.count_refusal(Limit::MaxRequestBytes);
+                    self.reached_limits.count_rejection(Limit::MaxRequestBytes);
                 }
             }
         }
@@ -931,7 +931,7 @@ impl Gateway {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
         let scope = self.scope(stream.connection);
         let started = self.call_counts.start(path);
-        let refusal = if scope == Scope::Monitoring && !is_probe() {
+        let rejection = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
         } else if self.reached_limits.record("calls_max", !self.calls.has_room(&caller))
             || !self.has_room_for_unauthenticated(stream.connection, &caller, path)
@@ -979,8 +979,8 @@ impl Gateway {
         } else {
             error::UNKNOWN_METHOD
         };
-        self.call_counts.end(started, Some(&refusal));
-        self.finish(stream, Err(refusal));
+        self.call_counts.end(started, Some(&rejection));
+        self.finish(stream, Err(rejection));
     }
 
     /// Whether the limits for unauthenticated clients allow one more call. Without these limits, such clients could use
@@ -998,9 +998,9 @@ impl Gateway {
     }
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
-        self.refused_calls += u64::from(result.as_ref().is_err_and(|error| error.kind == error::Kind::TooManyRequests));
+        self.rejected_calls += u64::from(result.as_ref().is_err_and(|error| error.kind == error::Kind::TooManyRequests));
         if let Err(error::Error { limit: Some(limit), .. }) = result {
-            self.reached_limits.count_refusal(limit);
+            self.reached_limits.count_rejection(limit);
         }
         if let Some(protocol) = self.protocol_mut(stream.connection) {
             protocol.finish(stream.number, result);

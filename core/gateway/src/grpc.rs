@@ -2,7 +2,7 @@
 
 use crate::{
     error::{self, Code, Error},
-    refusals::Limit,
+    rejections::Limit,
 };
 use flate2::bufread::GzDecoder;
 use http::HeaderMap;
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_empty_blocks_is_refused() {
+    fn a_flood_of_empty_blocks_is_rejected() {
         let message = |n| [&[0x1f, 0x8b, 8][..], &[0; 7], &[2, 8, 0x20, 0x80, 0].repeat(n), &[3], &[0; 9]].concat();
         assert_eq!([4, 5].map(|n| gunzip(&message(n), 100, &mut Vec::new()).is_ok()), [true, false]);
     }

@@ -6,7 +6,7 @@
 use crate::{
     browsers::HttpRules,
     error::{self, Error},
-    exchange::{Exchange, PartialBody, head_bytes, refusal},
+    exchange::{Exchange, PartialBody, head_bytes, rejection},
     limits::pop_and_shrink,
     shared_replies::SharedReplies,
     transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, ReplyPart},
@@ -82,12 +82,12 @@ impl Service<Request<Incoming>> for Handler {
             current.borrow_mut().head_bytes = 0;
             let body = current.borrow_mut().body.take();
             match body {
-                _ if !is_within_limit => current.borrow_mut().exchange.refuse_long_body(body_max),
+                _ if !is_within_limit => current.borrow_mut().exchange.reject_long_body(body_max),
                 Ok(body) => {
                     let mut current = current.borrow_mut();
                     (current.request, current.is_serving) = (Some(Request::from_parts(head, body)), true);
                 }
-                Err(refusal) => current.borrow_mut().exchange.respond(*refusal),
+                Err(rejection) => current.borrow_mut().exchange.respond(*rejection),
             }
             let poll_response =
                 |_: &mut Context<'_>| current.borrow_mut().exchange.head.take().map_or(Poll::Pending, Poll::Ready);
@@ -218,7 +218,7 @@ impl Http1Connection {
     fn serve(&mut self, request: Request<Bytes>, events: &mut Vec<Event>) {
         let CurrentRequest { number, exchange, .. } = &mut *self.current.borrow_mut();
         if request.version() == Version::HTTP_11 && request.headers().get_all(HOST).iter().count() != 1 {
-            let mut response = refusal(StatusCode::BAD_REQUEST, &error::BAD_HOST_HEADER);
+            let mut response = rejection(StatusCode::BAD_REQUEST, &error::BAD_HOST_HEADER);
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             return exchange.respond(response);
         }
@@ -287,10 +287,10 @@ impl Protocol for Http1Connection {
         }
     }
 
-    fn refuse_body(&mut self, stream: u32, response: Response<Bytes>) {
+    fn reject_body(&mut self, stream: u32, response: Response<Bytes>) {
         let mut current = self.current.borrow_mut();
         if current.number == stream {
-            current.body.refuse(response);
+            current.body.reject(response);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The limits of a gateway.
 
 use crate::{
-    refusals::{Limit, Refusals},
+    rejections::{Limit, Rejections},
     transport::{MESSAGE_MAX, OUTPUT_MAX},
 };
 use iosdb_core::Nanos;
@@ -138,7 +138,7 @@ pub(crate) fn pop_and_shrink<T>(queue: &mut VecDeque<T>) -> Option<T> {
 pub(crate) struct ReachedLimits {
     /// The names of the fields of [`Limits`] that have caused work to be split, deferred or refused.
     fields: Rc<RefCell<BTreeSet<&'static str>>>,
-    refusals: Rc<RefCell<Refusals>>,
+    rejections: Rc<RefCell<Rejections>>,
 }
 
 impl ReachedLimits {
@@ -154,11 +154,11 @@ impl ReachedLimits {
         self.fields.take()
     }
 
-    pub fn count_refusal(&self, limit: Limit) {
-        self.refusals.borrow_mut()[limit as usize] += 1;
+    pub fn count_rejection(&self, limit: Limit) {
+        self.rejections.borrow_mut()[limit as usize] += 1;
     }
 
-    pub fn refusals(&self) -> Refusals {
-        *self.refusals.borrow()
+    pub fn rejections(&self) -> Rejections {
+        *self.rejections.borrow()
     }
 }

@@ -4,7 +4,7 @@
 //! replies are queued, or the socket accepts data, [`Protocol::advance`] polls the library until it makes no more
 //! progress.
 
-use crate::{error::Error, grpc::CallOptions, refusals::Limit, shared_replies::SharedReplies};
+use crate::{error::Error, grpc::CallOptions, rejections::Limit, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -80,7 +80,7 @@ pub(crate) enum Event {
         stream: u32,
     },
     /// The transport has refused a message because of this limit.
-    Refused(Limit),
+    Rejected(Limit),
     /// The transport has taken this many bytes of the call's queued replies.
     ReplyConsumed {
         stream: u32,
@@ -175,7 +175,7 @@ pub(crate) trait Protocol {
 
     /// Discards the body of an [`Event::LongBody`], and responds at its end. Has no effect on a request that is already
     /// being served.
-    fn refuse_body(&mut self, stream: u32, response: Response<Bytes>);
+    fn reject_body(&mut self, stream: u32, response: Response<Bytes>);
 
     /// Whether messages wait for [`Protocol::convert`].
     fn needs_conversion(&self) -> bool;

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_drafts_and_a_foreign_genesis_are_refused() {
+    fn invalid_drafts_and_a_foreign_genesis_are_rejected() {
         let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();

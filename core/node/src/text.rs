@@ -48,7 +48,7 @@ impl Display for Note {
             Note::Entered { epoch, first } => write!(f, "Entered {epoch} first={first}"),
             Note::Bootstrapped { cluster } => write!(f, "Bootstrapped {cluster}"),
             Note::Verified { peer, incarnation } => write!(f, "Verified {peer} incarnation={incarnation}"),
-            Note::RefusedLink { peer, why } => write!(f, "RefusedLink {peer} {why:?}"),
+            Note::LinkRejected { peer, why } => write!(f, "LinkRejected {peer} {why:?}"),
             Note::Ignored(why) => write!(f, "Ignored {why}"),
             Note::PreVoteStarted { view } => write!(f, "PreVoteStarted {view}"),
             Note::Candidate { view } => write!(f, "Candidate {view}"),
@@ -165,9 +165,9 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::ForwardChange(request) => {
                 write!(f, "ForwardChange {} epoch={}", Nonce(&request.nonce), request.change.epoch)
             }
-            PeerMessage::ChangeAnswer { nonce, refusal } => {
+            PeerMessage::ChangeAnswer { nonce, rejection } => {
                 write!(f, "ChangeAnswer {}", Nonce(nonce))?;
-                flag(f, "refused", refusal.is_some())
+                flag(f, "refused", rejection.is_some())
             }
             PeerMessage::Progress(seen) => write!(f, "Progress promised={} accepted={}", seen.promised, seen.accepted),
             PeerMessage::Forked(prefix) => write!(f, "Forked {}", prefix.index),
@@ -219,7 +219,7 @@ impl Display for ForwardOutcome {
             ForwardOutcome::Proposed { index, digest, at, first, count } => {
                 write!(f, "{first}+{count} at {index}/{at} {digest}")
             }
-            ForwardOutcome::Refused { first, count } => write!(f, "{first}+{count} refused"),
+            ForwardOutcome::Rejected { first, count } => write!(f, "{first}+{count} refused"),
             ForwardOutcome::Overloaded { first, count, .. } => write!(f, "{first}+{count} overloaded"),
             ForwardOutcome::Invalid { first, count, .. } => write!(f, "{first}+{count} invalid"),
             ForwardOutcome::Received => f.write_str("received"),
@@ -403,7 +403,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             ClientResponse::Read { tag, revision, payload } => {
                 write!(f, "Read tag={tag} revision={revision} bytes={}", payload.as_ref().len())
             }
-            ClientResponse::Refused { request, refusal } => write!(f, "Refused {request}: {refusal}"),
+            ClientResponse::Rejected { request, rejection } => write!(f, "Rejected {request}: {rejection}"),
             ClientResponse::Status { tag, .. } => write!(f, "Status tag={tag}"),
             ClientResponse::Report { tag, .. } => write!(f, "Report tag={tag}"),
             ClientResponse::Events { tag, from, next, payload } => {
@@ -478,8 +478,8 @@ impl Display for Output {
             Output::Disk { op, action } => write!(f, "{op} {action}"),
             Output::Note(note) => Display::fmt(note, f),
             Output::Fence(fault) => write!(f, "Fence: {fault}"),
-            Output::Newcomer { peer, refusal: None, .. } => write!(f, "admit newcomer {peer}"),
-            Output::Newcomer { peer, refusal: Some(refusal), .. } => write!(f, "-> newcomer {peer} {refusal}"),
+            Output::Newcomer { peer, rejection: None, .. } => write!(f, "admit newcomer {peer}"),
+            Output::Newcomer { peer, rejection: Some(rejection), .. } => write!(f, "-> newcomer {peer} {rejection}"),
             Output::Stopped => f.write_str("Stopped"),
         }
     }

@@ -68,7 +68,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                     let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Nanos::FOREVER);
                     inputs.push_back((id, from_client(Body::Write { session, sequence, acked, timeout, payload })));
                 }
-                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => Err(refusal.to_string())?,
+                Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => Err(rejection.to_string())?,
                 Output::Fence(fault) => Err(fault.to_string())?,
                 _ => {}
             }

@@ -33,7 +33,7 @@ pub struct CodecError(pub String);
 /// Appends `value` to `bytes`. After an error, `bytes` is empty.
 pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = core::mem::take(bytes);
-    nested_options::refuse(value).map_err(|error| CodecError(error.to_string()))?;
+    nested_options::reject(value).map_err(|error| CodecError(error.to_string()))?;
     *bytes = cbor4ii::serde::to_vec(start, value).map_err(|error| CodecError(error.to_string()))?;
     Ok(())
 }

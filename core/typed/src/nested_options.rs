@@ -6,7 +6,7 @@ use serde::{
     ser::{self, Error as _},
 };
 
-pub(crate) fn refuse(value: &impl Serialize) -> Result<(), Error> {
+pub(crate) fn reject(value: &impl Serialize) -> Result<(), Error> {
     value.serialize(OUTSIDE)
 }
 

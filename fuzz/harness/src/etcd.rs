@@ -76,7 +76,7 @@ fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<Cl
         }
         _ => return None,
     };
-    Some(response.unwrap_or_else(|error| ClientResponse::Refused { request: key, refusal: error.into() }))
+    Some(response.unwrap_or_else(|error| ClientResponse::Rejected { request: key, rejection: error.into() }))
 }
 
 fn member_status(revision: Revision) -> MemberStatus {

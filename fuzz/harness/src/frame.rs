@@ -7,7 +7,7 @@ use iosdb_core::{
     lifecycle::Metadata,
     message::{
         Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Introduction, PeerMessage, Promise,
-        PromiseEntry, Quarantine, ReadMode, Refusal, RequestKey, Role, Status, SurveyMessage, Unknown,
+        PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, Role, Status, SurveyMessage, Unknown,
     },
     wire::{
         Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Piece, Received, SmallPayloads, VERSION,
@@ -220,7 +220,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         },
     );
     let read = ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: payload.clone() });
-    let refusal = Refusal::Invalid("no such verb".to_string());
+    let rejection = Rejection::Invalid("no such verb".to_string());
     let status = Status {
         node: NodeId(0),
         incarnation: Incarnation(4),
@@ -252,7 +252,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         ("write_read", encode(&[write, read])),
         ("registered", encode(&[registered])),
         ("written", encode(&[written])),
-        ("refused", encode(&[ClientResponse::Refused { request: RequestKey::Tag(tag), refusal }])),
+        ("refused", encode(&[ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection }])),
         ("status", encode(&[ClientResponse::Status { tag, status: Box::new(status) }])),
         ("hello_members", encode(&[ClientRequest::new(tag, Body::Hello), ClientRequest::new(tag, Body::Members)])),
         ("members", encode(&[ClientResponse::Members { tag, node: NodeId(0), cluster, members, offer: None }])),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_codec_accepts_many_random_inputs_and_refuses_many() {
+    fn the_codec_accepts_many_random_inputs_and_rejects_many() {
         for count in [
             count_decodable::<PeerMessage>(peer_samples()),
             count_decodable::<ClientRequest>(client_samples()),

@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_directories_are_refused() {
+    fn impossible_directories_are_rejected() {
         let refused = |wanted: &str| {
             let (_, input) = samples().into_iter().find(|(name, _)| *name == wanted).expect("a sample");
             start(Directory::decode(&input), Seal::Lazy).expect_err("the directory must not open")
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn many_random_directories_open_and_many_are_refused() {
+    fn many_random_directories_open_and_many_are_rejected() {
         let corpus = samples().into_iter().map(|(_, input)| input).collect();
         let mut mutator = Mutator::new(1, corpus);
         let inputs = (0..1000).map(|_| Directory::decode(&mutator.input()));

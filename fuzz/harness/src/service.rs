@@ -41,7 +41,7 @@ fn check_request(bytes: &[u8]) {
         // The backup stream differs between members, so a read of it is refused when it is executed as a write.
         let reads_stream = List::new(bytes).items().any(|operation| matches!(operation, Operation::Backup(_)));
         if reads_stream {
-            assert_eq!(Reply::decode(&reply).ok(), Some(Reply::Refused(ExecutionError::Malformed)));
+            assert_eq!(Reply::decode(&reply).ok(), Some(Reply::Rejected(ExecutionError::Malformed)));
         } else {
             assert_eq!(query_reply, reply);
         }

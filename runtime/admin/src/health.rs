@@ -8,7 +8,7 @@ use crate::{
 use iosdb_config::ConfigError;
 use iosdb_core::{
     NodeId, Nanos,
-    message::{Body, ClientRequest, ClientResponse, Refusal},
+    message::{Body, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_engine_client::{
     MemberError,
@@ -214,7 +214,7 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
     let started = clock.now();
     let (address, answer) = match register(leader.route()) {
         // The member in between does not forward.
-        (_, Ok(ClientResponse::Refused { refusal: Refusal::NotLeader { leader: to }, .. }))
+        (_, Ok(ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: to }, .. }))
             if leader.through.is_some() && to == leader.node =>
         {
             register(&leader.endpoint)

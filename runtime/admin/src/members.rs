@@ -14,7 +14,7 @@ use iosdb_core::{
     ClusterId, Epoch, NodeId, NodeSet, Place, Nanos, Time, UnixTime,
     journal::UnsealedDisk,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, Launch, Quarantine, Refusal, Report, Role, Status, is_address,
+        Admin, Body, ClientRequest, ClientResponse, Launch, Quarantine, Rejection, Report, Role, Status, is_address,
     },
 };
 use iosdb_engine_client::{
@@ -320,7 +320,7 @@ impl PolledMember {
 
     /// Whether the member runs with an empty data directory, and waits for a cluster to join.
     pub fn waits_without_data(&self) -> bool {
-        matches!(self.error(), Some(MemberError::Refused(Refusal::NoData)))
+        matches!(self.error(), Some(MemberError::Refused(Rejection::NoData)))
     }
 
     /// Whether its data directory is known to be empty or missing.

@@ -62,7 +62,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         quarantine: None,
         addresses: Default::default(),
         forks: Vec::new(),
-        refusal: None,
+        rejection: None,
         foreigners: Vec::new(),
         quotas: Default::default(),
         is_left_out: false,

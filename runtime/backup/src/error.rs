@@ -1,7 +1,7 @@
 //! Why a backup cannot be taken or read. Files and folders are named as a person would write them.
 
 use iosdb_admin::backup::NoBackup;
-use iosdb_client::{MemberError, MemberErrors, Refusal, StoreError, Unreachable, WhyNotDone};
+use iosdb_client::{MemberError, MemberErrors, Rejection, StoreError, Unreachable, WhyNotDone};
 use iosdb_config::ConfigError;
 use iosdb_core::{ClusterId, Revision};
 use iosdb_gateway::database::DatabaseError;
@@ -202,7 +202,7 @@ impl RequestError {
         use WhyNotDone::{Deadline, Refused};
         matches!(
             self.error,
-            StoreError::NotDone(Refused(Refusal::Denied(_)) | Deadline { last: Some(Refusal::Denied(_)) })
+            StoreError::NotDone(Refused(Rejection::Denied(_)) | Deadline { last: Some(Rejection::Denied(_)) })
         )
     }
 }

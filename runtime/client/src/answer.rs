@@ -27,7 +27,7 @@ impl Answer {
     pub fn outcomes(&self) -> Result<Vec<OperationReply<'_>>, StoreError> {
         match Reply::decode(&self.reply) {
             Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
-            Ok(Reply::Refused(error)) => Err(StoreError::Refused(error)),
+            Ok(Reply::Rejected(error)) => Err(StoreError::Refused(error)),
             Ok(Reply::Brief(brief)) => Err(StoreError::ReplyLost(brief)),
             Err(_) => Err(StoreError::UnexpectedReply),
         }

@@ -52,7 +52,7 @@ pub use history::{Author, HistoryPage, PastChange};
 pub use iosdb_core::{
     Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},
-    message::{ReadMode, Refusal},
+    message::{ReadMode, Rejection},
     rights::Denial,
 };
 pub use iosdb_engine_client::{

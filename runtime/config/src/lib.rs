@@ -175,7 +175,7 @@ impl ClusterFile {
         variables: &[(String, String)],
     ) -> Result<(Self, Vec<ResolvedSetting>), ConfigError> {
         if prototype::is_ini(file, text) {
-            return Err(prototype::refusal(file, text));
+            return Err(prototype::rejection(file, text));
         }
         let mut document = Document::new(file, text, variables);
         let draft = document.read()?;

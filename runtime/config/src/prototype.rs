@@ -73,7 +73,7 @@ pub fn convert(file: &str, text: &str) -> Result<Converted, ConfigError> {
 
 /// The error for an INI file that was given in place of `ios.toml`. It shows how to convert the file, or why the file
 /// cannot be converted.
-pub fn refusal(file: &str, text: &str) -> ConfigError {
+pub fn rejection(file: &str, text: &str) -> ConfigError {
     let Err(error) = convert(file, text) else {
         let command = format!("{} config convert {} ios.toml", shell_commands::program(), shell_commands::quoted(file));
         let message = format!("this file has the old INI format; convert it and use the result: {command}");
@@ -413,7 +413,7 @@ PersistenceMode = none
     }
 
     #[test]
-    fn persistence_modes_are_converted_or_refused() {
+    fn persistence_modes_are_converted_or_rejected() {
         let mode = |name: &str| file(&format!("{SERVERS}[unsafe]\nPersistenceMode = {name}")).persistence;
         assert_eq!(["none", "fsync", "dsync"].map(mode), [Persistence::None, Persistence::Dsync, Persistence::Dsync]);
         check(
@@ -546,7 +546,7 @@ PersistenceMode = none
     }
 
     #[test]
-    fn the_refusal_names_the_conversion_command() {
+    fn the_rejection_names_the_conversion_command() {
         let refused = |file: &str| ClusterFile::parse(file, SERVERS).unwrap_err().to_string();
         assert!(refused("my file.conf").ends_with(" config convert 'my file.conf' ios.toml"));
         assert!(refused("ios.toml").starts_with("ios.toml:2: "), "a .toml file gets TOML errors");

@@ -171,7 +171,7 @@ fn every_key_sets_its_option() {
 }
 
 #[test]
-fn members_have_zones_and_roles_and_a_useless_layout_is_refused() {
+fn members_have_zones_and_roles_and_a_useless_layout_is_rejected() {
     let parse = |quorum: &str, lines: [&str; 2]| {
         let table = |id: usize| format!("[[member]]\nid = {id}\npeer = 'h{id}:1'\nclient = 'h{id}:2'\n{}\n", lines[id]);
         let text = format!("{}{}[cluster]\nquorum = '{quorum}'", table(0), table(1));
@@ -221,7 +221,7 @@ fn unsynced_writes_need_the_unsafe_section() {
 }
 
 #[test]
-fn removed_settings_are_refused_in_files_variables_and_changes() {
+fn removed_settings_are_rejected_in_files_variables_and_changes() {
     for (section, key, value) in [
         ("journal", "persistence", "\"odsync\""),
         ("journal", "persistence", "\"direct\""),
@@ -263,7 +263,7 @@ fn unknown_keys_are_reported_with_line_and_suggestion() {
 }
 
 #[test]
-fn unsafe_quorums_are_refused_with_a_reason() {
+fn unsafe_quorums_are_rejected_with_a_reason() {
     let five_members: String = (0..5)
         .map(|id| {
             format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:{}\"\nclient = \"127.0.0.1:{}\"\n", 1 + id, 11 + id)
@@ -299,7 +299,7 @@ fn unsafe_quorums_are_refused_with_a_reason() {
 }
 
 #[test]
-fn values_out_of_range_are_refused_with_their_line() {
+fn values_out_of_range_are_rejected_with_their_line() {
     check_with_members("[cluster]\nwindow = 0", expect!["ios.toml:2: window 0 is not within 1 to 4096"]);
     check_with_members(
         "[cluster]\nwindow = -3",
@@ -502,7 +502,7 @@ fn tls_paths_expand_the_member_id_and_are_relative_to_the_config_file() {
 }
 
 #[test]
-fn tls_keys_without_effect_are_refused() {
+fn tls_keys_without_effect_are_rejected() {
     for (text, expected) in [
         ("[tls]\ncertificate = 'a'", "x:2: certificate in [tls] needs key too"),
         ("[tls]\nclients = 'require'", "x:2: clients in [tls] needs certificate too"),

@@ -38,12 +38,12 @@ impl ClusterFile {
         });
         let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
         if !exposed.is_empty() {
-            let refusal = if self.tls.insecure {
+            let rejection = if self.tls.insecure {
                 ""
             } else {
                 ". A member refuses to listen on such an address; see `ios tls init --help`"
             };
-            warnings.push(format!("{}: reachable from other machines, without TLS{refusal}", exposed.join(", ")));
+            warnings.push(format!("{}: reachable from other machines, without TLS{rejection}", exposed.join(", ")));
         }
         warnings
     }

@@ -2,7 +2,7 @@
 
 use iosdb_admin::backup::NoBackup;
 use iosdb_config::ConfigError;
-use iosdb_core::{client::WhyNotDone, message::Refusal};
+use iosdb_core::{client::WhyNotDone, message::Rejection};
 use iosdb_engine_client::{CallError, ChangeError, Effect};
 use iosdb_server::ServerError;
 use iosdb_typed::ReplyError;
@@ -65,7 +65,7 @@ impl Error {
 impl From<CallError> for Error {
     fn from(error: CallError) -> Self {
         match error {
-            CallError::NotDone(WhyNotDone::Refused(Refusal::Full { limit })) => Self::Full(limit),
+            CallError::NotDone(WhyNotDone::Refused(Rejection::Full { limit })) => Self::Full(limit),
             other => Self::Request(other),
         }
     }

@@ -11,7 +11,7 @@ use iosdb_config::Replace;
 use iosdb_core::{
     Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Nanos, Time,
     journal::JournalError,
-    lifecycle::{Contents, Intent, StartRefusal, WhenEmpty},
+    lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
     message::{Role, Status},
     service::Machine,
 };
@@ -342,18 +342,18 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
     }
 
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Typed<M>>, Error> {
-        let Start::Restore(path) = self.start else { return Err(self.refused(StartRefusal::Backup)) };
+        let Start::Restore(path) = self.start else { return Err(self.rejected(StartRejection::Backup)) };
         backup::read::<M>(path, &config.configuration)
     }
 
-    fn refused(&self, why: StartRefusal) -> Error {
+    fn rejected(&self, why: StartRejection) -> Error {
         let advice = match why {
-            StartRefusal::Empty if *self.start == Start::Auto => {
+            StartRejection::Empty if *self.start == Start::Auto => {
                 "put an empty file `bootstrap` into it for a new cluster, or use `join` once after a lost disk"
             }
-            StartRefusal::Empty => "use `join` after a lost disk, or `bootstrap` for a new cluster",
-            StartRefusal::Occupied => "use `restart`",
-            StartRefusal::Backup => "that belongs to etcd, so choose another directory",
+            StartRejection::Empty => "use `join` after a lost disk, or `bootstrap` for a new cluster",
+            StartRejection::Occupied => "use `restart`",
+            StartRejection::Backup => "that belongs to etcd, so choose another directory",
         };
         Error::Invalid(format!("data directory {} {why}: {advice}", self.settings.data.display()))
     }

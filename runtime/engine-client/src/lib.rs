@@ -23,7 +23,7 @@ pub use error::{CallError, Effect};
 pub use iosdb_core::{
     Edit, EditError, NodeId, Roster,
     client::{ClientOptions, WhyNotDone},
-    message::Refusal,
+    message::Rejection,
 };
 pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
 pub use member_error::{MemberError, MemberErrors, Unreachable, WrongPort};

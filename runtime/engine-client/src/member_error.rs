@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     ClusterId,
-    message::{ClientResponse, Refusal},
+    message::{ClientResponse, Rejection},
     wire::{FrameError, Kind},
 };
 use iosdb_net::{PipeError, StreamError, TlsError};
@@ -37,7 +37,7 @@ pub enum MemberError {
     #[error(transparent)]
     Frame(FrameError),
     #[error("{0}")]
-    Refused(Refusal),
+    Refused(Rejection),
     #[error("it sent an unexpected response")]
     UnexpectedResponse,
 }
@@ -57,7 +57,7 @@ impl MemberError {
     /// The error for a response other than the one that the request asks for.
     pub fn from_response(response: ClientResponse) -> Self {
         match response {
-            ClientResponse::Refused { refusal, .. } => Self::Refused(refusal),
+            ClientResponse::Rejected { rejection, .. } => Self::Refused(rejection),
             _ => Self::UnexpectedResponse,
         }
     }
@@ -78,7 +78,7 @@ impl MemberError {
 
     /// Whether authentication or authorization has failed.
     pub fn is_denial(&self) -> bool {
-        matches!(self, Self::Refused(Refusal::Denied(_)))
+        matches!(self, Self::Refused(Rejection::Denied(_)))
     }
 
     /// The error for an answer that cannot be decoded.

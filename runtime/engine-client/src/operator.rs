@@ -10,7 +10,7 @@ use crate::{
 };
 use iosdb_core::{
     Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Nanos, Time,
-    message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
+    message::{Admin, Body, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_net::clock::{Clock, until};
 use std::{collections::VecDeque, time::Duration};
@@ -43,7 +43,7 @@ pub enum ChangeError {
     CheckFailed(String),
     /// The leader has refused the change.
     #[error("not done: {0}")]
-    Refused(Refusal),
+    Refused(Rejection),
     #[error("not done: {leader} cannot be reached: {error}")]
     NotDelivered { leader: NodeId, error: MemberError },
     #[error("not done: another change came first; epoch {0} is in force")]
@@ -252,7 +252,7 @@ impl Operator {
             if !self.wait_for(if report_at.is_some() { RETRY_INTERVAL } else { SLOW_RETRY_INTERVAL }) {
                 return Err(retryable_error);
             }
-            if let ChangeError::Refused(Refusal::NoChange(why)) = &retryable_error
+            if let ChangeError::Refused(Rejection::NoChange(why)) = &retryable_error
                 && report_at.take_if(|at| self.clock.now() >= *at).is_some()
             {
                 (self.on_wait)(why);
@@ -265,8 +265,8 @@ impl Operator {
     fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), ChangeError> {
         let request = Admin::ChangeMembers { change: Box::new(change.clone()), force };
         match self.ask_leader(&ClientRequest::new(0, request.at(roster.node))) {
-            Ok(ClientResponse::Refused { refusal, .. }) if refusal.rules_out_execution() => {
-                Err(ChangeError::Refused(refusal))
+            Ok(ClientResponse::Rejected { rejection, .. }) if rejection.rules_out_execution() => {
+                Err(ChangeError::Refused(rejection))
             }
             Err(AskError::NotDelivered(error)) => Err(ChangeError::NotDelivered { leader: roster.node, error }),
             Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),

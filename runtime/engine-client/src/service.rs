@@ -60,7 +60,7 @@ impl ServiceClient {
         let _open = OpenWatch(&self.worker, id);
         match events.wait(VecDeque::pop_front).await {
             Some(WatchEvent::Events { .. }) => Ok(()),
-            Some(WatchEvent::Ended { why: WatchEnd::Refused(why), .. }) => {
+            Some(WatchEvent::Ended { why: WatchEnd::Rejected(why), .. }) => {
                 Err(CallError::NotDone(WhyNotDone::Refused(why)))
             }
             Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) | None => Err(CallError::CLOSED),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     ClusterId, Credentials, Index, NodeId, Revision, SessionId, Nanos,
     client::{ClientOptions, Outcome},
-    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey},
+    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Rejection, RequestKey},
     service::Access,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
@@ -139,8 +139,8 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = node.peers[1].writes[0].clone() else {
         unreachable!()
     };
-    let (request, refusal) = (RequestKey::Write(session, sequence), Refusal::Invalid("made up".to_owned()));
-    node.peers[0].send(&ClientResponse::Refused { request, refusal });
+    let (request, rejection) = (RequestKey::Write(session, sequence), Rejection::Invalid("made up".to_owned()));
+    node.peers[0].send(&ClientResponse::Rejected { request, rejection });
     for _ in 0..20 {
         let limit = driver.now() + Nanos::millis(2);
         driver.turn(Some(limit)).unwrap();

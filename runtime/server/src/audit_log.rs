@@ -9,7 +9,7 @@ use iosdb_net::LogLimiter;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How many refusals are logged for one tenant (a user or an IP address) before the tenant is rate-limited.
-const REFUSALS_BURST: u32 = 10;
+const REJECTIONS_BURST: u32 = 10;
 /// How many different reasons of a tenant pass its rate limit, so that one repeated request hides no other.
 const REASONS_MAX: usize = 32;
 /// Maximum number of tenants with a rate limit of their own. All further tenants share a single limit.
@@ -136,7 +136,7 @@ impl AuditLog {
         let outcome = match response {
             ClientResponse::Done { .. } | ClientResponse::SnapshotBlock { .. } => "accepted",
             ClientResponse::Snapshot { .. } => "there is no such block",
-            ClientResponse::Refused { refusal, .. } => &refusal.to_string(),
+            ClientResponse::Rejected { rejection, .. } => &rejection.to_string(),
             _ => return,
         };
         self.pending[position].log(outcome);
@@ -154,7 +154,7 @@ impl AuditLog {
 
     fn limiter_of(&mut self, tenant: Tenant) -> &mut LogLimiter {
         let has_own_limiter = self.limiters.len() < LIMITERS_MAX || self.limiters.contains_key(&Some(tenant));
-        self.limiters.entry(has_own_limiter.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REFUSALS_BURST))
+        self.limiters.entry(has_own_limiter.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REJECTIONS_BURST))
     }
 
     /// Whether a request continues a backup download that the audit log already shows. The block number alone does not
@@ -181,7 +181,7 @@ mod tests {
         for now in [Time(1), Time(1) + LIMITERS_TTL] {
             log.expire(now);
             let lines = (0..9999).filter_map(|tenant| log.limiter_of(Tenant(tenant)).record(now)).count();
-            assert_eq!(lines, LIMITERS_MAX + REFUSALS_BURST as usize + 1);
+            assert_eq!(lines, LIMITERS_MAX + REJECTIONS_BURST as usize + 1);
             let reasons = (0..999).filter(|number| log.admit_reason(Tenant(0), &(number / 2).to_string())).count();
             assert_eq!(reasons, REASONS_MAX);
         }

@@ -151,7 +151,7 @@ pub trait Gateway {
     }
 
     /// How many requests were refused because of overload.
-    fn refused_calls(&self) -> u64 {
+    fn rejected_calls(&self) -> u64 {
         0
     }
     /// Updates this thread's part of the metrics.
@@ -159,7 +159,7 @@ pub trait Gateway {
 }
 
 /// Whoever knocks with another protocol most likely speaks HTTP.
-const REFUSAL: &str = "HTTP/1.1 501 Not Implemented\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
+const REJECTION: &str = "HTTP/1.1 501 Not Implemented\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
                        this member speaks only the native protocol of Ios; try `ios status`\n";
 
 /// The gateway of a member without further protocols, and without users.
@@ -186,7 +186,7 @@ impl Gateway for NativeOnly {
     }
 
     fn take_output(&mut self, id: ConnectionId) -> Bytes {
-        if self.unanswered.remove(&id) { REFUSAL.into() } else { Bytes::new() }
+        if self.unanswered.remove(&id) { REJECTION.into() } else { Bytes::new() }
     }
 
     fn take_closed(&mut self) -> Vec<(ConnectionId, String)> {

@@ -31,7 +31,7 @@ kinds! {
     Opened "opened",
     Bootstrapped "bootstrapped",
     Verified "verified",
-    RefusedLink "refused_link",
+    LinkRejected "refused_link",
     Quarantined "quarantined",
     Ignored "ignored",
     PreVoteStarted "pre_vote_started",
@@ -138,7 +138,7 @@ impl NoteLog {
             return;
         }
         let link_peer = match note {
-            Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
+            Note::Verified { peer, .. } | Note::LinkRejected { peer, .. } => Some(*peer),
             _ => None,
         };
         let limiter = self.limiters.entry((kind, link_peer)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
@@ -209,7 +209,7 @@ fn log(note: &Note, is_voter: bool) {
         }
         Note::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
         Note::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
-        Note::RefusedLink { peer, why } => {
+        Note::LinkRejected { peer, why } => {
             tracing::warn!(%peer, %why, "a link between this member and a peer is refused")
         }
         Note::Leading { view, recovered } => tracing::info!(%view, %recovered, "leading"),
@@ -244,12 +244,12 @@ fn log(note: &Note, is_voter: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{Ignored, Nanos, message::LinkRefusal};
+    use iosdb_core::{Ignored, Nanos, message::LinkRejection};
 
     #[test]
     fn events_for_operators_are_rate_limited_per_peer() {
         let mut log = NoteLog::new(&Registry::default());
-        let refused = |peer| Note::RefusedLink { peer: NodeId(peer), why: LinkRefusal::Cluster };
+        let refused = |peer| Note::LinkRejected { peer: NodeId(peer), why: LinkRejection::Cluster };
         for ms in 0..5000 {
             log.record(Time(1) + Nanos::millis(ms), &refused(1), true);
             log.record(Time(1) + Nanos::millis(ms), &Note::Ignored(Ignored::Stranger), true);

@@ -11,7 +11,7 @@
 use crate::overview::Overview;
 use iosdb_core::{
     Caller, Input, Latencies, Output, Revision, SessionId, Nanos, Unavailability,
-    message::{Certificate, Refusals, Report, Status, Storage, Usage, Utilization},
+    message::{Certificate, Rejections, Report, Status, Storage, Usage, Utilization},
     rights::AuthStatus,
     service::Activity,
 };
@@ -53,7 +53,7 @@ pub struct Diagnostics {
     pub report: Report,
     pub(crate) latencies: Latencies,
     /// Counts of refusals since the member started.
-    pub(crate) refusals: Refusals,
+    pub(crate) rejections: Rejections,
     pub overview: Option<Arc<Overview>>,
     pub(crate) activity: Activity,
     /// The oldest revision that can be read.
@@ -75,7 +75,7 @@ pub(crate) struct ClientUsage {
     /// Bytes of incomplete requests and unsent responses.
     pub(crate) memory: Utilization,
     /// Counts of refusals caused by the limits of the client side, since the member started.
-    pub(crate) refusals: Refusals,
+    pub(crate) rejections: Rejections,
     pub(crate) certificate: Option<Certificate>,
 }
 

@@ -143,7 +143,7 @@ fn a_turn_does_not_return_before_its_deadline() {
 }
 
 #[test]
-fn a_server_refuses_quorums_that_do_not_intersect() {
+fn a_server_rejects_quorums_that_do_not_intersect() {
     let safe = Configuration::new(ConfigurationDraft { members: vec![NodeId(0), NodeId(1)], ..Default::default() });
     let disjoint = safe.unwrap().with_unsafe_quorums("explicit:q2=0/q1=1".parse().unwrap()).unwrap();
     let root = tempfile::tempdir().unwrap();

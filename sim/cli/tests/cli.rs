@@ -70,7 +70,7 @@ fn only_a_long_sweep_prints_a_hint_in_an_unoptimized_build() {
 }
 
 #[test]
-fn unusable_input_is_refused_with_exit_2() {
+fn unusable_input_is_rejected_with_exit_2() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     check(folder, &["--resume", "done.jsonl"], 2, "--seeds");
@@ -104,7 +104,7 @@ fn unusable_input_is_refused_with_exit_2() {
 }
 
 #[test]
-fn an_unknown_situation_is_refused_and_a_missed_one_is_explained() {
+fn an_unknown_situation_is_rejected_and_a_missed_one_is_explained() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     for (name, code, expected) in [("transfer", 2, "transfer is no situation"), ("transfers", 1, "not reach transfers")]

@@ -53,7 +53,7 @@ pub struct LockAndLeaseRecords {
     pub lock_holds: Vec<LockHold>,
     pub leases: Vec<LeaseUse>,
     /// The number of writes that were refused because their writer had already released the lock.
-    pub refused_writes: u64,
+    pub rejected_writes: u64,
 }
 
 /// The changes that the watches received.
@@ -78,20 +78,20 @@ pub struct FaultWindow {
 pub struct LockAndLeaseCounts {
     /// How many times a client got the lock.
     pub lock_holds: usize,
-    pub refused_writes: u64,
+    pub rejected_writes: u64,
     pub leases: usize,
 }
 
 impl LockAndLeaseRecords {
     pub fn counts(&self) -> LockAndLeaseCounts {
-        let LockAndLeaseRecords { lock_holds, leases, refused_writes } = self;
-        LockAndLeaseCounts { lock_holds: lock_holds.len(), leases: leases.len(), refused_writes: *refused_writes }
+        let LockAndLeaseRecords { lock_holds, leases, rejected_writes } = self;
+        LockAndLeaseCounts { lock_holds: lock_holds.len(), leases: leases.len(), rejected_writes: *rejected_writes }
     }
 
     pub fn merge(&mut self, other: LockAndLeaseRecords) {
         self.lock_holds.extend(other.lock_holds);
         self.leases.extend(other.leases);
-        self.refused_writes += other.refused_writes;
+        self.rejected_writes += other.rejected_writes;
     }
 
     /// Checks all rules and returns the first violation.

@@ -130,7 +130,7 @@ impl Report {
         let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
         let OutcomeCounts { done, done_through_etcd, not_done, unknown } = self.counts;
         let gap_cause = self.gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
-        let LockAndLeaseCounts { lock_holds, refused_writes, leases } = self.locks_and_leases;
+        let LockAndLeaseCounts { lock_holds, rejected_writes, leases } = self.locks_and_leases;
         let mut text = columns(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
         text += &format!(
             "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
@@ -138,7 +138,7 @@ impl Report {
              longest time without an answer: {}{gap_cause}; longest recovery after a fault: {}\n\
              write-once keys whose put was acknowledged: {}\n\
              changes that every watch received: {}\n\
-             locks taken: {lock_holds}; writes under a released lock, all refused: {refused_writes}; leases: {leases}\n\
+             locks taken: {lock_holds}; writes under a released lock, all refused: {rejected_writes}; leases: {leases}\n\
              history: {}\n",
             self.nodes,
             self.faults_tried(),
@@ -190,7 +190,7 @@ impl Report {
             "kept": self.write_once_keys,
             "watched": self.watched_changes,
             "locks": self.locks_and_leases.lock_holds,
-            "refused_writes": self.locks_and_leases.refused_writes,
+            "refused_writes": self.locks_and_leases.rejected_writes,
             "leases": self.locks_and_leases.leases,
             "judged": self.linearizability,
             "soak": self.soak.as_ref().map(Summary::to_json),

@@ -26,7 +26,7 @@ fn report() -> Report {
         longest_recovery: Nanos::millis(456),
         write_once_keys: 45,
         watched_changes: 900,
-        locks_and_leases: LockAndLeaseCounts { lock_holds: 80, refused_writes: 70, leases: 60 },
+        locks_and_leases: LockAndLeaseCounts { lock_holds: 80, rejected_writes: 70, leases: 60 },
         linearizability: "905 operations are linearizable, by revision".to_owned(),
         soak: None,
         verdict: RunVerdict::Ok,

@@ -53,7 +53,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
 }
 
 #[test]
-fn a_non_empty_directory_and_a_misspelt_fault_are_refused() {
+fn a_non_empty_directory_and_a_misspelt_fault_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     fs::write(root.path().join("mine"), "precious").unwrap();
     let output = chaos(&["--cycles", "1"], root.path());

@@ -47,7 +47,7 @@ struct State {
     expired_key: &'static str,
 }
 
-fn refuse(status: u16, code: &str) -> (u16, Vec<u8>) {
+fn reject(status: u16, code: &str) -> (u16, Vec<u8>) {
     (status, format!("<Error><Code>{code}</Code><Region>eu-west-1</Region></Error>").into())
 }
 
@@ -90,7 +90,7 @@ impl State {
                 r#""accessKeyId": "sso", "secretAccessKey": "s", "sessionToken": "t", "expiration": 4000000000000"#;
             format!(r#"{{"roleCredentials": {{{key}}}}}"#)
         } else {
-            return refuse(403, "AccessDenied");
+            return reject(403, "AccessDenied");
         };
         (200, text.into())
     }
@@ -100,12 +100,12 @@ impl State {
         self.requests.push(url.clone());
         let (path, query) = url.split_once('?').unwrap();
         if !query.contains("%2Feu-west-1%2F") {
-            return refuse(400, "AuthorizationQueryParametersError");
+            return reject(400, "AuthorizationQueryParametersError");
         } else if query.contains(&format!("Credential={}%2F", self.expired_key)) {
-            return refuse(400, "ExpiredToken");
+            return reject(400, "ExpiredToken");
         }
         match &*method {
-            "PUT" if !headers.contains("content-md5: ") => refuse(400, "InvalidRequest"),
+            "PUT" if !headers.contains("content-md5: ") => reject(400, "InvalidRequest"),
             "PUT" => {
                 self.objects.entry(path.to_owned()).or_default().extend(body);
                 (200, Vec::new())
@@ -113,7 +113,7 @@ impl State {
             "POST" if query.contains("uploadId=") => document("CompleteMultipartUploadResult", "<ETag>e</ETag>"),
             "POST" => document("InitiateMultipartUploadResult", "<UploadId>1</UploadId>"),
             _ if query.contains("list-type=") => document("ListBucketResult", ""),
-            _ => self.objects.get(path).map_or(refuse(404, "NoSuchKey"), |content| (200, content.clone())),
+            _ => self.objects.get(path).map_or(reject(404, "NoSuchKey"), |content| (200, content.clone())),
         }
     }
 }
@@ -310,7 +310,7 @@ fn variables_and_profiles_say_where_the_bucket_is() {
 }
 
 #[test]
-fn a_key_is_renewed_when_it_expires_or_is_refused() {
+fn a_key_is_renewed_when_it_expires_or_is_rejected() {
     let aws = Aws::start(Cluster::start(1, ""));
     aws.machine.ios(&["put", "a", "1"]);
     let keys = |state: State| {

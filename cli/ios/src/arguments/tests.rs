@@ -178,7 +178,7 @@ fn assert_same(line: &str, other: &str) {
 }
 
 #[test]
-fn last_output_format_wins_and_unsupported_formats_are_refused() {
+fn last_output_format_wins_and_unsupported_formats_are_rejected() {
     let format = |line| parse(line).map(|arguments| arguments.global.output);
     for (line, expected) in [
         ("ios --json config show -o simple", Some(Format::Simple)),
@@ -203,7 +203,7 @@ fn last_output_format_wins_and_unsupported_formats_are_refused() {
 }
 
 #[test]
-fn a_misspelt_environment_variable_is_refused() {
+fn a_misspelt_environment_variable_is_rejected() {
     let error_for = |name: &str| {
         let line = ["ios", "count"].map(OsString::from);
         Arguments::parse_from(&line, &[name.to_owned()]).err().map(|error| error.to_string())

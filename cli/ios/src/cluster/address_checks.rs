@@ -172,5 +172,5 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: N
 }
 
 fn is_closed_port(error: &MemberError) -> bool {
-    matches!(error, MemberError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    matches!(error, MemberError::Io(error) if error.kind() == io::ErrorKind::ConnectionRejected)
 }

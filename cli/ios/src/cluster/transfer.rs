@@ -8,18 +8,18 @@ use crate::{
 };
 use iosdb_core::{
     NodeId,
-    message::{Admin, ClientResponse, Refusal},
+    message::{Admin, ClientResponse, Rejection},
 };
 
 pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
     match leader::command(global, &Admin::Transfer { to })? {
         (old, ClientResponse::Done { .. }) => print(successor(old), global),
-        (_, ClientResponse::Refused { refusal: Refusal::Deposed { .. }, .. }) => {
+        (_, ClientResponse::Rejected { rejection: Rejection::Deposed { .. }, .. }) => {
             let why = "outcome unknown: the leader stepped down, but no new leader appeared in time; see `ios status`";
             Err(CommandError::new(Exit::Unknown, why))
         }
-        (_, ClientResponse::Refused { refusal, .. }) => {
-            Err(CommandError::new(Exit::NotDone, format!("not done: {refusal}")))
+        (_, ClientResponse::Rejected { rejection, .. }) => {
+            Err(CommandError::new(Exit::NotDone, format!("not done: {rejection}")))
         }
         (Leader { node, .. }, _) => {
             Err(CommandError::new(Exit::Unknown, format!("outcome unknown: {node} gave an unexpected answer")))

@@ -16,7 +16,7 @@ use iosdb_client::{
 };
 use iosdb_core::{
     NodeId, Nanos,
-    message::{Admin, ClientRequest, ClientResponse, Refusal},
+    message::{Admin, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_net::clock::Clock;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl Leader {
     /// Asks this member, and then through it the leader that it names.
     fn follow_and_ask(&mut self, request: &Admin) -> Result<ClientResponse, AskError> {
         match self.ask(request.clone())? {
-            ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(leader) }, .. } => {
+            ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(leader) }, .. } => {
                 self.node = leader;
                 self.ask(request.clone())
             }
@@ -61,13 +61,13 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
     };
     loop {
         let (mut errors, mut race) = (MemberErrors::default(), Race::new(endpoints.clone(), find));
-        let is_refusal = |error: &MemberError| matches!(error, MemberError::Refused(_));
+        let is_rejection = |error: &MemberError| matches!(error, MemberError::Refused(_));
         while let Some((endpoint, found)) = race.next() {
             let error = match found.map(|mut leader| (leader.follow_and_ask(request), leader)) {
-                Ok((Ok(ClientResponse::Refused { refusal, .. }), _))
-                    if matches!(refusal, Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::NoData) =>
+                Ok((Ok(ClientResponse::Rejected { rejection, .. }), _))
+                    if matches!(rejection, Rejection::NotLeader { .. } | Rejection::NotReady | Rejection::NoData) =>
                 {
-                    MemberError::Refused(refusal)
+                    MemberError::Refused(rejection)
                 }
                 Ok((Ok(response), leader)) => return Ok((leader, response)),
                 Err(error) | Ok((Err(AskError::NotDelivered(error)), _)) => error,
@@ -77,13 +77,13 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
                     return Err(CommandError::new(Exit::Unknown, why));
                 }
             };
-            if is_refusal(&error) {
+            if is_rejection(&error) {
                 // The longer this member knows no leader, the longer it pays to wait for the others.
                 race.finish_within(Nanos(clock.now().since(started).0 / 4) + RETRY_INTERVAL.into());
             }
             errors.push(&endpoint, error);
         }
-        if !errors.errors().any(is_refusal) || clock.now() >= started + timeout {
+        if !errors.errors().any(is_rejection) || clock.now() >= started + timeout {
             return Err(not_found(errors.into()));
         }
         #[expect(clippy::disallowed_methods, reason = "a command that only waits for an election")]

@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use iosdb_client::{Change, Range, Store, StoreError, Watch, WhyNotDone};
-use iosdb_core::{Revision, Nanos, message::Refusal};
+use iosdb_core::{Revision, Nanos, message::Rejection};
 use iosdb_store::{Keys, Operation, Transaction, encode_list};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
@@ -43,7 +43,7 @@ pub fn run(store: &Store, global: &Global, arguments: &Arguments) -> Result<Exit
         match next_changes(store, &mut watch, None)? {
             Ok(changes) if changes.is_empty() => {}
             Ok(changes) => data(&printer.render(&changes))?,
-            Err(refusal) => return Err(refusal_error(from, &refusal)),
+            Err(rejection) => return Err(rejection_error(from, &rejection)),
         }
     }
 }
@@ -73,13 +73,13 @@ fn run_command(
             }
             // The command needs only the latest state, so missed changes do no harm. If the latest revision cannot be
             // read, the oldest retained revision is used instead.
-            Err(Refusal::Compacted { oldest }) => {
+            Err(Rejection::Compacted { oldest }) => {
                 notice("changes were missed, because they are compacted; the command runs with IOS_EVENT=start");
                 let revision = latest_revision(store, keys).unwrap_or(oldest);
                 runner.trigger("start", key, revision);
                 watch = start_watch(store.select(keys), revision.next())?;
             }
-            Err(refusal) => return Err(refusal_error(from, &refusal)),
+            Err(rejection) => return Err(rejection_error(from, &rejection)),
         }
     }
 }
@@ -93,17 +93,17 @@ fn next_changes(
     store: &Store,
     watch: &mut Watch,
     timeout: Option<Nanos>,
-) -> Result<Result<Vec<Change>, Refusal>, CommandError> {
+) -> Result<Result<Vec<Change>, Rejection>, CommandError> {
     let timeout = timeout.unwrap_or(Nanos::FOREVER).min(CHECK_INTERVAL);
     match watch.next_batch(timeout.into()).expect("a watch is not read after its error") {
         Ok(changes) if changes.is_empty() => check_cluster(store).map(|()| Ok(changes)),
-        Err(StoreError::NotDone(WhyNotDone::Refused(refusal))) => Ok(Err(refusal)),
+        Err(StoreError::NotDone(WhyNotDone::Refused(rejection))) => Ok(Err(rejection)),
         result => Ok(Ok(result?)),
     }
 }
 
-fn refusal_error(from: Revision, refusal: &Refusal) -> CommandError {
-    CommandError::new(Exit::NotDone, format!("cannot watch from revision {from}: {refusal}"))
+fn rejection_error(from: Revision, rejection: &Rejection) -> CommandError {
+    CommandError::new(Exit::NotDone, format!("cannot watch from revision {from}: {rejection}"))
 }
 
 /// The current revision. A watch that starts right after this revision misses no later change.

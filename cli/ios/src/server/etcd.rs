@@ -14,7 +14,7 @@ use iosdb_config::{ClusterFile, shell_commands::find_listener};
 use iosdb_core::{
     Addresses, ClusterId, Fault, NodeId, Nanos,
     journal::Identity,
-    lifecycle::{Contents, Joiner, Metadata, NoPlace, StartRefusal, WhenEmpty},
+    lifecycle::{Contents, Joiner, Metadata, NoPlace, StartRejection, WhenEmpty},
     service::Machine,
 };
 use iosdb_gateway::faults::Plan;
@@ -185,7 +185,7 @@ impl Program for EtcdProgram<'_> {
         store.add_ancestor(cluster);
     }
 
-    fn refused(&self, why: StartRefusal) -> CommandError {
+    fn rejected(&self, why: StartRejection) -> CommandError {
         let message = format!(
             "{} {why}. Start all members with --initial-cluster-state=new and the same --initial-cluster. To join a \
              member that already runs alone, run `etcdctl member add` there, and move this directory away",

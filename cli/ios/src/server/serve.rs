@@ -21,7 +21,7 @@ use iosdb_config::{
 use iosdb_core::{
     ClusterId, Fault, NodeId, OpenError, Nanos,
     journal::JournalError,
-    lifecycle::{Contents, Intent, StartRefusal, WhenEmpty},
+    lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
     service::Machine,
 };
 use iosdb_net::{ListenError, tls::TlsMode};
@@ -257,20 +257,20 @@ impl Program for ServeProgram<'_> {
     }
 
     fn backup(&mut self, _: &ServerConfig) -> Result<Machine<Store>, CommandError> {
-        Err(self.refused(StartRefusal::Backup))
+        Err(self.rejected(StartRejection::Backup))
     }
 
     fn add_ancestor(store: &mut Store, cluster: ClusterId) {
         store.add_ancestor(cluster);
     }
 
-    fn refused(&self, why: StartRefusal) -> CommandError {
+    fn rejected(&self, why: StartRejection) -> CommandError {
         let data = self.command.data.to_owned();
         self.failed(ServerError::Directory(match why {
-            StartRefusal::Empty if data.exists() => DirectoryError::Blank(data),
-            StartRefusal::Empty => DirectoryError::Missing(data),
-            StartRefusal::Occupied => DirectoryError::Formatted(data),
-            StartRefusal::Backup => DirectoryError::OfEtcd(data),
+            StartRejection::Empty if data.exists() => DirectoryError::Blank(data),
+            StartRejection::Empty => DirectoryError::Missing(data),
+            StartRejection::Occupied => DirectoryError::Formatted(data),
+            StartRejection::Backup => DirectoryError::OfEtcd(data),
         }))
     }
 

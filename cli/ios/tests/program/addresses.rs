@@ -2,13 +2,13 @@
 //! cause instead of timing out.
 
 use crate::{
-    bad_input::assert_command_refused,
+    bad_input::assert_command_rejected,
     fixture::{Cluster, TIMEOUT, code_and_text, eventually, unique_loopback_address},
 };
 use std::{fs, time::Instant};
 
 #[test]
-fn malformed_endpoint_is_refused() {
+fn malformed_endpoint_is_rejected() {
     let cluster = Cluster::prepare(1, "");
     for (endpoint, cause) in [
         ("http://db1:7200", "write db1:7200 without a scheme"),
@@ -27,7 +27,7 @@ fn malformed_endpoint_is_refused() {
     let (_, text) = code_and_text(&mut cluster.command(&["status", "--endpoints", "nowhere.invalid:1"]));
     assert!(!text.contains("uncategorized"), "{text}");
     cluster.edit_config(|text| text.replace("client = \"", "client = \"http://"));
-    assert_command_refused(&mut cluster.command(&["status"]), 2, &["ios.toml", "without a scheme"]);
+    assert_command_rejected(&mut cluster.command(&["status"]), 2, &["ios.toml", "without a scheme"]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn id_is_required_if_the_configuration_lists_several_members() {
     let data = cluster.root.path().join("new");
     for command in [&["init"][..], &["serve", "--init"], &["restore", "any.backup"]] {
         let words = ["--id is missing", "has the address of n1", " --id 1"];
-        assert_command_refused(cluster.command(command).arg("--data").arg(&data), 2, &words);
+        assert_command_rejected(cluster.command(command).arg("--data").arg(&data), 2, &words);
         assert!(!fs::exists(&data).unwrap());
     }
     let (code, text) = code_and_text(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
@@ -100,7 +100,7 @@ fn id_is_required_if_the_configuration_lists_several_members() {
 }
 
 #[test]
-fn move_to_an_unusable_address_is_refused() {
+fn move_to_an_unusable_address_is_rejected() {
     let (cluster, other) = (Cluster::start(2, ""), Cluster::start(1, ""));
     cluster.ios(&["health", "--wait"]);
     other.leader();
@@ -114,7 +114,7 @@ fn move_to_an_unusable_address_is_refused() {
         ("--client", other.client_address(0).to_string(), "another cluster"),
         ("--etcd", cluster.client_address(0).to_string(), "n0 serves clients there"),
     ] {
-        assert_command_refused(&mut cluster.command(&["member", "move", "1", flag, &address]), 4, &[cause, "--force"]);
+        assert_command_rejected(&mut cluster.command(&["member", "move", "1", flag, &address]), 4, &[cause, "--force"]);
     }
     assert_eq!(cluster.ios(&["cluster", "show"]), before);
     assert!(cluster.ios(&["member", "move", "1", "--etcd", "nowhere.invalid:1", "--force"]).contains("nowhere"));
@@ -131,5 +131,5 @@ fn member_is_not_added_with_an_unreachable_address() {
     eventually("the new machine has joined the cluster", || cluster.log(new).contains("joined the cluster"));
     assert!(!cluster.log(new).contains("is bootstrapped"), "{}", cluster.log(new));
     let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);
-    assert_command_refused(&mut add, 4, &[&advertised, "nothing listens there"]);
+    assert_command_rejected(&mut add, 4, &[&advertised, "nothing listens there"]);
 }

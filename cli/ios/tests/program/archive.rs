@@ -261,7 +261,7 @@ fn a_graceful_shutdown_stores_the_last_changes() {
 
 #[test]
 #[cfg(not(feature = "backup-extras"))]
-fn a_build_without_s3_and_encryption_refuses_them_before_it_does_anything() {
+fn a_build_without_s3_and_encryption_rejects_them_before_it_does_anything() {
     // No member runs, so a command that connects first ends with another code.
     let cluster = crate::fixture::backups::blank(1);
     let archive = Archive { target: "s3://bucket/ios".to_owned(), variables: Vec::new() };

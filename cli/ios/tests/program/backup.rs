@@ -206,7 +206,7 @@ fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
 }
 
 #[test]
-fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
+fn a_damaged_or_incomplete_file_is_rejected_wherever_the_damage_is() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
@@ -214,7 +214,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     let (compressed, intact) = (fs::read(&file).unwrap(), decompressed(&file));
     assert_eq!(intact.len() % 512, 32);
     let damaged = cluster.root.path().join("damaged.ios");
-    let assert_refused = |content: &[u8], why: &str, case: &str| {
+    let assert_rejected = |content: &[u8], why: &str, case: &str| {
         fs::write(&damaged, content).unwrap();
         let (_, errors, exit) = ios(&cluster, &["backup", "inspect", utf8(&damaged)]);
         assert!(exit == 4 && errors.contains(why), "{case}: {errors}");
@@ -225,19 +225,19 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     for offset in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
         let mut content = intact.clone();
         content[offset] ^= 1;
-        assert_refused(&content, " is ", &format!("byte {offset} of {end}"));
+        assert_rejected(&content, " is ", &format!("byte {offset} of {end}"));
     }
     for length in [0, 1, head - 1, head, head + 1, end - 200, end - 33, end - 32, end - 1] {
-        assert_refused(&intact[..length], " is ", &format!("{length} of {end} bytes"));
+        assert_rejected(&intact[..length], " is ", &format!("{length} of {end} bytes"));
     }
     for offset in [0, 20, compressed.len() - 5, compressed.len() - 1] {
         let mut content = compressed.clone();
         content[offset] ^= 0xff;
-        assert_refused(&content, " is ", &format!("compressed byte {offset}"));
-        assert_refused(&compressed[..offset], " is ", &format!("{offset} compressed bytes"));
+        assert_rejected(&content, " is ", &format!("compressed byte {offset}"));
+        assert_rejected(&compressed[..offset], " is ", &format!("{offset} compressed bytes"));
     }
-    assert_refused(&[&intact[..], b"\n"].concat(), "is damaged", "one byte more");
-    assert_refused(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
+    assert_rejected(&[&intact[..], b"\n"].concat(), "is damaged", "one byte more");
+    assert_rejected(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
     let (_, errors, exit) = ios(&cluster, &["import", utf8(&file)]);
     assert!(exit == 4 && errors.contains("see `ios restore --help`"), "{errors}");
 
@@ -275,8 +275,8 @@ fn members_with_different_initial_states_do_not_bootstrap() {
         }
         new.start_member(0);
         new.start_member(2);
-        let refusal = "they were not all restored from the same backup";
-        eventually("a member is refused", || [0, 2].iter().any(|id| new.log(*id).contains(refusal)));
+        let rejection = "they were not all restored from the same backup";
+        eventually("a member is refused", || [0, 2].iter().any(|id| new.log(*id).contains(rejection)));
         [0, 2].iter().for_each(|id| new.kill(*id));
 
         // The mistake can be corrected, because the cluster has not bootstrapped.

@@ -18,13 +18,13 @@ use std::{
 };
 
 /// Checks that the binary exits with `code` and prints exactly one error. The error must contain all `words`.
-fn assert_refused(arguments: &[&str], code: i32, words: &[&str]) {
+fn assert_rejected(arguments: &[&str], code: i32, words: &[&str]) {
     let mut command = Command::new(IOS);
     clean(&mut command);
-    assert_command_refused(command.args(arguments), code, words);
+    assert_command_rejected(command.args(arguments), code, words);
 }
 
-pub fn assert_command_refused(command: &mut Command, code: i32, words: &[&str]) {
+pub fn assert_command_rejected(command: &mut Command, code: i32, words: &[&str]) {
     let output = command.output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     let errors: Vec<&str> = stderr.lines().filter(|line| line.starts_with("ios: ")).collect();
@@ -45,12 +45,12 @@ fn write_config(directory: &Path, settings: &str) -> String {
 }
 
 #[test]
-fn a_local_cluster_of_too_many_members_is_refused() {
+fn a_local_cluster_of_too_many_members_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ios.toml");
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"10.0.0.{id}:7100\"\nclient = \"10.0.0.{id}:7200\"\n");
     fs::write(&path, (1..=11).map(member).collect::<String>()).unwrap();
-    assert_refused(&["dev", "--config", &path.display().to_string()], 2, &["at most 10 members, not 11", "-n"]);
+    assert_rejected(&["dev", "--config", &path.display().to_string()], 2, &["at most 10 members, not 11", "-n"]);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn an_unknown_key_is_reported_with_its_line_and_a_suggestion() {
     let directory = tempfile::tempdir().unwrap();
     let config = write_config(directory.path(), "[cluster]\nwindw = 3");
     for command in ["serve", "init", "status"] {
-        assert_refused(
+        assert_rejected(
             &[command, "--config", &config],
             2,
             &["ios.toml:2", "unknown key \"windw\"", "did you mean \"window\"?"],
@@ -67,7 +67,7 @@ fn an_unknown_key_is_reported_with_its_line_and_a_suggestion() {
 }
 
 #[test]
-fn unsafe_quorums_are_refused() {
+fn unsafe_quorums_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ios.toml");
     for (quorum, words) in [("fixed:0", "is unsafe"), ("fixed:-1", "is unsafe"), ("fixed:6", "is impossible")] {
@@ -76,12 +76,12 @@ fn unsafe_quorums_are_refused() {
             .collect();
         fs::write(&path, format!("[cluster]\nquorum = \"{quorum}\"\n{members}")).unwrap();
         let words = &["ios.toml:2", quorum, words, "K must be from 1 to 5"];
-        assert_refused(&["serve", "--config", path.to_str().unwrap()], 2, words);
+        assert_rejected(&["serve", "--config", path.to_str().unwrap()], 2, words);
     }
 }
 
 #[test]
-fn a_quorum_system_is_explained_and_an_unsafe_one_is_refused_with_two_disjoint_quorums() {
+fn a_quorum_system_is_explained_and_an_unsafe_one_is_rejected_with_two_disjoint_quorums() {
     let explain = |arguments: &[&str]| {
         let mut command = Command::new(IOS);
         clean(&mut command);
@@ -93,7 +93,7 @@ fn a_quorum_system_is_explained_and_an_unsafe_one_is_refused_with_two_disjoint_q
     assert!(text.starts_with("lose any 1 member "), "{text}");
     let text = explain(&["strict majority", "-n", "5", "--output", "json"]);
     assert!(text.contains("\"quorum\":\"majority\"") && text.contains("\"failures_survived\":2"), "{text}");
-    assert_refused(&["quorum", "majority"], 2, &["ios quorum majority -n 3"]);
+    assert_rejected(&["quorum", "majority"], 2, &["ios quorum majority -n 3"]);
     for (spec, nodes, words) in [
         (
             "weighted:3,1,1,1/q2=3/q1=3",
@@ -108,16 +108,16 @@ fn a_quorum_system_is_explained_and_an_unsafe_one_is_refused_with_two_disjoint_q
         ("most", "3", &["unknown quorum system \"most\""]),
         ("majority", "17", &["1 to 16 members, not 17"]),
     ] {
-        assert_refused(&["quorum", spec, "-n", nodes], 2, words);
+        assert_rejected(&["quorum", spec, "-n", nodes], 2, words);
     }
 }
 
 #[test]
-fn a_data_directory_that_is_missing_blank_or_foreign_is_refused() {
+fn a_data_directory_that_is_missing_blank_or_foreign_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let config = write_config(directory.path(), "");
     let data = |name: &str| directory.path().join(name).display().to_string();
-    let serve = |data: &str, words: &[&str]| assert_refused(&["serve", "--config", &config, "--data", data], 2, words);
+    let serve = |data: &str, words: &[&str]| assert_rejected(&["serve", "--config", &config, "--data", data], 2, words);
     let advice = "returns with an empty directory. Only a member of a new cluster starts with --init: ";
     serve(&data("missing"), &["does not exist", advice, "--init"]);
     fs::create_dir(data("blank")).unwrap();
@@ -127,11 +127,11 @@ fn a_data_directory_that_is_missing_blank_or_foreign_is_refused() {
     serve(&data("foreign"), &["is empty", advice]);
     assert_eq!(fs::read_to_string(directory.path().join("foreign/thesis.tex")).unwrap(), "precious");
     serve(&format!("{config}/below"), &["cannot read data directory"]);
-    assert_refused(&["serve", "--config", &config, "--id", "7"], 2, &["there is no member 7"]);
+    assert_rejected(&["serve", "--config", &config, "--id", "7"], 2, &["there is no member 7"]);
 }
 
 #[test]
-fn a_data_directory_of_another_node_or_cluster_is_refused() {
+fn a_data_directory_of_another_node_or_cluster_is_rejected() {
     let cluster = Cluster::prepare(2, "");
     let serve = |config: &Path, id: &str, data_of: u8| {
         let mut command = Command::new(IOS);
@@ -139,11 +139,11 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
         command.args(["serve", "--id", id]).arg("--config").arg(config).arg("--data").arg(cluster.data(data_of));
         command
     };
-    assert_command_refused(&mut serve(&cluster.config(), "0", 1), 10, &["n1"]);
+    assert_command_rejected(&mut serve(&cluster.config(), "0", 1), 10, &["n1"]);
     let other = cluster.root.path().join("other.toml");
     fs::write(&other, format!("cluster.window = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
-    assert_command_refused(&mut serve(&other, "0", 0), 10, &["configuration"]);
-    assert_refused(
+    assert_command_rejected(&mut serve(&other, "0", 0), 10, &["configuration"]);
+    assert_rejected(
         &[
             "init",
             "--id",
@@ -159,7 +159,7 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
 }
 
 #[test]
-fn an_unreadable_data_directory_is_refused() {
+fn an_unreadable_data_directory_is_rejected() {
     let cluster = Cluster::prepare(1, "");
     let serve = || {
         let mut command = cluster.command(&["serve"]);
@@ -169,27 +169,27 @@ fn an_unreadable_data_directory_is_refused() {
     fs::set_permissions(cluster.data(0), fs::Permissions::from_mode(0o000)).unwrap();
     // This check is skipped for root, which can read every directory.
     if fs::read_dir(cluster.data(0)).is_err() {
-        assert_command_refused(&mut serve(), 2, &["cannot read data directory", "permission"]);
+        assert_command_rejected(&mut serve(), 2, &["cannot read data directory", "permission"]);
     }
     fs::set_permissions(cluster.data(0), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(cluster.disk(0).join("identity"), [0x5a; 100]).unwrap();
-    assert_command_refused(&mut serve(), 10, &["identity"]);
+    assert_command_rejected(&mut serve(), 10, &["identity"]);
 }
 
 #[test]
-fn a_second_process_on_one_directory_and_a_port_in_use_are_refused() {
+fn a_second_process_on_one_directory_and_a_port_in_use_are_rejected() {
     let mut cluster = Cluster::start(1, "");
     cluster.leader();
     let data = cluster.data(0).display().to_string();
     let mut second = cluster.command(&["serve", "--data", &data]);
-    assert_command_refused(&mut second, 2, &["in use by another process (pid ", "Stop the other process first: kill "]);
+    assert_command_rejected(&mut second, 2, &["in use by another process (pid ", "Stop the other process first: kill "]);
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
 
     cluster.kill(0);
     for address in [cluster.peer_address(0), cluster.client_address(0)] {
         let _occupant = TcpListener::bind(address).unwrap();
         let mut serve = cluster.command(&["serve", "--data", &data]);
-        assert_command_refused(&mut serve, 1, &["the address is in use", &address.to_string(), "ss -ltnp"]);
+        assert_command_rejected(&mut serve, 1, &["the address is in use", &address.to_string(), "ss -ltnp"]);
     }
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
@@ -248,7 +248,7 @@ fn unanswered_transfer_is_not_retried() {
     let addresses: Vec<&str> = endpoints.split(',').collect();
     std::thread::scope(|scope| {
         let fake_member = scope.spawn(|| answer_members_only(&silent, &addresses));
-        assert_refused(&["transfer", "--endpoints", &endpoints, "--timeout", "900ms"], 5, &words);
+        assert_rejected(&["transfer", "--endpoints", &endpoints, "--timeout", "900ms"], 5, &words);
         assert_eq!(fake_member.join().unwrap(), 1);
     });
     other.set_nonblocking(true).unwrap();
@@ -261,7 +261,7 @@ fn unanswered_transfer_is_not_retried() {
             assert_eq!(request.body, Body::Members, "the other member must get no command");
         }
     }
-    assert_refused(
+    assert_rejected(
         &["transfer", "--endpoints", &closed.to_string(), "--timeout", "300ms"],
         6,
         &["no leader was found"],

@@ -220,7 +220,7 @@ fn bench_sweep_has_a_row_for_each_number_of_clients_and_starts_its_own_cluster()
 }
 
 #[test]
-fn impossible_measurements_are_refused() {
+fn impossible_measurements_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     let fails_with = |arguments: &[&str], code: i32, words: &str| {
         let output = run_without_config(&[&["bench"], arguments].concat(), root.path());

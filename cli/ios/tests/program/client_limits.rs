@@ -15,7 +15,7 @@ use std::{
 /// A limit of 344 open files leaves 24 for clients. The member reserves 256 files for peers, the disk and operators. It
 /// reserves another 64 for connections on which it tells excess clients why they are refused.
 #[test]
-fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
+fn with_a_low_limit_of_open_files_clients_are_rejected_with_a_reason() {
     let cluster = Cluster::prepare(1, "");
     let address = cluster.client_address(0);
     let serve = cluster.command(&["serve", "--until-eof"]);

@@ -1,7 +1,7 @@
 //! `ios cluster` changes the settings of a running cluster, and all members remember them across restarts.
 
 use crate::{
-    bad_input::assert_command_refused,
+    bad_input::assert_command_rejected,
     fixture::{
         Cluster,
         doctor::{SLOW_ELECTIONS, doctor, findings},
@@ -96,14 +96,14 @@ fn stale_identity_file_prevents_the_start() {
     cluster.kill(leader);
     fs::write(cluster.disk(leader).join("identity"), old).unwrap();
     let data = data.to_str().unwrap();
-    let assert_refused = |arguments: &[&str]| {
+    let assert_rejected = |arguments: &[&str]| {
         let output = cluster.command(arguments).output().unwrap();
         let why = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && why.contains("the identity file is older than the log"), "{output:?}");
         why
     };
-    assert_refused(&["fsck", data]);
-    let why = assert_refused(&["serve", "--id", &id, "--data", data]);
+    assert_rejected(&["fsck", data]);
+    let why = assert_rejected(&["serve", "--id", &id, "--data", data]);
     assert!(why.contains("--replace"), "{why}");
 }
 
@@ -170,9 +170,9 @@ fn to_survive_less_needs_force_and_is_reported() {
     survives(&cluster, 1);
     eventually("round trips are measured", || cluster.ios(&["quorum"]).matches(" ms at n").count() == 3);
     for quorum in ["quorum=all-in", "quorum=one-in"] {
-        assert_command_refused(&mut cluster.command(&["cluster", "set", quorum]), 4, &["no failure", "--force"]);
+        assert_command_rejected(&mut cluster.command(&["cluster", "set", quorum]), 4, &["no failure", "--force"]);
     }
-    assert_command_refused(&mut cluster.command(&["member", "set", "n2=reader"]), 4, &["no failure", "--force"]);
+    assert_command_rejected(&mut cluster.command(&["member", "set", "n2=reader"]), 4, &["no failure", "--force"]);
     cluster.ios(&["member", "set", "n2=reader", "--force"]);
     survives(&cluster, 0);
     cluster.ios(&["member", "set", "n2=voter"]);

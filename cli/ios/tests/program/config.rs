@@ -71,7 +71,7 @@ fn prototype_config(addresses: &[Ipv4Addr]) -> String {
 }
 
 #[test]
-fn a_file_of_the_go_prototype_is_refused_and_the_error_names_the_command_that_converts_it() {
+fn a_file_of_the_go_prototype_is_rejected_and_the_error_names_the_command_that_converts_it() {
     let mut cluster = Cluster::prepare_with_config(3, |addresses| {
         let directory = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| {

@@ -208,9 +208,9 @@ fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History
             if has("invalid auth token") {
                 etcd.1.clear();
             }
-            let is_refusal =
+            let is_rejection =
                 ["too many requests", "no leader", "invalid auth token", "Connection refused"].into_iter().any(has);
-            if is_refusal || !is_write { Outcome::NotDone } else { Outcome::Unknown }
+            if is_rejection || !is_write { Outcome::NotDone } else { Outcome::Unknown }
         });
         history.end(clock.now().0, id, outcome);
         thread::sleep(Duration::from_millis(20));
@@ -299,7 +299,7 @@ fn the_summary_has_the_command_to_repeat_and_a_wrong_kind_gets_the_right_ones() 
 }
 
 #[test]
-fn the_variable_is_refused_on_real_data_and_for_several_members() {
+fn the_variable_is_rejected_on_real_data_and_for_several_members() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "real", "data"]);
     cluster.kill(0);
@@ -341,7 +341,7 @@ fn faults_need_variable_and_mark_and_the_mark_stays() {
             assert!(code_and_text(&mut ios(command.into())).1.contains("was created to test clients"), "{command}");
         }
         let body = br#"{"peerURLs": ["http://127.0.0.1:1"], "isLearner": true}"#;
-        let refusal = ask(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).2;
-        assert!(String::from_utf8_lossy(&refusal).contains("it keeps its members"), "{refusal:?}");
+        let rejection = ask(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).2;
+        assert!(String::from_utf8_lossy(&rejection).contains("it keeps its members"), "{rejection:?}");
     }
 }

@@ -148,7 +148,7 @@ fn trailing_newline_of_a_text_command_is_not_stored() {
 }
 
 #[test]
-fn cross_site_browser_requests_are_refused() {
+fn cross_site_browser_requests_are_rejected() {
     let (cluster, address) = start_one_member();
     let write = "update C 1";
     for headers in [

@@ -98,7 +98,7 @@ fn damaged_files_beside_the_journal_are_reported_until_a_start_rewrites_them() {
 }
 
 #[test]
-fn a_directory_without_data_is_refused() {
+fn a_directory_without_data_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let (code, text) = ios(&["fsck"], folder.path());
     assert!(code == 2 && text.contains("is empty"), "{code} {text}");

@@ -58,7 +58,7 @@ fn doctor(cluster: &Cluster) -> String {
 }
 
 /// The exit code and the message of a command that fails.
-fn refusal(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+fn rejection(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     let output = cluster.command(arguments).args(["--timeout", "1500ms"]).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
@@ -99,7 +99,7 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     // `ios recover` must notice a running member even if the configuration file does not list it.
     cluster.kill(3);
     cluster.remove_machine(4);
-    let (code, why) = refusal(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
+    let (code, why) = rejection(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
     assert!(code == 2 && why.contains("has the members n4, which may still run"), "{why}");
 }
 
@@ -162,7 +162,7 @@ fn adding_a_second_member_requires_force() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     join(&mut cluster);
-    let (code, why) = refusal(&cluster, &["member", "add", "1"]);
+    let (code, why) = rejection(&cluster, &["member", "add", "1"]);
     assert!(code == 4 && why.contains("--force"), "{why}");
     cluster.ios(&["member", "add", "1", "--force"]);
     cluster.ios(&["member", "remove", "0"]);
@@ -172,7 +172,7 @@ fn adding_a_second_member_requires_force() {
 }
 
 #[test]
-fn a_change_that_cannot_work_is_refused_with_its_reason() {
+fn a_change_that_cannot_work_is_rejected_with_its_reason() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let (dead, other) = ((leader + 1) % 3, ((leader + 2) % 3).to_string());
@@ -187,7 +187,7 @@ fn a_change_that_cannot_work_is_refused_with_its_reason() {
         // After this removal, every quorum would need the dead member.
         (&["member", "remove", &other], 4, "quorum"),
     ] {
-        let refused = refusal(&cluster, arguments);
+        let refused = rejection(&cluster, arguments);
         assert!(refused.0 == code && refused.1.contains(reason), "{arguments:?}: {refused:?}");
     }
     assert_eq!(voters(&cluster), [0, 1, 2]);

@@ -175,29 +175,29 @@ fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
-    let assert_refused = |cluster: &Cluster, arguments: &str, expected_code: i32, why: &str| {
+    let assert_rejected = |cluster: &Cluster, arguments: &str, expected_code: i32, why: &str| {
         let (printed, exit_code) = recover(cluster, arguments);
         assert!(exit_code == expected_code && printed.contains(why), "{arguments}: {exit_code}: {printed}");
         assert!(!cluster.root.path().join("new.ios").exists());
     };
-    assert_refused(&cluster, "show n1", 2, "is in use by another process");
+    assert_rejected(&cluster, "show n1", 2, "is in use by another process");
     cluster.kill(2);
     cluster.leader();
-    assert_refused(&cluster, "seal n2", 4, "leads this cluster, so a quorum runs");
+    assert_rejected(&cluster, "seal n2", 4, "leads this cluster, so a quorum runs");
     cluster.kill(1);
     eventually("there is no leader, so a disk can be sealed", || recover(&cluster, "seal n1").1 == 0);
-    assert_refused(&cluster, "build n1 --to new.ios", 4, "--accept-loss --dead n0,n2");
-    assert_refused(&cluster, "build n1 --to new.ios --accept-loss --dead n0", 4, "--accept-loss --dead n0,n2");
-    assert_refused(&cluster, "build n1 --to new.ios --accept-loss --dead n0,n2", 4, "n0 at ");
-    assert_refused(&cluster, "build n1 --to new.ios --dead n0,n2", 2, "--accept-loss");
+    assert_rejected(&cluster, "build n1 --to new.ios", 4, "--accept-loss --dead n0,n2");
+    assert_rejected(&cluster, "build n1 --to new.ios --accept-loss --dead n0", 4, "--accept-loss --dead n0,n2");
+    assert_rejected(&cluster, "build n1 --to new.ios --accept-loss --dead n0,n2", 4, "n0 at ");
+    assert_rejected(&cluster, "build n1 --to new.ios --dead n0,n2", 2, "--accept-loss");
     cluster.kill(0);
     let (printed, _) = recover(&cluster, "show n0 n1");
     assert!(printed.contains("nothing acknowledged is missing"), "{printed}");
-    assert_refused(&cluster, "build n0 n1 --to new.ios", 4, "the disk of n0 is not sealed");
+    assert_rejected(&cluster, "build n0 n1 --to new.ios", 4, "the disk of n0 is not sealed");
     assert_eq!(recover(&cluster, "seal n0").1, 0);
     assert!(run_ok(&cluster, &format!("{IOS} inspect n0")).contains(", incarnation 1, sealed\n"));
     assert!(run_ok(&cluster, &format!("{IOS} fsck n0")).contains("nothing is wrong"));
-    assert_refused(&cluster, "build n0 n0 --to new.ios", 2, "copies of one disk of n0");
+    assert_rejected(&cluster, "build n0 n0 --to new.ios", 2, "copies of one disk of n0");
     let (printed, exit_code) = recover(&cluster, "build n0 n1 --to new.ios");
     assert!(exit_code == 0 && printed.contains("nothing acknowledged is missing"), "{printed}");
     assert_eq!(restored(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "1\n");

@@ -215,7 +215,7 @@ fn largest_value_survives_export_and_import_although_every_byte_is_escaped() {
 }
 
 #[test]
-fn an_invalid_export_is_refused_before_anything_is_written() {
+fn an_invalid_export_is_rejected_before_anything_is_written() {
     let cluster = start("");
     cluster.ios(&["txn", "put a 1; put b 2; put c 3"]);
     let valid = cluster.ios(&["export"]);
@@ -242,7 +242,7 @@ fn an_invalid_export_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_full_store_refuses_growth_and_serves_everything_else() {
+fn a_full_store_rejects_growth_and_serves_everything_else() {
     let cluster = start("[node]\nmax_state_bytes = 100_000\n");
     let lease = cluster.ios(&["lease", "grant", "60s"]).trim().to_owned();
     let value = "v".repeat(60_000);

@@ -15,7 +15,7 @@ fn delete_data(cluster: &Cluster, id: u8) {
 }
 
 #[test]
-fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
+fn members_that_all_lost_their_directories_answer_reads_and_reject_writes() {
     for size in [1, 3] {
         let cluster = Cluster::start(size, "");
         cluster.ios(&["put", "kept", "1"]);

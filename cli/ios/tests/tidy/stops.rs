@@ -9,11 +9,11 @@ const EFFECTS: [&str; 3] = ["exit", "wait", "quarantine"];
 /// Each enum with its file, and the variants that only wrap another of these enums, or are no failure.
 const ENUMS: [(&str, &str, &[&str]); 10] = [
     ("Quarantine", "core/node/src/message/introduction.rs", &[]),
-    ("LinkRefusal", "core/node/src/message/peer.rs", &[]),
+    ("LinkRejection", "core/node/src/message/peer.rs", &[]),
     ("NoPlace", "core/node/src/lifecycle/startup.rs", &[]),
     ("Fault", "core/node/src/interface/fault.rs", &[]),
     ("End", "runtime/server/src/event_loop/mod.rs", &["Stopped", "Fenced"]),
-    ("StartRefusal", "core/node/src/lifecycle/startup.rs", &[]),
+    ("StartRejection", "core/node/src/lifecycle/startup.rs", &[]),
     ("DirectoryError", "runtime/server/src/directory/mod.rs", &[]),
     ("JournalError", "core/node/src/journal/error.rs", &[]),
     ("OpenError", "core/node/src/node/mod.rs", &["Journal"]),

@@ -13,7 +13,7 @@ use crate::{
     json,
     limits::{Limits, SMALL_REQUEST_BYTES},
     messages::etcdserverpb::ResponseHeader,
-    refusals::Limit,
+    rejections::Limit,
     status::{MemberStatus, member_id},
     transport::ReplyPart,
     version::Version,
@@ -321,8 +321,8 @@ impl Call {
     }
 
     /// Counts a refusal that does not end the call.
-    pub fn count_refusal(&self, limit: Limit) {
-        self.shared.borrow().reached_limits.count_refusal(limit);
+    pub fn count_rejection(&self, limit: Limit) {
+        self.shared.borrow().reached_limits.count_rejection(limit);
     }
 
     /// Charges `bytes` to the reply that this unary call is collecting. Fails if the reply would become too long.

@@ -9,7 +9,7 @@ use crate::{
     error::{self, Error},
     limits::TokenTtl,
     passwords::{PASSWORD_BYTES_MAX, PasswordJob},
-    refusals::Limit,
+    rejections::Limit,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision,
     client::Outcome,
-    message::{ClientResponse, Refusal},
+    message::{ClientResponse, Rejection},
 };
 use iosdb_store::{Event, List};
 use std::{
@@ -29,9 +29,9 @@ pub(crate) enum CallEvent {
         next: Revision,
         payload: Bytes,
     },
-    WatchRefused {
+    WatchRejected {
         watch: RequestId,
-        refusal: Refusal,
+        rejection: Rejection,
     },
     Timeout,
 }

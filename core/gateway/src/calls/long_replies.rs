@@ -5,7 +5,7 @@ use super::{call::Call, state::Shared};
 use crate::{
     error::{self, Error},
     ids::CallId,
-    refusals::Limit,
+    rejections::Limit,
 };
 use iosdb_core::fair::{Shares, Tenant};
 use std::{

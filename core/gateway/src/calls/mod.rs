@@ -35,7 +35,7 @@ use crate::{
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
     passwords::{PasswordJob, PasswordResult},
-    refusals::Limit,
+    rejections::Limit,
     sessions::{StoreRequest, belongs_to_session, watch_connection},
     status::MemberStatus,
     version::Version,
@@ -46,7 +46,7 @@ use iosdb_core::{
     Caller, ConnectionId, Input, Revision, Nanos, Time, Unavailable,
     client::{ExecutionMode, Outcome, WhyNotDone},
     fair::FairQueue,
-    message::{ClientResponse, ReadMode, Refusal, RequestKey, Role},
+    message::{ClientResponse, ReadMode, Rejection, RequestKey, Role},
     work::{self, Work},
 };
 use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};
@@ -449,9 +449,9 @@ impl Calls {
             ClientResponse::Events { next, payload, .. } => {
                 self.deliver(call, CallEvent::WatchEvents { watch: request, next, payload });
             }
-            ClientResponse::Refused { refusal, .. } if remove_watch() => {
+            ClientResponse::Rejected { rejection, .. } if remove_watch() => {
                 self.shared.borrow_mut().recipients.remove(&request);
-                self.deliver(call, CallEvent::WatchRefused { watch: request, refusal });
+                self.deliver(call, CallEvent::WatchRejected { watch: request, rejection });
             }
             ClientResponse::Progress { .. } => {}
             response => self.complete(request, Completion::Node(response)),
@@ -472,7 +472,7 @@ impl Calls {
             (Some(Recipient::UnauthenticatedWrite(id)), Completion::Store(outcome)) => {
                 // If the read was not denied, authentication has just been turned off, and a retry will succeed.
                 let why =
-                    if let Outcome::NotDone { why } = outcome { why } else { WhyNotDone::Refused(Refusal::NotReady) };
+                    if let Outcome::NotDone { why } = outcome { why } else { WhyNotDone::Refused(Rejection::NotReady) };
                 shared.outputs.push(CallOutput::Executed(id, Outcome::NotDone { why }));
             }
             (Some(Recipient::Compactor), Completion::Store(outcome)) => {

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_too_large_is_refused_before_it_is_read() {
+    fn a_node_that_is_too_large_is_rejected_before_it_is_read() {
         let read = |pages: u64| {
             let file = std::io::Cursor::new((u128::from(pages - 1) << 96).to_le_bytes());
             let meta = Meta { page_bytes: PAGE_BYTES as u64, root: 0, pages, transaction: 0 };

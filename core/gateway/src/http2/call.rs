@@ -185,7 +185,7 @@ impl Stream {
         self.body = None;
         self.buffer = BytesMut::new();
         (self.unsent_parts, self.sent_of_part) = (VecDeque::new(), 0);
-        events.extend(error.limit.map(Event::Refused));
+        events.extend(error.limit.map(Event::Rejected));
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
     }

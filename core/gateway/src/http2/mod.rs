@@ -295,7 +295,7 @@ impl Protocol for Http2Connection {
             call.cancel(stream, error, events);
         } else if let Some(plain) = self.plain.remove(&stream) {
             plain.reset();
-            events.extend(error.limit.map(Event::Refused).into_iter().chain([Event::Cancel { stream }]));
+            events.extend(error.limit.map(Event::Rejected).into_iter().chain([Event::Cancel { stream }]));
         }
     }
 
@@ -333,9 +333,9 @@ impl Protocol for Http2Connection {
         }
     }
 
-    fn refuse_body(&mut self, stream: u32, response: Response<Bytes>) {
+    fn reject_body(&mut self, stream: u32, response: Response<Bytes>) {
         if let Some(plain) = self.plain.get_mut(&stream) {
-            plain.partial_body.refuse(response);
+            plain.partial_body.reject(response);
         }
     }
 

@@ -72,7 +72,7 @@ impl Stream {
         };
         if has_too_many_headers {
             (stream.request, stream.body) = (None, None);
-            stream.exchange.refuse_many_headers();
+            stream.exchange.reject_many_headers();
         }
         stream
     }
@@ -98,7 +98,7 @@ impl Stream {
         }
         if self.received_bytes > self.body_max && self.request.take().is_some() {
             self.partial_body = PartialBody::default();
-            self.exchange.refuse_long_body(self.body_max);
+            self.exchange.reject_long_body(self.body_max);
         }
         // Always check for a reset before serving a request: the body of a cancelled request may be incomplete.
         if (has_resets || self.request.is_some()) && self.is_reset(context) {
@@ -133,7 +133,7 @@ impl Stream {
         let request = self.request.take().expect("a request is waiting");
         match self.partial_body.take() {
             Ok(body) => self.exchange.serve(stream, Request::from_parts(request, body), http_rules, events),
-            Err(refusal) => self.exchange.respond(*refusal),
+            Err(rejection) => self.exchange.respond(*rejection),
         }
     }
 

@@ -16,7 +16,7 @@
 use crate::{
     error::{self, Error},
     ids::RequestId,
-    refusals::Limit,
+    rejections::Limit,
 };
 use iosdb_core::{
     Nanos, Time,

@@ -12,7 +12,7 @@ use crate::{
 };
 use iosdb_core::{
     Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Reservation, Roster, Nanos, Time,
-    message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
+    message::{Admin, ClientRequest, ClientResponse, Rejection, check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
 
@@ -81,7 +81,7 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
     let addresses = peer_addresses(update.peer_ur_ls)?;
     let edit = |roster: &Roster| {
         if addresses.is_https() && call.peer_scheme() != "https" && listed(roster).len() > 1 {
-            return Err(change_refused(
+            return Err(change_rejected(
                 "the members would still connect without TLS; give all of them certificates first",
             ));
         }
@@ -117,7 +117,7 @@ async fn current_roster(call: &Call) -> Result<Roster, Error> {
 async fn roster(call: &Call) -> Result<Roster, Error> {
     match call.ask_node(|tag| ClientRequest::new(tag, Admin::Roster)).await? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),
-        ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
+        ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
         _ => Err(error::UNEXPECTED_REPLY),
     }
 }
@@ -135,16 +135,16 @@ async fn change(call: &Call, edit: impl Fn(&Roster) -> Result<Edit, Error>) -> R
                 // As in etcd, a cluster of one may get a second member, although both must then be up for a quorum.
                 let force = old_roster.has_one_voter();
                 match propose(call, &change, force).await? {
-                    ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => change_refused(refusal),
-                    ClientResponse::Refused { refusal, .. } if refusal.rules_out_execution() => {
-                        Refusal::NotLeader { leader: None }.into()
+                    ClientResponse::Rejected { rejection: rejection @ Rejection::NoChange(_), .. } => change_rejected(rejection),
+                    ClientResponse::Rejected { rejection, .. } if rejection.rules_out_execution() => {
+                        Rejection::NotLeader { leader: None }.into()
                     }
                     _ => return await_epoch(call, &change, force, call.request_deadline()).await,
                 }
             }
             Err(EditError::NotJoined(_)) => return Err(error::LEARNER_NOT_READY),
             Err(EditError::TooManyReservations) => return Err(error::TOO_MANY_LEARNERS),
-            Err(error) => return Err(change_refused(error)),
+            Err(error) => return Err(change_rejected(error)),
         };
         if call.now() >= deadline {
             return Err(error);
@@ -168,10 +168,10 @@ async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) 
         match roster.progress_of(change) {
             ChangeProgress::Done => return Ok(roster),
             ChangeProgress::Lost => {
-                return Err(change_refused(format!("another change came first; epoch {} is in force", change.epoch)));
+                return Err(change_rejected(format!("another change came first; epoch {} is in force", change.epoch)));
             }
             ChangeProgress::Pending if call.now() < deadline => call.sleep(POLL_INTERVAL).await,
-            ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Refusal::Deposed { leader: None }.into()),
+            ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Rejection::Deposed { leader: None }.into()),
         }
         if roster.in_force.epoch < change.epoch && call.now() >= proposed_at + PROPOSAL_INTERVAL {
             // Even if this proposal is refused, an earlier one may take effect. Only the roster shows the outcome.
@@ -181,7 +181,7 @@ async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) 
     }
 }
 
-fn change_refused(why: impl ToString) -> Error {
+fn change_rejected(why: impl ToString) -> Error {
     Error::with_text(Code::FailedPrecondition, why.to_string())
 }
 
@@ -214,7 +214,7 @@ fn node_id(roster: &Roster, id: u64) -> Result<NodeId, Error> {
 fn configured_id(roster: &Roster, id: u64) -> Result<NodeId, Error> {
     let node = node_id(roster, id)?;
     if !is_in_configuration(roster, node) {
-        return Err(change_refused(format!(
+        return Err(change_rejected(format!(
             "{node} is a learner that is in no configuration yet. To remove it, stop its process. To change its \
              address, edit its ios.toml and restart it"
         )));

@@ -20,7 +20,7 @@ use crate::{
     messages::etcdserverpb::{
         RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
     },
-    refusals::Limit,
+    rejections::Limit,
 };
 use iosdb_core::Revision;
 

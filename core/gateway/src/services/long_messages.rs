@@ -4,7 +4,7 @@
 //! twice: first to measure their encoded length, and then to send them at the client's pace.
 
 use super::long_ranges::Pages;
-use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, refusals::Limit, transport::ReplyPart};
+use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, rejections::Limit, transport::ReplyPart};
 use iosdb_core::LeaseId;
 use prost::{
     Message,
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_of_two_gibibytes_is_refused() {
+    fn a_message_of_two_gibibytes_is_rejected() {
         assert_eq!([(2 << 30) - 1, 2 << 30].map(|length| check_length(length).is_ok()), [true, false]);
     }
 }

@@ -17,7 +17,7 @@ use iosdb_core::{
     Index, NodeId, Revision, Nanos,
     client::ExecutionMode,
     journal::SnapshotMeta,
-    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
+    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection},
 };
 use iosdb_store::{
     Keys, Operation, Range,
@@ -72,8 +72,8 @@ pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<Mov
     }
     match call.change_cluster(Admin::Transfer { to: Some(target) }).await? {
         ClientResponse::Done { .. } => Ok(MoveLeaderResponse::default()),
-        ClientResponse::Refused { refusal: Refusal::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
-        ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
+        ClientResponse::Rejected { rejection: Rejection::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
+        ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
         _ => Err(error::UNEXPECTED_REPLY),
     }
 }
@@ -213,7 +213,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
                     deadline = call.now() + call.limits().wait_timeout;
                 }
                 ClientResponse::Snapshot { .. } => {}
-                ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
+                ClientResponse::Rejected { rejection, .. } => return Err(rejection.into()),
                 _ => return Err(error::UNEXPECTED_REPLY),
             }
         }
@@ -226,8 +226,8 @@ async fn snapshot_block(call: &Call, meta: SnapshotMeta, number: u64) -> Result<
     loop {
         match call.ask_node(|tag| ClientRequest::new(tag, Admin::SnapshotBlock { meta, number })).await? {
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
-            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.sleep(RETRY_DELAY).await,
-            ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
+            ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. } => call.sleep(RETRY_DELAY).await,
+            ClientResponse::Rejected { rejection, .. } => return Err(rejection.into()),
             // A newer snapshot has replaced this one.
             _ => return Err(error::SNAPSHOT_REPLACED),
         }

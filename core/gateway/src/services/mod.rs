@@ -194,7 +194,7 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
 fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(results)) => Ok(results),
-        Ok(Reply::Refused(cause)) => Err(cause.into()),
+        Ok(Reply::Rejected(cause)) => Err(cause.into()),
         Ok(Reply::Brief(_)) => Err(error::TIMED_OUT),
         Err(_) => Err(error::UNEXPECTED_REPLY),
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision, Nanos,
     client::{ExecutionMode, OperationId, WatchId},
-    message::Refusal,
+    message::Rejection,
 };
 use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 
@@ -88,8 +88,8 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
                 (CallEvent::WatchEvents { watch: id, payload, .. }, Some((watch, open_id))) if id == open_id => {
                     return Ok(RecipeInput::Events { watch, payload });
                 }
-                (CallEvent::WatchRefused { watch: id, refusal }, Some((watch, open_id))) if id == open_id => {
-                    if matches!(refusal, Refusal::Overloaded { .. }) {
+                (CallEvent::WatchRejected { watch: id, rejection }, Some((watch, open_id))) if id == open_id => {
+                    if matches!(rejection, Rejection::Overloaded { .. }) {
                         return Err(error::TOO_MANY_REQUESTS);
                     }
                     self.call.sleep(RETRY_DELAY).await;

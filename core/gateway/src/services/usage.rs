@@ -53,7 +53,7 @@ pub async fn search(call: &Call, request: SearchRequest) -> Result<SizesResponse
 pub async fn survey<R: Message + Default>(call: &Call, topic: Topic) -> Result<R, Error> {
     match call.ask_node(|tag| ClientRequest::new(tag, Admin::Survey(topic))).await? {
         ClientResponse::Survey { payload, .. } => R::decode(payload).map_err(|_| error::UNEXPECTED_REPLY),
-        ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
+        ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
         _ => Err(error::UNEXPECTED_REPLY),
     }
 }

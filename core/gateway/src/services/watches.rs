@@ -21,13 +21,13 @@ use crate::{
         },
         mvccpb::{self, event::EventType},
     },
-    refusals::Limit,
+    rejections::Limit,
 };
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Nanos, Time,
     client::ExecutionMode,
-    message::{ReadMode, Refusal},
+    message::{ReadMode, Rejection},
 };
 use iosdb_store::{Event, Keys, List, Operation, Transaction, Watch};
 use prost::Message;
@@ -119,7 +119,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
             // all its requests at once.
             CallEvent::EndOfMessages => {}
             CallEvent::WatchEvents { watch, next, payload } => stream.forward_events(watch, next, &payload).await,
-            CallEvent::WatchRefused { watch, refusal } => stream.handle_refusal(watch, &refusal).await,
+            CallEvent::WatchRejected { watch, rejection } => stream.handle_rejection(watch, &rejection).await,
             CallEvent::Timeout => stream.wake(),
         }
     }
@@ -163,7 +163,7 @@ impl WatchStream<'_> {
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Error> {
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
         let keys = keys(key, &create.range_end);
-        let refusal = if let Some(denial) = self.denial(keys).await {
+        let rejection = if let Some(denial) = self.denial(keys).await {
             Some(cancel_reason(&denial).into())
         } else if create.start_revision < 0 {
             Some(error::COMPACTED.text)
@@ -173,10 +173,10 @@ impl WatchStream<'_> {
             let is_duplicate = create.watch_id != 0 && self.is_id_in_use(create.watch_id);
             is_duplicate.then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
         };
-        if let Some(why) = refusal {
+        if let Some(why) = rejection {
             let (watch_id, cancel_reason) = (NO_WATCH, why.into_owned());
-            let refusal = WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.response() };
-            self.call.send(&refusal).await;
+            let rejection = WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.response() };
+            self.call.send(&rejection).await;
             return Ok(());
         }
         let (start, header) = match Revision(create.start_revision.cast_unsigned()) {
@@ -288,7 +288,7 @@ impl WatchStream<'_> {
             let (revision, limit) = (watch.next_revision, self.call.limits().reply_bytes_max >> 20);
             let what = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
             let cancel_reason = Error::beyond(Code::ResourceExhausted, Limit::ClientsMemory, what).text.into_owned();
-            self.call.count_refusal(Limit::ClientsMemory);
+            self.call.count_rejection(Limit::ClientsMemory);
             return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
         if next > watch.next_revision && !watch.parts.is_empty() {
@@ -320,25 +320,25 @@ impl WatchStream<'_> {
 
     /// Handles the end of a watch at the member. The watch is canceled if its revision is compacted, if it is denied
     /// or invalid, or if the member is overloaded or has too many watches. Otherwise it is reopened with backoff.
-    async fn handle_refusal(&mut self, tag: RequestId, refusal: &Refusal) {
+    async fn handle_rejection(&mut self, tag: RequestId, rejection: &Rejection) {
         let Some(id) = self.id_by_tag.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("every tag belongs to a watch");
         watch.tag = None;
         watch.take_parts(self.call);
         let with_reason = |cancel_reason| WatchResponse { cancel_reason, ..Default::default() };
-        let final_response = match refusal {
+        let final_response = match rejection {
             // For a compacted watch, etcd reports neither a reason nor the current revision.
-            Refusal::Compacted { oldest } => WatchResponse {
+            Rejection::Compacted { oldest } => WatchResponse {
                 header: self.call.header(Revision(0)),
                 compact_revision: oldest.0.cast_signed(),
                 ..Default::default()
             },
-            Refusal::Overloaded { .. } => {
-                self.call.count_refusal(Limit::Overload);
+            Rejection::Overloaded { .. } => {
+                self.call.count_rejection(Limit::Overload);
                 with_reason(error::TOO_MANY_REQUESTS.text.into_owned())
             }
-            Refusal::Denied(_) | Refusal::TooManyWatches { .. } => with_reason(cancel_reason(&refusal.clone().into())),
-            Refusal::Invalid(_) | Refusal::TooLarge { .. } => with_reason(refusal.to_string()),
+            Rejection::Denied(_) | Rejection::TooManyWatches { .. } => with_reason(cancel_reason(&rejection.clone().into())),
+            Rejection::Invalid(_) | Rejection::TooLarge { .. } => with_reason(rejection.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;
                 watch.backoff = Nanos((2 * watch.backoff.0).min(BACKOFF_MAX.0));

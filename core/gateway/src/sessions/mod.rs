@@ -26,7 +26,7 @@ use iosdb_core::{
     audit::{self, AuditResult},
     client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
     fair::{Shares, Tenant, has_room},
-    message::{ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{ClientRequest, ClientResponse, ReadMode, Rejection},
 };
 use iosdb_store::{Transaction, encode_list};
 use session::{Outbox, Session};
@@ -275,7 +275,7 @@ impl Sessions {
         match (self.writes.remove(&id)?.1, outcome) {
             (
                 WriteStage::Sent(write),
-                Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Alarm(_) | Refusal::Full { .. }) },
+                Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Alarm(_) | Rejection::Full { .. }) },
             ) => {
                 let stage = WriteStage::AwaitsRead(write.clone());
                 let execution_mode = ExecutionMode::Read(ReadMode::Leader);
@@ -318,16 +318,16 @@ mod tests {
     }
 
     #[test]
-    fn exhausted_pool_refuses_all_but_urgent_requests() {
+    fn exhausted_pool_rejects_all_but_urgent_requests() {
         let mut sessions = Sessions::new(Limits::default(), ReachedLimits::default(), 1);
         let Limits { session_requests_max, sessions_max, .. } = sessions.limits;
-        let mut is_refused = |id, is_urgent| {
+        let mut is_rejected = |id, is_urgent| {
             sessions.submit(Time(1), RequestId(id), read(is_urgent));
             sessions.next_outcome(Time(1)).is_some()
         };
         let limit = (session_requests_max * sessions_max) as u64;
-        assert!((0..limit).all(|id| !is_refused(id, false)));
-        assert!(is_refused(limit, false) && !is_refused(limit + 1, true));
+        assert!((0..limit).all(|id| !is_rejected(id, false)));
+        assert!(is_rejected(limit, false) && !is_rejected(limit + 1, true));
         assert_eq!(sessions.pool.len(), 1 + sessions_max);
     }
 
@@ -352,12 +352,12 @@ mod tests {
     fn large_requests_count_against_their_user_until_their_outcome() {
         let limits = Limits { request_memory_max: 10_000, ..Limits::default() };
         let mut sessions = Sessions::new(limits, ReachedLimits::default(), 1);
-        let is_refused = [(1, "eve"), (2, "eve"), (3, "eve"), (4, "ada")].map(|(id, user)| {
+        let is_rejected = [(1, "eve"), (2, "eve"), (3, "eve"), (4, "ada")].map(|(id, user)| {
             let (caller, payload) = (Caller::ANONYMOUS.with_user(user).unwrap(), vec![0; 5000].into());
             sessions.submit(Time(1), RequestId(id), StoreRequest { caller, payload, ..read(false) });
             sessions.next_outcome(Time(1)).is_some()
         });
-        assert_eq!(is_refused, [false, false, true, false]);
+        assert_eq!(is_rejected, [false, false, true, false]);
         let now = Time::ZERO + Nanos::secs(6);
         sessions.wake(now);
         assert_eq!((std::iter::from_fn(|| sessions.next_outcome(now)).count(), sessions.large_bytes.total()), (3, 0));

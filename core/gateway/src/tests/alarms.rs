@@ -53,7 +53,7 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
 }
 
 #[test]
-fn a_lagging_member_does_not_refuse_a_write_for_an_alarm_or_a_quota_that_no_longer_applies() {
+fn a_lagging_member_does_not_reject_a_write_for_an_alarm_or_a_quota_that_no_longer_applies() {
     let [mut with_alarm, mut above_quota] = [World::new(), World::new()];
     call(&mut with_alarm, Activate, Nospace).unwrap();
     above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });

@@ -98,7 +98,7 @@ impl Http2Client {
     }
 
     /// Acts as the driver: answers all requests that wait for the driver with 503. Returns how many there were.
-    fn refuse_requests(&mut self) -> usize {
+    fn reject_requests(&mut self) -> usize {
         let requests = self.world.gateway.take_requests();
         for HttpRequest { id, .. } in &requests {
             let response = Response::builder().status(503).body("not ready".into()).unwrap();
@@ -136,7 +136,7 @@ fn driver_answers_plain_http_requests() {
         (put, "application/grpc-web", "not ready"),
     ] {
         let response = client.send(line, &[("content-type", content_type)], "");
-        assert_eq!(client.refuse_requests(), 1, "{line} {content_type}");
+        assert_eq!(client.reject_requests(), 1, "{line} {content_type}");
         let mut response = client.head(response);
         assert_eq!((response.status().as_u16(), client.read(response.body_mut())), (503, body.to_owned()));
         assert_eq!(response.headers()["content-length"], "9");
@@ -167,7 +167,7 @@ fn truncated_request_is_not_served() {
         client.run();
         stream.send_reset(reason);
         client.run();
-        assert_eq!(client.refuse_requests(), 0);
+        assert_eq!(client.reject_requests(), 0);
     }
 }
 
@@ -176,7 +176,7 @@ fn driver_requests_are_limited_per_connection() {
     let mut client = Http2Client::new();
     let _responses: Vec<_> = (0..70).map(|_| client.send("GET /metrics", &[], "")).collect();
     assert_eq!(client.round_trip("POST /v3/kv/put", &[], PUT).0, 200, "etcd calls bypass the driver's queue");
-    assert_eq!([(); 4].map(|()| client.refuse_requests()), [32, 32, 6, 0]);
+    assert_eq!([(); 4].map(|()| client.reject_requests()), [32, 32, 6, 0]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::{
 };
 use iosdb_core::{
     Nanos,
-    message::{ClientResponse, Refusal},
+    message::{ClientResponse, Rejection},
 };
 use iosdb_store::{List, Operation};
 
@@ -246,7 +246,7 @@ fn write_is_retried_only_while_its_caller_waits() {
             world.run();
         }
         let (connection, lost) = world.stalled_requests.take().unwrap().remove(0);
-        let refused = ClientResponse::Refused { request: lost.key(), refusal: Refusal::Deposed { leader: None } };
+        let refused = ClientResponse::Rejected { request: lost.key(), rejection: Rejection::Deposed { leader: None } };
         world.gateway.node_responded(world.now, connection, refused);
         world.wait(Nanos::secs(1));
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);

@@ -51,7 +51,7 @@ fn long_range_respects_backpressure_and_survives_a_compaction() {
 }
 
 #[test]
-fn range_stream_sends_chunks_and_refuses_to_sort() {
+fn range_stream_sends_chunks_and_rejects_to_sort() {
     let mut world = world_with(5, MIB / 2);
     let mut call = world.open("/etcdserverpb.KV/RangeStream", &[]);
     call.send(&all_keys());

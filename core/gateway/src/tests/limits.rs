@@ -138,7 +138,7 @@ fn http2_begins_only_after_the_whole_preface() {
 }
 
 #[test]
-fn large_requests_are_refused_while_request_memory_is_exhausted() {
+fn large_requests_are_rejected_while_request_memory_is_exhausted() {
     let mut world = World::new();
     world.set_limits(Limits { request_memory_max: MIB, ..Limits::default() });
     world.stalled_requests = Some(Vec::new());
@@ -154,7 +154,7 @@ fn large_requests_are_refused_while_request_memory_is_exhausted() {
 }
 
 #[test]
-fn refusals_are_counted_by_their_limit() {
+fn rejections_are_counted_by_their_limit() {
     let mut world = World::new();
     world.set_limits(Limits { calls_max: 1, transaction_operations_max: 0, ..Limits::default() });
     let put = |length| PutRequest { key: bytes("a"), value: vec![0; length].into(), ..Default::default() };
@@ -166,7 +166,7 @@ fn refusals_are_counted_by_their_limit() {
     let _stream = world.open("/etcdserverpb.Watch/Watch", &[]);
     world.run();
     assert!(world.call::<PutResponse>("/etcdserverpb.KV/Put", &put(1)).is_err());
-    let counts = Limit::ALL.map(Limit::name).into_iter().zip(world.gateway.refusals()).filter(|(_, count)| *count > 0);
+    let counts = Limit::ALL.map(Limit::name).into_iter().zip(world.gateway.rejections()).filter(|(_, count)| *count > 0);
     assert_eq!(counts.collect::<Vec<_>>(), [("calls_max", 1), ("max_request_bytes", 2), ("max_txn_ops", 1)]);
 }
 
@@ -229,7 +229,7 @@ fn a_reply_counts_in_full_until_its_last_byte_is_sent() {
 }
 
 #[test]
-fn the_client_refuses_a_long_reply_by_its_prefix() {
+fn the_client_rejects_a_long_reply_by_its_prefix() {
     let failures = [64 * MIB, 64 * MIB + 1].map(|length| {
         let mut world = World::new();
         let mut call = world.open("/etcdserverpb.KV/Range", &[]);

@@ -12,7 +12,7 @@ use crate::{
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
     },
 };
-use iosdb_core::{Nanos, message::Refusal, service::Access};
+use iosdb_core::{Nanos, message::Rejection, service::Access};
 use iosdb_store::{Operation, encode_list};
 
 fn world() -> World {
@@ -186,12 +186,12 @@ fn waiter_keeps_its_position_through_an_outage() {
 }
 
 #[test]
-fn waiter_reopens_a_refused_watch_unless_the_member_is_overloaded() {
+fn waiter_reopens_a_rejected_watch_unless_the_member_is_overloaded() {
     let mut world = world();
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
     let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
-    for (refusal, code) in [(Refusal::NotReady, None), (Refusal::OVERLOADED, Some(Code::ResourceExhausted))] {
-        assert_eq!(world.refuse_watches(&refusal), 1);
+    for (rejection, code) in [(Rejection::NotReady, None), (Rejection::OVERLOADED, Some(Code::ResourceExhausted))] {
+        assert_eq!(world.reject_watches(&rejection), 1);
         world.run();
         world.wait(Nanos::secs(1));
         assert_eq!(waiting.next::<LockResponse>(&mut world), None);

@@ -175,14 +175,14 @@ fn a_change_that_is_lost_in_a_failover_is_repeated() {
 }
 
 #[test]
-fn a_refused_change_is_retried_for_three_seconds() {
+fn a_rejected_change_is_retried_for_three_seconds() {
     for (millis, failure) in [(2999, None), (3000, Some(Code::FailedPrecondition))] {
-        let mut world = World { refuses_changes: true, ..World::new() };
+        let mut world = World { rejects_changes: true, ..World::new() };
         let mut call = world.open("/etcdserverpb.Cluster/MemberRemove", &[]);
         call.send(&MemberRemoveRequest { id: 2 });
         world.run();
         world.wait(Nanos::millis(millis));
-        world.refuses_changes = false;
+        world.rejects_changes = false;
         world.wait(Nanos::millis(100));
         assert_eq!(call.next::<MemberRemoveResponse>(&mut world).is_some(), failure.is_none());
         assert_eq!(call.failure().map(|(code, _)| code), failure);

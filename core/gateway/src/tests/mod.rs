@@ -32,7 +32,7 @@ use iosdb_core::{
     Unavailable, View,
     journal::SnapshotMeta,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, RequestKey, Role, Status,
+        Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection, RequestKey, Role, Status,
         Storage,
     },
     service::{Access, ApplyContext, Costs, EventCursor, Rights, Service, Timed, Watchable},
@@ -71,7 +71,7 @@ struct World {
     roster: Roster,
     /// Whether the node accepts the next membership change and then loses it, as in a failover.
     loses_next_change: bool,
-    refuses_changes: bool,
+    rejects_changes: bool,
     /// While this is `Some`, store requests are held here instead of being executed.
     pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, OpenWatch>,
@@ -108,7 +108,7 @@ impl World {
             storage: Storage::Writable,
             roster: members::roster(),
             loses_next_change: false,
-            refuses_changes: false,
+            rejects_changes: false,
             stalled_requests: None,
             watches: BTreeMap::new(),
             paused: Vec::new(),
@@ -215,7 +215,7 @@ impl World {
         }
         let response = match request {
             _ if self.is_rejected_as_unavailable(&request.body) => {
-                ClientResponse::Refused { request: key, refusal: Refusal::NotLeader { leader: self.leader } }
+                ClientResponse::Rejected { request: key, rejection: Rejection::NotLeader { leader: self.leader } }
             }
             ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => ClientResponse::Registered {
                 tag,
@@ -235,17 +235,17 @@ impl World {
                 .execute(Access::Write, &payload)
             {
                 Ok(payload) => ClientResponse::Written { session, sequence, revision: self.store.revision(), payload },
-                Err(refusal) => ClientResponse::Refused { request: key, refusal },
+                Err(rejection) => ClientResponse::Rejected { request: key, rejection },
             },
             ClientRequest { tag, body: Body::Read { mode: ReadMode::Leader, payload }, .. }
             | ClientRequest { tag, body: Body::Read { mode: ReadMode::Stale, payload }, .. } => {
                 match self.execute(Access::Read, &payload) {
                     Ok(payload) => ClientResponse::Read { tag, revision: self.store.revision(), payload },
-                    Err(refusal) => ClientResponse::Refused { request: key, refusal },
+                    Err(rejection) => ClientResponse::Rejected { request: key, rejection },
                 }
             }
             ClientRequest { body: Body::Watch { from, .. }, .. } if from < self.store.oldest() => {
-                ClientResponse::Refused { request: key, refusal: Refusal::Compacted { oldest: self.store.oldest() } }
+                ClientResponse::Rejected { request: key, rejection: Rejection::Compacted { oldest: self.store.oldest() } }
             }
             ClientRequest { tag, body: Body::Watch { from, payload, .. }, .. } => {
                 self.watches.insert(tag, OpenWatch { connection, payload, next: from.into(), is_response_due: true });
@@ -253,7 +253,7 @@ impl World {
             }
             ClientRequest { tag, body: Body::WatchCredit { .. }, .. } => match self.watches.get_mut(&tag) {
                 Some(watch) => return watch.is_response_due = true,
-                None => ClientResponse::Refused { request: key, refusal: Refusal::Expired },
+                None => ClientResponse::Rejected { request: key, rejection: Rejection::Expired },
             },
             ClientRequest { tag, body: Body::Unwatch, .. } => {
                 self.watches.remove(&tag).expect("the watch is open");
@@ -299,8 +299,8 @@ impl World {
             ClientRequest { tag, body: Body::Admin(Admin::Roster), .. } => {
                 ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) }
             }
-            ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { .. }), .. } if self.refuses_changes => {
-                ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NoChange("not yet".into()) }
+            ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { .. }), .. } if self.rejects_changes => {
+                ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::NoChange("not yet".into()) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { change, .. }), .. } => {
                 if !std::mem::take(&mut self.loses_next_change) {
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    fn execute(&mut self, access: Access, payload: &[u8]) -> Result<Bytes, Refusal> {
+    fn execute(&mut self, access: Access, payload: &[u8]) -> Result<Bytes, Rejection> {
         self.store.check(access, payload)?;
         self.store.check_quota(Default::default(), payload)?;
         let mut reply = Vec::new();
@@ -392,10 +392,10 @@ impl World {
     }
 
     /// Makes the node end all watches with this refusal. Returns the number of watches.
-    fn refuse_watches(&mut self, refusal: &Refusal) -> usize {
+    fn reject_watches(&mut self, rejection: &Rejection) -> usize {
         let watches = std::mem::take(&mut self.watches);
         for tag in watches.keys() {
-            let response = ClientResponse::Refused { request: RequestKey::Tag(*tag), refusal: refusal.clone() };
+            let response = ClientResponse::Rejected { request: RequestKey::Tag(*tag), rejection: rejection.clone() };
             self.gateway.node_responded(self.now, DIRECT_CONNECTION, response);
         }
         watches.len()

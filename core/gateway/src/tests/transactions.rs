@@ -120,7 +120,7 @@ fn nested_compares_see_the_state_before_the_transaction() {
 }
 
 #[test]
-fn duplicate_key_in_a_branch_is_refused() {
+fn duplicate_key_in_a_branch_is_rejected() {
     let duplicate = failure(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
     let mut world = World::new();
     for refused in [

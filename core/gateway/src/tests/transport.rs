@@ -301,7 +301,7 @@ fn compressed_and_plain_messages_keep_their_order() {
 }
 
 #[test]
-fn bad_compressed_messages_are_refused() {
+fn bad_compressed_messages_are_rejected() {
     let mut world = World::new();
     let mut damaged = gzipped(b"\x0a\x01a");
     *damaged.last_mut().unwrap() ^= 1;
@@ -386,7 +386,7 @@ fn floods_of_resets_continuations_and_settings_close_the_connection() {
 }
 
 #[test]
-fn a_stream_beyond_the_limit_of_its_connection_is_refused() {
+fn a_stream_beyond_the_limit_of_its_connection_is_rejected() {
     for (scope, streams_max) in [(Scope::Monitoring, 32), (Scope::Full, 1 << 16)] {
         let mut world = World::new();
         world.gateway.set_scope(CONNECTION, scope);
@@ -395,8 +395,8 @@ fn a_stream_beyond_the_limit_of_its_connection_is_refused() {
         world.gateway.receive(CONNECTION, &sent);
         world.gateway.turn(world.now, world.member());
         let output = world.gateway.take_output(CONNECTION);
-        let refusals = [streams_max - 1, streams_max].map(|number| frame(3, 0, 2 * number + 1, &[0, 0, 0, 7]));
-        assert_eq!(refusals.map(|refusal| output.windows(refusal.len()).any(|it| it == refusal)), [false, true]);
+        let rejections = [streams_max - 1, streams_max].map(|number| frame(3, 0, 2 * number + 1, &[0, 0, 0, 7]));
+        assert_eq!(rejections.map(|rejection| output.windows(rejection.len()).any(|it| it == rejection)), [false, true]);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 };
 use iosdb_core::{
     Nanos, Unavailability, Unavailable,
-    message::{ClientResponse, Refusal, Role},
+    message::{ClientResponse, Rejection, Role},
 };
 use prost::Message;
 
@@ -133,8 +133,8 @@ fn other_clients_wait_out_an_election_and_then_learn_the_cause() {
 
 #[test]
 fn write_that_may_have_been_executed_is_never_rejected() {
-    for (refusal, is_rejected) in
-        [(Refusal::NotLeader { leader: None }, true), (Refusal::Deposed { leader: None }, false)]
+    for (rejection, is_rejected) in
+        [(Rejection::NotLeader { leader: None }, true), (Rejection::Deposed { leader: None }, false)]
     {
         let mut world = World::new();
         world.put("first", "opens the session");
@@ -145,7 +145,7 @@ fn write_that_may_have_been_executed_is_never_rejected() {
         assert_eq!(world.error_of(&mut put), None, "the attempt is still open");
 
         let (connection, request) = world.stalled_requests.take().unwrap().remove(0);
-        let response = ClientResponse::Refused { request: request.key(), refusal };
+        let response = ClientResponse::Rejected { request: request.key(), rejection };
         world.gateway.node_responded(world.now, connection, response);
         world.wait_millis(7000);
         let timed_out = Some((Code::Unavailable, "etcdserver: request timed out".to_owned()));

@@ -88,8 +88,8 @@ fn a_token_stays_valid_while_it_is_used() {
 fn a_password_needs_a_confidential_connection() {
     let world = &mut world();
     let login = AuthenticateRequest { name: "root".into(), password: "marker".into() };
-    let refusal = world.call::<()>("/etcdserverpb.Auth/Authenticate", &login).unwrap_err();
-    assert_eq!(refusal.1, error::PASSWORD_IN_PLAIN_TEXT.text);
+    let rejection = world.call::<()>("/etcdserverpb.Auth/Authenticate", &login).unwrap_err();
+    assert_eq!(rejection.1, error::PASSWORD_IN_PLAIN_TEXT.text);
     assert!(world.gateway.take_password_job().is_none());
 }
 
@@ -114,7 +114,7 @@ fn idle_unauthenticated_calls_are_capped_and_do_not_lock_out_users() {
         world.gateway.set_scope(CONNECTION, scope);
         let _calls: Vec<_> = (0..calls_max + 5).map(|_| world.open("/grpc.health.v1.Health/Check", &[])).collect();
         world.wait(Nanos::millis(1));
-        assert_eq!(world.gateway.refusals()[Limit::CallsMax as usize], 5);
+        assert_eq!(world.gateway.rejections()[Limit::CallsMax as usize], 5);
         if scope == Scope::Full {
             assert_eq!(read_with(world, "secret.4").0.borrowed().user(), Some("root"));
         }
@@ -165,7 +165,7 @@ fn the_user_of_a_certificate_is_looked_up_once_for_each_change_of_users() {
 }
 
 #[test]
-fn a_health_watch_with_a_large_request_is_refused() {
+fn a_health_watch_with_a_large_request_is_rejected() {
     let world = &mut World::new();
     let mut call = world.open("/grpc.health.v1.Health/Watch", &[]);
     call.send_encoded(&HealthCheckRequest { service: "n".repeat(100_000) }.encode_to_vec());
@@ -246,7 +246,7 @@ fn the_cache_of_tokens_is_bounded() {
 }
 
 #[test]
-fn a_long_password_is_refused_before_it_is_hashed() {
+fn a_long_password_is_rejected_before_it_is_hashed() {
     let failures = [1024, 1025].map(|length| {
         let world = &mut World::new();
         world.gateway.set_confidential(CONNECTION);

@@ -11,7 +11,7 @@ use crate::messages::{
 };
 use iosdb_core::{
     Revision, Nanos,
-    message::{ClientResponse, Refusal, Role},
+    message::{ClientResponse, Rejection, Role},
 };
 use iosdb_store::{Store, WorkLimits};
 
@@ -91,8 +91,8 @@ fn delayed_creation_of_a_watch_does_not_end_other_watches() {
     create(&mut stream, watch("a", 0));
     world.run();
     let (connection, read) = world.stalled_requests.take().unwrap().pop().unwrap();
-    let refusal = Refusal::TooLarge { limit: 0, actual: 1 };
-    world.gateway.node_responded(world.now, connection, ClientResponse::Refused { request: read.key(), refusal });
+    let rejection = Rejection::TooLarge { limit: 0, actual: 1 };
+    world.gateway.node_responded(world.now, connection, ClientResponse::Rejected { request: read.key(), rejection });
     assert_eq!((responses(&mut stream, &mut world), stream.failure()), (vec![], None));
     world.wait(Nanos::secs(1));
     assert_eq!(responses(&mut stream, &mut world), ["1 created r1"]);
@@ -101,26 +101,26 @@ fn delayed_creation_of_a_watch_does_not_end_other_watches() {
 }
 
 #[test]
-fn refused_watch_is_reopened_with_backoff() {
+fn rejected_watch_is_reopened_with_backoff() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
-    let refusals: usize = (0..100)
+    let rejections: usize = (0..100)
         .map(|_| {
-            let refused = world.refuse_watches(&Refusal::NotReady);
+            let refused = world.reject_watches(&Rejection::NotReady);
             world.now = world.now + Nanos::millis(100);
             world.gateway.turn(world.now, world.member());
             world.serve_requests();
             refused
         })
         .sum();
-    assert!((5..12).contains(&refusals), "{refusals} in ten seconds");
+    assert!((5..12).contains(&rejections), "{rejections} in ten seconds");
     world.wait(Nanos::secs(2));
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
     // A watch that is refused because of overload is not reopened, but canceled.
-    world.refuse_watches(&Refusal::OVERLOADED);
+    world.reject_watches(&Rejection::OVERLOADED);
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r2"]);
 }
 
@@ -344,7 +344,7 @@ fn watch_that_is_reopened_inside_a_revision_repeats_no_event() {
     world.paused.clear();
     world.serve_watches();
     assert!(world.watches.values().all(|watch| watch.next.offset == 1), "the node has sent one of two events");
-    world.refuse_watches(&Refusal::NotReady);
+    world.reject_watches(&Rejection::NotReady);
     world.run();
     world.wait(Nanos::secs(1));
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 +b@2 r2"]);

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     caller::{Caller, rights::Denial},
     ids::{NodeId, SessionId},
-    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey, is_address},
+    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Rejection, RequestKey, is_address},
     quorum::MEMBERS_MAX,
     time::{Nanos, Time},
 };
@@ -22,7 +22,7 @@ pub(super) type AnswerSource = (EndpointId, Tag);
 
 /// After this many refusals by an overloaded node, the client tries another node, because the overloaded one might have
 /// lost its leadership without knowing it.
-const OVERLOAD_REFUSALS_BEFORE_SWITCH: u32 = 4;
+const OVERLOAD_REJECTIONS_BEFORE_SWITCH: u32 = 4;
 
 /// The longest retry delay that an overloaded node may request.
 const RETRY_AFTER_MAX: Nanos = Nanos::secs(5);
@@ -33,7 +33,7 @@ const NO_LEADER_DOUBLINGS: u32 = 3;
 /// After [`NO_LEADER_DOUBLINGS`] doublings, the backoff stays constant for this many refusals, which take about 400 ms
 /// by default. Then the backoff resumes doubling, so that clients do not keep flooding a cluster that has no leader for
 /// hours.
-const NO_LEADER_PLATEAU_REFUSALS: u32 = 12;
+const NO_LEADER_PLATEAU_REJECTIONS: u32 = 12;
 
 impl Client {
     pub(super) fn handle_connected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
@@ -105,10 +105,10 @@ impl Client {
             ClientResponse::Events { tag, from, next, payload } => {
                 self.handle_watch_events(turn, (endpoint, connection), Tag(tag), (from, next), payload);
             }
-            ClientResponse::Refused { request: RequestKey::Tag(tag), ref refusal }
-                if self.handle_watch_refusal(turn, (endpoint, connection), Tag(tag), refusal) => {}
-            ClientResponse::Refused { request, refusal } => {
-                self.handle_refusal(turn, (endpoint, connection), request, refusal)
+            ClientResponse::Rejected { request: RequestKey::Tag(tag), ref rejection }
+                if self.handle_watch_rejection(turn, (endpoint, connection), Tag(tag), rejection) => {}
+            ClientResponse::Rejected { request, rejection } => {
+                self.handle_rejection(turn, (endpoint, connection), request, rejection)
             }
             ClientResponse::Members { tag, node, cluster, members, .. }
                 if Tag(tag) == connection && self.links.take_members_request(endpoint) =>
@@ -265,7 +265,7 @@ impl Client {
         let full_session = self.session.as_ref().filter(|session| !session.has_room(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
         let operation = self.operations.get_mut(oldest);
-        if matches!(operation.phase(), Phase::Waiting(_)) && operation.was_refused_for_overload() {
+        if matches!(operation.phase(), Phase::Waiting(_)) && operation.was_rejected_for_overload() {
             self.operations.set_phase(oldest, Phase::Waiting(now));
         }
     }
@@ -329,12 +329,12 @@ impl Client {
         }
     }
 
-    fn handle_refusal(
+    fn handle_rejection(
         &mut self,
         turn: &mut Turn,
         (endpoint, connection): AnswerSource,
         request: RequestKey,
-        refusal: Refusal,
+        rejection: Rejection,
     ) {
         let Some(tag) = self.pending_operation(request) else {
             turn.ignore(IgnoredAnswer::Unasked);
@@ -346,7 +346,7 @@ impl Client {
         let is_tentative = self.session.as_ref().is_some_and(Session::is_tentative);
         // An expired session stays expired, so the client acts on `Expired` even if it answers an earlier attempt.
         // Abandoning a session is always safe.
-        if refusal == Refusal::Expired && !is_read && self.session.is_some() {
+        if rejection == Rejection::Expired && !is_read && self.session.is_some() {
             if is_tentative && is_open {
                 // The refusal settles this attempt.
                 self.operations.set_phase(tag, Phase::Ready);
@@ -358,76 +358,76 @@ impl Client {
             turn.ignore(IgnoredAnswer::AbandonedAttempt);
             return;
         }
-        match &refusal {
-            Refusal::Denied(Denial::NoUser | Denial::Credentials) if is_write && is_tentative => {
+        match &rejection {
+            Rejection::Denied(Denial::NoUser | Denial::Credentials) if is_write && is_tentative => {
                 // Each write of a proxy has credentials of its own, so the others may be valid.
                 let is_proxied = self.operations.get_mut(tag).is_proxied_write();
-                self.reject(turn, tag, refusal.clone());
+                self.reject(turn, tag, rejection.clone());
                 self.give_up_session(turn, false);
                 if !is_proxied {
-                    self.reject_queued(turn, &refusal);
+                    self.reject_queued(turn, &rejection);
                 }
             }
-            Refusal::Invalid(_)
-            | Refusal::TooLarge { .. }
-            | Refusal::NotServed { .. }
-            | Refusal::Full { .. }
-            | Refusal::Alarm(_)
-            | Refusal::Denied(_)
+            Rejection::Invalid(_)
+            | Rejection::TooLarge { .. }
+            | Rejection::NotServed { .. }
+            | Rejection::Full { .. }
+            | Rejection::Alarm(_)
+            | Rejection::Denied(_)
                 if is_read || is_write =>
             {
-                self.reject(turn, tag, refusal);
+                self.reject(turn, tag, rejection);
             }
-            Refusal::Denied(_) if self.session.is_some() => self.give_up_session(turn, false),
-            Refusal::Denied(_) => {
+            Rejection::Denied(_) if self.session.is_some() => self.give_up_session(turn, false),
+            Rejection::Denied(_) => {
                 self.end_session_request();
-                self.reject_queued(turn, &refusal);
+                self.reject_queued(turn, &rejection);
             }
-            Refusal::Stale if is_write => {
-                self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Refused(refusal) });
+            Rejection::Stale if is_write => {
+                self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Refused(rejection) });
             }
-            _ => self.retry_refused_operation(turn, endpoint, tag, refusal),
+            _ => self.retry_rejected_operation(turn, endpoint, tag, rejection),
         }
     }
 
     /// Ends an operation without a retry, because the application must learn of the refusal: the request is invalid on
     /// every node, this node does not serve that kind of read, or the store is full.
-    fn reject(&mut self, turn: &mut Turn, tag: Tag, refusal: Refusal) {
+    fn reject(&mut self, turn: &mut Turn, tag: Tag, rejection: Rejection) {
         let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
-            true => Outcome::Unknown { why: WhyUnknown::Refused(refusal) },
-            false => Outcome::NotDone { why: WhyNotDone::Refused(refusal) },
+            true => Outcome::Unknown { why: WhyUnknown::Refused(rejection) },
+            false => Outcome::NotDone { why: WhyNotDone::Refused(rejection) },
         };
         self.complete(turn, tag, outcome);
     }
 
     /// Ends the writes that wait for a session, because the client may not open one.
-    fn reject_queued(&mut self, turn: &mut Turn, refusal: &Refusal) {
+    fn reject_queued(&mut self, turn: &mut Turn, rejection: &Rejection) {
         while let Some(waiting) = self.operations.first_queued() {
-            self.reject(turn, waiting, refusal.clone());
+            self.reject(turn, waiting, rejection.clone());
         }
     }
 
-    fn retry_refused_operation(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, refusal: Refusal) {
+    fn retry_rejected_operation(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, rejection: Rejection) {
         let operation = self.operations.get_mut(tag);
-        if !refusal.rules_out_execution() {
+        if !rejection.rules_out_execution() {
             operation.lose_attempt();
         }
-        let (doublings, leader) = match refusal {
-            Refusal::NotLeader { leader } | Refusal::Deposed { leader } => {
-                operation.not_leader_refusals += 1;
-                let refusals = operation.not_leader_refusals;
-                (refusals.min(NO_LEADER_DOUBLINGS).max(refusals.saturating_sub(NO_LEADER_PLATEAU_REFUSALS)), leader)
+        let (doublings, leader) = match rejection {
+            Rejection::NotLeader { leader } | Rejection::Deposed { leader } => {
+                operation.not_leader_rejections += 1;
+                let rejections = operation.not_leader_rejections;
+                (rejections.min(NO_LEADER_DOUBLINGS).max(rejections.saturating_sub(NO_LEADER_PLATEAU_REJECTIONS)), leader)
             }
             _ => (operation.failed_attempts(), None),
         };
-        let retry_after = refusal.retry_after();
+        let retry_after = rejection.retry_after();
         // A nonzero `retry_after` comes from measuring the node's queue, so the node is making progress. The client
         // stays with that node, because any other node would only redirect the client back to it.
         let has_measured_delay = retry_after.is_some_and(|retry_after| retry_after > Nanos::ZERO);
         let keeps_endpoint = retry_after.is_some()
-            && !operation.attempts.is_multiple_of(OVERLOAD_REFUSALS_BEFORE_SWITCH)
+            && !operation.attempts.is_multiple_of(OVERLOAD_REJECTIONS_BEFORE_SWITCH)
             || has_measured_delay;
-        operation.refusal = Some(refusal);
+        operation.rejection = Some(rejection);
         if !keeps_endpoint {
             self.switch_endpoint(turn, endpoint, leader);
         }
@@ -564,7 +564,7 @@ impl Client {
                     }
                     Inquiry::NotPending => self.handle_timeout(turn, tag, attempt),
                 },
-                Phase::Waiting(_) if operation.was_refused_for_overload() && operation.is_write() => {
+                Phase::Waiting(_) if operation.was_rejected_for_overload() && operation.is_write() => {
                     self.retry_within_budget(turn, tag)
                 }
                 Phase::Waiting(_) | Phase::Queued | Phase::Ready => self.operations.set_phase(tag, Phase::Ready),
@@ -621,13 +621,13 @@ impl Client {
         }
         // A write that never had a session was waiting for the registration, so it reports the registration's last
         // refusal.
-        let registration_refusal =
-            self.session_request.and_then(|(tag, _)| self.operations.get_mut(tag).refusal.clone());
+        let registration_rejection =
+            self.session_request.and_then(|(tag, _)| self.operations.get_mut(tag).rejection.clone());
         let operation = self.operations.get_mut(tag);
         let outcome = if operation.may_have_executed() {
             Outcome::Unknown { why: WhyUnknown::Deadline }
         } else {
-            let last = operation.refusal.take().or(registration_refusal);
+            let last = operation.rejection.take().or(registration_rejection);
             let other_cluster = if last.is_none() { self.cluster.explain_failure() } else { None };
             Outcome::NotDone { why: other_cluster.map_or(WhyNotDone::Deadline { last }, WhyNotDone::OtherCluster) }
         };

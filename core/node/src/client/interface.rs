@@ -3,7 +3,7 @@
 use crate::{
     caller::{Caller, Credentials},
     ids::{ClusterId, NodeId, Revision, SessionId},
-    message::{ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{ClientRequest, ClientResponse, ReadMode, Rejection},
     options::OptionError,
     service::Access,
     time::{Nanos, Time},
@@ -157,7 +157,7 @@ pub enum Outcome {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchEnd {
     /// No member can serve the watch: it is invalid, or its next events have been compacted.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The client was closing.
     Closed,
 }
@@ -165,7 +165,7 @@ pub enum WatchEnd {
 impl fmt::Display for WatchEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WatchEnd::Refused(refusal) => refusal.fmt(f),
+            WatchEnd::Rejected(rejection) => rejection.fmt(f),
             WatchEnd::Closed => f.write_str("the client is closing"),
         }
     }
@@ -180,11 +180,11 @@ pub enum WhyNotDone {
         limit: usize,
     },
     /// The request itself was refused.
-    Refused(Refusal),
+    Refused(Rejection),
     /// No node accepted the request in time.
     Deadline {
         /// The last refusal, if any node answered.
-        last: Option<Refusal>,
+        last: Option<Rejection>,
     },
     /// Members answered, but none of them is known to belong to the client's cluster, so no request was sent. The text
     /// lists the cluster of each endpoint, and suggests a remedy.
@@ -199,14 +199,14 @@ impl fmt::Display for WhyNotDone {
             WhyNotDone::QueueFull { limit } => {
                 write!(f, "{limit} operations are in progress, which is the maximum; wait for some of them")
             }
-            WhyNotDone::Refused(refusal) => refusal.fmt(f),
+            WhyNotDone::Refused(rejection) => rejection.fmt(f),
             WhyNotDone::Deadline { last: None } => f.write_str("no member answered in time"),
             // The text of this refusal says that the outcome is unknown, which is true only of a write.
-            WhyNotDone::Deadline { last: Some(Refusal::Deposed { .. }) } => {
+            WhyNotDone::Deadline { last: Some(Rejection::Deposed { .. }) } => {
                 f.write_str("no member accepted it in time; the leader stepped down")
             }
-            WhyNotDone::Deadline { last: Some(refusal) } => {
-                write!(f, "no member accepted it in time; last refusal: {refusal}")
+            WhyNotDone::Deadline { last: Some(rejection) } => {
+                write!(f, "no member accepted it in time; last refusal: {rejection}")
             }
             WhyNotDone::OtherCluster(why) => f.write_str(why),
             WhyNotDone::Closed => f.write_str("the client is closing"),
@@ -225,7 +225,7 @@ pub enum WhyUnknown {
     Expired,
     /// The last attempt was refused, but an earlier one may have been executed.
     #[error("an earlier attempt may have taken effect; the last one was refused: {0}")]
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 /// A trace event of a client.

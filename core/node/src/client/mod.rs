@@ -9,7 +9,7 @@
 //!
 //! # Outcomes
 //! An *attempt* is one request on one connection. An attempt is *open* until it is answered on that connection. It is
-//! *settled* if a refusal proves that the attempt will never be executed ([`Refusal::rules_out_execution`]). It is
+//! *settled* if a refusal proves that the attempt will never be executed ([`Rejection::rules_out_execution`]). It is
 //! *lost* if it fails in any other way: it times out, its connection breaks, or the leader is deposed with the request
 //! in its log. A lost attempt may still be executed at any later time. So once an operation has lost an attempt, only a
 //! successful answer can make its outcome known. The table shows the outcome of a write. Each row is an answer or
@@ -101,7 +101,7 @@ pub use interface::{
 use crate::{
     caller::Caller,
     ids::ClusterId,
-    message::{Refusal, SessionOffer},
+    message::{Rejection, SessionOffer},
     time::{Nanos, Time},
 };
 use alloc::{string::String, vec::Vec};
@@ -329,7 +329,7 @@ impl Client {
         }
         if bytes > self.options.payload_max {
             let (limit, actual) = (self.options.payload_max as u64, bytes as u64);
-            return Err(WhyNotDone::Refused(Refusal::TooLarge { limit, actual }));
+            return Err(WhyNotDone::Refused(Rejection::TooLarge { limit, actual }));
         }
         Ok(())
     }

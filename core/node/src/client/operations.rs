@@ -4,7 +4,7 @@ use super::{EndpointId, OperationId, sorted::SortedSet};
 use crate::{
     caller::Caller,
     ids::Sequence,
-    message::{ReadMode, Refusal},
+    message::{ReadMode, Rejection},
     time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
@@ -24,11 +24,11 @@ pub(super) struct Operation {
     /// Number of attempts sent.
     pub attempts: u32,
     /// Number of attempts refused because the node did not lead.
-    pub not_leader_refusals: u32,
+    pub not_leader_rejections: u32,
     /// Whether the last refusal redirected the client to the leader, and the client went there without a backoff.
     pub was_redirected: bool,
     /// The last refusal.
-    pub refusal: Option<Refusal>,
+    pub rejection: Option<Rejection>,
     deadline: Time,
     retries: Retries,
     phase: Phase,
@@ -156,8 +156,8 @@ impl Operation {
     }
 
     /// Whether the last refusal was for overload.
-    pub fn was_refused_for_overload(&self) -> bool {
-        self.refusal.as_ref().and_then(Refusal::retry_after).is_some()
+    pub fn was_rejected_for_overload(&self) -> bool {
+        self.rejection.as_ref().and_then(Rejection::retry_after).is_some()
     }
 
     pub fn is_open(&self) -> bool {
@@ -199,7 +199,7 @@ impl Operation {
 
     /// Number of failed attempts, not counting refusals by a node that is not the leader.
     pub fn failed_attempts(&self) -> u32 {
-        self.attempts - self.not_leader_refusals
+        self.attempts - self.not_leader_rejections
     }
 
     /// Records that the outcome of an attempt is unknown.
@@ -232,14 +232,14 @@ pub(super) struct Operations {
 impl Operations {
     pub fn insert(&mut self, tag: Tag, kind: OperationKind, phase: Phase, deadline: Time) {
         assert!(self.table.back().is_none_or(|(last, _)| *last < tag), "tags are unique and ascending");
-        let (attempts, not_leader_refusals, was_redirected) = (0, 0, false);
+        let (attempts, not_leader_rejections, was_redirected) = (0, 0, false);
         let operation = Operation {
             kind,
             first_sent_at: None,
             attempts,
-            not_leader_refusals,
+            not_leader_rejections,
             was_redirected,
-            refusal: None,
+            rejection: None,
             deadline,
             retries: Retries::UntilDeadline,
             phase,

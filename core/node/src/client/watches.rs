@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     ids::Revision,
-    message::{Body, ClientRequest, Refusal},
+    message::{Body, ClientRequest, Rejection},
     time::Time,
 };
 use alloc::{
@@ -40,7 +40,7 @@ struct Watch {
     next: Revision,
     phase: WatchPhase,
     /// Number of refusals since the last `Events` answer.
-    refusals: u32,
+    rejections: u32,
     /// Bytes of events that the application has not consumed yet.
     unconsumed_bytes: usize,
     /// Bytes consumed by the application and not yet reported to the member.
@@ -159,7 +159,7 @@ impl Client {
             payload,
             next: from,
             phase: WatchPhase::Ready,
-            refusals: 0,
+            rejections: 0,
             unconsumed_bytes: 0,
             credit_to_return: 0,
             partial_revision: Vec::new(),
@@ -265,7 +265,7 @@ impl Client {
             self.end_at_member(turn, tag);
             return self.watches.set_phase(id, WatchPhase::Ready);
         }
-        (watch.next, watch.refusals) = (next, 0);
+        (watch.next, watch.rejections) = (next, 0);
         if from == next && !payload.is_empty() {
             return self.buffer_fragment(turn, id, tag, &payload);
         }
@@ -284,7 +284,7 @@ impl Client {
         let length = watch.partial_revision.len() + fragment.len();
         if length > REVISION_BYTES_MAX {
             self.unwatch(turn, id);
-            let why = WatchEnd::Refused(Refusal::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
+            let why = WatchEnd::Rejected(Rejection::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
             return turn.out.push(ClientOutput::WatchEnded { watch: id, why });
         }
         watch.partial_revision.extend_from_slice(fragment);
@@ -315,35 +315,35 @@ impl Client {
     }
 
     /// Handles the refusal of a watch. Returns false if the tag belongs to no watch.
-    pub(super) fn handle_watch_refusal(
+    pub(super) fn handle_watch_rejection(
         &mut self,
         turn: &mut Turn,
         source: AnswerSource,
         tag: Tag,
-        refusal: &Refusal,
+        rejection: &Rejection,
     ) -> bool {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(&OpenWatch { endpoint, watch, .. }) = opened else { return false };
         // The member and the application ended the watch concurrently. The answer to `Unwatch` is still to come.
         let Some(id) = watch else { return true };
         self.watches.opened.remove(&tag);
-        match refusal {
-            Refusal::Invalid(_)
-            | Refusal::TooLarge { .. }
-            | Refusal::Compacted { .. }
-            | Refusal::Denied(_)
-            | Refusal::TooManyWatches { .. } => {
+        match rejection {
+            Rejection::Invalid(_)
+            | Rejection::TooLarge { .. }
+            | Rejection::Compacted { .. }
+            | Rejection::Denied(_)
+            | Rejection::TooManyWatches { .. } => {
                 self.watches.remove(id);
-                let why = WatchEnd::Refused(refusal.clone());
+                let why = WatchEnd::Rejected(rejection.clone());
                 turn.out.push(ClientOutput::WatchEnded { watch: id, why });
             }
             _ => {
                 let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
-                watch.refusals = watch.refusals.saturating_add(1);
-                let refusals = watch.refusals;
-                let wait = self.backoff(refusals);
+                watch.rejections = watch.rejections.saturating_add(1);
+                let rejections = watch.rejections;
+                let wait = self.backoff(rejections);
                 self.watches.set_phase(id, WatchPhase::Waiting(turn.now + wait));
-                let leader = if let Refusal::NotLeader { leader } = refusal { *leader } else { None };
+                let leader = if let Rejection::NotLeader { leader } = rejection { *leader } else { None };
                 self.switch_endpoint(turn, endpoint, leader);
             }
         }

@@ -101,9 +101,9 @@ pub enum Output {
     Fence(Fault),
     /// The node has shut down. No output follows.
     Stopped,
-    /// Send `refusal` on the connection that is held for this start. Without a refusal, make that connection the link,
+    /// Send `rejection` on the connection that is held for this start. Without a refusal, make that connection the link,
     /// and deliver its `Hello`.
-    Newcomer { peer: NodeId, start: Start, refusal: Option<Box<PeerMessage>> },
+    Newcomer { peer: NodeId, start: Start, rejection: Option<Box<PeerMessage>> },
 }
 
 impl Output {

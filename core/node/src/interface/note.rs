@@ -6,7 +6,7 @@ use crate::{
     caller::Caller,
     ids::{ClusterId, ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, Sequence, SessionId, View},
     limits::Limit,
-    message::{Admin, LinkRefusal},
+    message::{Admin, LinkRejection},
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -37,7 +37,7 @@ pub enum Note {
     /// A peer's `Hello` was accepted.
     Verified { peer: NodeId, incarnation: Incarnation },
     /// A link with another member was refused.
-    RefusedLink { peer: NodeId, why: LinkRefusal },
+    LinkRejected { peer: NodeId, why: LinkRejection },
     /// An input was ignored.
     Ignored(Ignored),
     /// The node has lost contact with its leader and starts a pre-vote.

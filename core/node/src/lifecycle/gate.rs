@@ -154,7 +154,7 @@ impl Gate {
     /// refused introduces itself again, because the other cluster may have begun meanwhile.
     pub fn observe<S: Service>(&mut self, node: &Node<S>, now: UnixTime) -> Option<NodeId> {
         self.foreigners.retain(|(at, ..)| now.since(*at) < FOREIGNER_MEMORY);
-        let Report { status, refusal, .. } = node.report();
+        let Report { status, rejection, .. } = node.report();
         // A learner passes through old epochs, and is not among the members.
         if node.votes() && status.cluster.is_some() {
             let mut before = core::mem::replace(&mut self.metadata.addresses, node.addresses());
@@ -169,7 +169,7 @@ impl Gate {
             self.metadata.former_members.clear();
             self.metadata.former_roles.clear();
         }
-        refusal.filter(|_| status.cluster.is_none() && status.role == Role::Bootstrapping).map(|(by, _)| by)
+        rejection.filter(|_| status.cluster.is_none() && status.role == Role::Bootstrapping).map(|(by, _)| by)
     }
 
     /// The value of [`Report::foreigners`].

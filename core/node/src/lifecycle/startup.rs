@@ -73,7 +73,7 @@ pub enum Step {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum StartRefusal {
+pub enum StartRejection {
     #[error("is empty")]
     Empty,
     #[error("holds the data of a member already")]
@@ -101,24 +101,24 @@ impl Startup {
         self.callers = Some(callers);
     }
 
-    pub fn next_step(&mut self, contents: &Contents, now: UnixTime) -> Result<Step, StartRefusal> {
+    pub fn next_step(&mut self, contents: &Contents, now: UnixTime) -> Result<Step, StartRejection> {
         match (contents, self.intent.when_empty) {
             (Contents::Disk(identity, metadata), _) => self.restart(identity.as_deref(), metadata, now),
             // The flags of a joiner list no members, or those of long ago. Each could begin a cluster of its own.
             (Contents::Backup, WhenEmpty::Bootstrap) => self.install(WhenEmpty::Restore, now),
-            (Contents::Backup, _) => Err(StartRefusal::Backup),
+            (Contents::Backup, _) => Err(StartRejection::Backup),
             (Contents::Empty, _) if replace(&mut self.has_tried, false) => Ok(Step::Wait),
             (Contents::Empty, how) => self.install(how, now),
         }
     }
 
-    fn install(&mut self, how: WhenEmpty, now: UnixTime) -> Result<Step, StartRefusal> {
+    fn install(&mut self, how: WhenEmpty, now: UnixTime) -> Result<Step, StartRejection> {
         (self.has_tried, self.has_handled_force) = (true, true);
         let joined = Metadata { was_forced: self.intent.forces_new_cluster, ..Metadata::default() };
         let token = self.intent.token.clone().or(self.intent.default_token.clone());
         let first = Metadata { ancestry: Ancestry { token, ancestors: Vec::new() }, ..joined.clone() };
         match how {
-            WhenEmpty::Refuse => Err(StartRefusal::Empty),
+            WhenEmpty::Refuse => Err(StartRejection::Empty),
             WhenEmpty::Bootstrap => Ok(Step::Bootstrap(Metadata {
                 founded_at: Some(now),
                 first_members: self.intent.first_members.clone(),
@@ -129,7 +129,7 @@ impl Startup {
         }
     }
 
-    fn restart(&mut self, identity: Option<&Identity>, stored: &Metadata, now: UnixTime) -> Result<Step, StartRefusal> {
+    fn restart(&mut self, identity: Option<&Identity>, stored: &Metadata, now: UnixTime) -> Result<Step, StartRejection> {
         let Intent { when_empty, is_first_start, forces_new_cluster, .. } = self.intent;
         // A member promises a view before it serves.
         let has_served = identity.is_none_or(|identity| identity.promised > View::ZERO);
@@ -149,7 +149,7 @@ impl Startup {
             WhenEmpty::Join if identity.is_some_and(Identity::awaits_vote) => {}
             // The driver keeps a disk that is the one to install, and refuses any other.
             WhenEmpty::Bootstrap | WhenEmpty::Restore if !has_served => return self.install(when_empty, now),
-            _ => return Err(StartRefusal::Occupied),
+            _ => return Err(StartRejection::Occupied),
         }
         if forces_new_cluster && has_served && !replace(&mut self.has_handled_force, true) {
             return Ok(if stored.was_forced { Step::IgnoreForce } else { Step::TakeOver });

@@ -37,7 +37,7 @@ pub struct Survivor<S> {
 
 /// Why nothing was taken over.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum TakeoverRefusal {
+pub enum TakeoverRejection {
     #[error("this member is the only one of its cluster already")]
     Alone,
     #[error("this member is in quarantine: {0}")]
@@ -153,29 +153,29 @@ impl<S: Service> Survivor<S> {
     }
 
     /// `dead` is `None` unless the operator accepts a loss. It never overrides what a member answers.
-    pub fn check(&self, answers: &[Introduction], dead: Option<NodeSet>) -> Result<(), TakeoverRefusal> {
+    pub fn check(&self, answers: &[Introduction], dead: Option<NodeSet>) -> Result<(), TakeoverRejection> {
         let (me, peers) = (self.introduction.node, self.peers());
         if let Some(reason) = &self.metadata.quarantine {
-            return Err(TakeoverRefusal::Quarantined(reason.clone()));
+            return Err(TakeoverRejection::Quarantined(reason.clone()));
         }
         if self.may_vote && self.quorums.members().len() == 1 {
-            return Err(TakeoverRefusal::Alone);
+            return Err(TakeoverRejection::Alone);
         }
         if let Some(id) = self.quorums.members().without(me).iter().find(|id| !peers.contains_key(id)) {
-            return Err(TakeoverRefusal::NoAddress(id));
+            return Err(TakeoverRejection::NoAddress(id));
         }
         let mut across_fork = NodeSet::EMPTY;
         let mut on_this_side = if self.may_vote { NodeSet::only(me) } else { NodeSet::EMPTY };
         for other in answers {
             match other.state {
                 _ if other.ancestry.descends_from(self.introduction.cluster) => {
-                    return Err(TakeoverRefusal::TakenOver(other.node));
+                    return Err(TakeoverRejection::TakenOver(other.node));
                 }
                 _ if !self.is_of_cluster(other) => {}
-                MemberState::TakenOver => return Err(TakeoverRefusal::TakenOver(other.node)),
-                MemberState::TakingOver => return Err(TakeoverRefusal::Concurrent(other.node)),
+                MemberState::TakenOver => return Err(TakeoverRejection::TakenOver(other.node)),
+                MemberState::TakingOver => return Err(TakeoverRejection::Concurrent(other.node)),
                 _ if other.leader.is_some_and(|leader| leader != me) => {
-                    return Err(TakeoverRefusal::HasLeader(other.node));
+                    return Err(TakeoverRejection::HasLeader(other.node));
                 }
                 MemberState::Voter if self.shares_log_with(other) => _ = on_this_side.insert(other.node),
                 MemberState::Voter => _ = across_fork.insert(other.node),
@@ -184,11 +184,11 @@ impl<S: Service> Survivor<S> {
         }
         if let Some(quorum) = [on_this_side, across_fork].into_iter().find(|side| self.quorums.has_both_quorums(*side))
         {
-            return Err(TakeoverRefusal::HasQuorum(quorum));
+            return Err(TakeoverRejection::HasQuorum(quorum));
         }
         match self.missing {
             Some(missing) if dead.is_none_or(|dead| !missing.difference(dead).is_empty()) => {
-                Err(TakeoverRefusal::Loss(missing))
+                Err(TakeoverRejection::Loss(missing))
             }
             _ => Ok(()),
         }

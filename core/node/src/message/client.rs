@@ -114,8 +114,8 @@ pub enum Body<P = Bytes> {
     /// [`Denial::Credentials`].
     Login(Box<Credentials>),
     /// An operator's request for the member `to`, which the client may be unable to reach. The driver passes it on, and
-    /// returns that member's response. The refusal is [`Refusal::NotLeader`] if there is no link to the member, and
-    /// [`Refusal::Deposed`] if the link breaks before the response.
+    /// returns that member's response. The refusal is [`Rejection::NotLeader`] if there is no link to the member, and
+    /// [`Rejection::Deposed`] if the link breaks before the response.
     Relay {
         to: NodeId,
         request: Box<Admin>,
@@ -141,7 +141,7 @@ pub enum Admin {
     },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
     /// to propose the change. The roster shows whether the change took effect. A follower that forwards writes forwards
-    /// this request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
+    /// this request too. After [`Rejection::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
         /// Make the change even if the cluster would then stop when one of the disks that the change adds fails.
@@ -281,10 +281,10 @@ pub enum ClientResponse<P = Bytes> {
         payload: P,
     },
     /// The request was refused. An earlier attempt of a write may still have been executed.
-    Refused {
+    Rejected {
         /// The refused request.
         request: RequestKey,
-        refusal: Refusal,
+        rejection: Rejection,
     },
     /// The response to `Status`.
     Status {
@@ -376,7 +376,7 @@ impl<P> ClientResponse<P> {
     pub fn key(&self) -> RequestKey {
         match self {
             ClientResponse::Written { session, sequence, .. } => RequestKey::Write(*session, *sequence),
-            ClientResponse::Refused { request, .. } | ClientResponse::Progress { request, .. } => *request,
+            ClientResponse::Rejected { request, .. } | ClientResponse::Progress { request, .. } => *request,
             ClientResponse::Welcome { tag, .. }
             | ClientResponse::Registered { tag, .. }
             | ClientResponse::Done { tag }
@@ -435,7 +435,7 @@ pub const ANNOUNCEMENT: u64 = 0;
 
 /// The reason why a request was refused. "Not queued" means that this attempt was never proposed, so it has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum Rejection {
     /// Not queued: the node does not lead.
     NotLeader {
         /// The leader, as far as this node knows.
@@ -494,14 +494,14 @@ pub enum Refusal {
     NoData,
 }
 
-impl Refusal {
+impl Rejection {
     /// A refusal because a fixed limit was reached. The node has no estimate of when to retry.
-    pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Nanos::ZERO };
+    pub const OVERLOADED: Rejection = Rejection::Overloaded { retry_after: Nanos::ZERO };
 
     /// How long the client should back off, if the refusal is due to overload or a rate limit.
     pub fn retry_after(&self) -> Option<Nanos> {
         match *self {
-            Refusal::Overloaded { retry_after } | Refusal::RateLimited { retry_after, .. } => Some(retry_after),
+            Rejection::Overloaded { retry_after } | Rejection::RateLimited { retry_after, .. } => Some(retry_after),
             _ => None,
         }
     }
@@ -509,49 +509,49 @@ impl Refusal {
     /// Whether the refused attempt was not executed and never will be. Either it was never proposed, or the check of
     /// rights denied it when its log entry was applied.
     pub fn rules_out_execution(&self) -> bool {
-        !matches!(self, Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale)
+        !matches!(self, Rejection::Deposed { .. } | Rejection::Expired | Rejection::Stale)
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::NotLeader { leader: Some(leader) } => write!(f, "not the leader; {leader} leads"),
-            Refusal::NotLeader { leader: None } => f.write_str("no leader is known"),
-            Refusal::Denied(denial) => denial.fmt(f),
-            Refusal::RateLimited { limit, .. } => {
+            Rejection::NotLeader { leader: Some(leader) } => write!(f, "not the leader; {leader} leads"),
+            Rejection::NotLeader { leader: None } => f.write_str("no leader is known"),
+            Rejection::Denied(denial) => denial.fmt(f),
+            Rejection::RateLimited { limit, .. } => {
                 write!(f, "the user's limit of {limit} requests a second is reached; see `ios user limit --help`")
             }
-            Refusal::TooManyWatches { limit } => {
+            Rejection::TooManyWatches { limit } => {
                 write!(f, "the user's limit of {limit} watches is reached; see `ios user limit --help`")
             }
-            Refusal::NotReady => f.write_str("the member is still starting"),
-            Refusal::NoData => f.write_str("the member's data directory is empty; `ios doctor` says what to do"),
-            Refusal::Overloaded { .. } => f.write_str("overloaded: too many requests are waiting"),
-            Refusal::Invalid(why) => write!(f, "invalid request: {why}"),
-            Refusal::TooLarge { limit, actual } => write!(f, "{actual} bytes are over the limit of {limit}"),
-            Refusal::Deposed { .. } => f.write_str("leader stepped down; outcome unknown"),
-            Refusal::Expired => f.write_str("the session has expired"),
-            Refusal::Stale => f.write_str("this request was answered before"),
-            Refusal::NoTransfer(why) => write!(f, "leadership was not transferred: {why}"),
-            Refusal::NoChange(why) => write!(f, "the configuration was not changed: {why}"),
-            Refusal::NotServed { mode } => {
+            Rejection::NotReady => f.write_str("the member is still starting"),
+            Rejection::NoData => f.write_str("the member's data directory is empty; `ios doctor` says what to do"),
+            Rejection::Overloaded { .. } => f.write_str("overloaded: too many requests are waiting"),
+            Rejection::Invalid(why) => write!(f, "invalid request: {why}"),
+            Rejection::TooLarge { limit, actual } => write!(f, "{actual} bytes are over the limit of {limit}"),
+            Rejection::Deposed { .. } => f.write_str("leader stepped down; outcome unknown"),
+            Rejection::Expired => f.write_str("the session has expired"),
+            Rejection::Stale => f.write_str("this request was answered before"),
+            Rejection::NoTransfer(why) => write!(f, "leadership was not transferred: {why}"),
+            Rejection::NoChange(why) => write!(f, "the configuration was not changed: {why}"),
+            Rejection::NotServed { mode } => {
                 write!(
                     f,
                     "this member does not answer {mode} reads; {mode}_read = true in its configuration allows them"
                 )
             }
-            Refusal::NoStorage => f.write_str(
+            Rejection::NoStorage => f.write_str(
                 "the leader's disk is full, gone or does not answer, and too few other members can store writes; \
                  `ios doctor` says what to do",
             ),
-            Refusal::Full { limit } => {
+            Rejection::Full { limit } => {
                 write!(f, "the store is full: it holds more than {limit} bytes; `ios doctor` says what to do")
             }
-            Refusal::Alarm(kind) => {
+            Rejection::Alarm(kind) => {
                 write!(f, "an operator has raised the alarm {kind}; `ios cluster disarm` clears it")
             }
-            Refusal::Compacted { oldest } => {
+            Rejection::Compacted { oldest } => {
                 write!(f, "events before revision {oldest} are compacted; read the keys again, then watch")
             }
         }

@@ -21,16 +21,16 @@ pub use crate::{
     ids::RequestKey,
 };
 pub use client::{
-    ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Refusal,
+    ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Rejection,
     SessionOffer,
 };
 pub use introduction::{Ancestry, Introduction, MemberState, Quarantine, Relation};
 pub use peer::{
-    AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage,
+    AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRejection, PeerMessage,
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown, VoteRequest,
 };
 pub use report::{
-    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, ListenerKind, ListenerReport, Refusals,
+    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, ListenerKind, ListenerReport, Rejections,
     Report, Role, ScrubStatus, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};

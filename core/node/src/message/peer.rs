@@ -22,7 +22,7 @@ pub enum PeerMessage<P = Batch> {
     /// The first message on every link, repeated until answered: the sender's id, disk and incarnation.
     Hello(Box<Hello>),
     /// The sender refuses a link to the node with this disk and incarnation.
-    Refused { nonce: DiskNonce, incarnation: Incarnation, why: LinkRefusal },
+    Refused { nonce: DiskNonce, incarnation: Incarnation, why: LinkRejection },
     /// Pre-vote: asks whether the receiver would promise `view`. Changes no state.
     PreVote {
         /// The view for which the sender will be a candidate if the pre-vote succeeds.
@@ -246,7 +246,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         /// Why the leader refused the change; a refusal is final for this request. `None` if the leader is about to
         /// propose the change.
-        refusal: Option<Box<str>>,
+        rejection: Option<Box<str>>,
     },
     /// A message from driver to driver. A node neither sends nor reads it.
     Survey(Box<super::SurveyMessage>),
@@ -391,7 +391,7 @@ pub enum ForwardOutcome {
     },
     /// The leader refused some of the commands, and will not report an index for them. The refusal is no guarantee
     /// that they will not be executed.
-    Refused { first: u32, count: u32 },
+    Rejected { first: u32, count: u32 },
     /// Some of the commands were refused because of overload, and will never be executed.
     Overloaded { first: u32, count: u32, retry_after: Nanos },
     /// A large `Forward` has arrived, so the follower's send window has room again.
@@ -405,7 +405,7 @@ impl ForwardOutcome {
     pub fn range(&self) -> (usize, usize) {
         match self {
             ForwardOutcome::Proposed { first, count, .. }
-            | ForwardOutcome::Refused { first, count }
+            | ForwardOutcome::Rejected { first, count }
             | ForwardOutcome::Invalid { first, count, .. }
             | ForwardOutcome::Overloaded { first, count, .. } => (*first as usize, *count as usize),
             ForwardOutcome::Received => (0, 0),
@@ -586,7 +586,7 @@ impl Hello {
 
 /// The reason why a link was refused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum LinkRefusal {
+pub enum LinkRejection {
     /// The binary does not support the level of the cluster.
     Version,
     /// The members have different first configurations, or were restored from different backups.
@@ -610,27 +610,27 @@ pub enum LinkRefusal {
     Outdated(u32),
 }
 
-impl fmt::Display for LinkRefusal {
+impl fmt::Display for LinkRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            LinkRefusal::Version => "its version has no protocol in common with the others",
-            LinkRefusal::Genesis => {
+            LinkRejection::Version => "its version has no protocol in common with the others",
+            LinkRejection::Genesis => {
                 "its members or its cluster-wide settings differ from those of the others, or they were not all \
                  restored from the same backup"
             }
-            LinkRefusal::Outdated(_) => "its program is older than the version of the cluster's service",
-            LinkRefusal::Cluster => "it belongs to another cluster",
-            LinkRefusal::Stranger => "no member has its id",
-            LinkRefusal::Disk => {
+            LinkRejection::Outdated(_) => "its program is older than the version of the cluster's service",
+            LinkRejection::Cluster => "it belongs to another cluster",
+            LinkRejection::Stranger => "no member has its id",
+            LinkRejection::Disk => {
                 "it was in this cluster before, with other data; an empty or replaced data directory cannot vote again"
             }
-            LinkRefusal::Incarnation => "its data directory is an old copy, or a clone of it has taken its place",
-            LinkRefusal::Clone => "it is already running, on another copy of its data directory",
-            LinkRefusal::OldCopy => {
+            LinkRejection::Incarnation => "its data directory is an old copy, or a clone of it has taken its place",
+            LinkRejection::Clone => "it is already running, on another copy of its data directory",
+            LinkRejection::OldCopy => {
                 "its data directory is an old copy, and a newer one has been in use since; it has forgotten votes and \
                  cannot rejoin"
             }
-            LinkRefusal::Taken(_) => "another data directory belongs to the member with this id, and is in use",
+            LinkRejection::Taken(_) => "another data directory belongs to the member with this id, and is in use",
         })
     }
 }

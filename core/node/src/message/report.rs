@@ -1,6 +1,6 @@
 //! The status that a member reports to operators. `ios status`, `ios health` and `ios doctor` are based on it.
 
-use super::{Introduction, LinkRefusal, Quarantine, Relation, tagged::tagged};
+use super::{Introduction, LinkRejection, Quarantine, Relation, tagged::tagged};
 use crate::{
     configuration::{Configuration, ConfigurationDraft, address::Addresses, layout::Layout, role::Place},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
@@ -139,7 +139,7 @@ pub struct Report {
     /// The members whose committed logs differed from this one when they last connected.
     pub forks: Vec<NodeId>,
     /// A member that currently refuses this one.
-    pub refusal: Option<(NodeId, LinkRefusal)>,
+    pub rejection: Option<(NodeId, LinkRejection)>,
     /// The members of other clusters that the driver has met in the last minute.
     pub foreigners: Vec<(Relation, Introduction)>,
     /// The configuration in force.
@@ -160,7 +160,7 @@ pub struct Report {
 
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
-    15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 refusal, 20 foreigners, 21 addresses, 30 is_left_out,
+    15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreigners, 21 addresses, 30 is_left_out,
     40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program, 46 is_catching_up,
 });
 
@@ -341,7 +341,7 @@ pub struct Host {
     /// Bytes of incomplete requests and unsent answers, in all protocols.
     pub client_memory: Utilization,
     /// The refusals of the last minute.
-    pub refusals: Refusals,
+    pub rejections: Rejections,
     /// The member's certificates, if it uses TLS.
     pub certificate: Option<Certificate>,
     /// Whether programs on the member's machine are `root` without a login.
@@ -355,7 +355,7 @@ pub struct Host {
 
 tagged!(Host {
     1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
-    10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 refusals, 17 certificate,
+    10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 rejections, 17 certificate,
     19 root_on_loopback, 30 sync_median, 31 round_trips, 32 configured_role, 50 listeners,
 });
 
@@ -383,7 +383,7 @@ pub enum ListenerKind {
 
 /// How many times a member has refused clients because it had reached one of its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Refusals {
+pub struct Rejections {
     /// Requests refused as overloaded.
     pub requests: u64,
     /// Connections that were not served, because there were too many.
@@ -392,7 +392,7 @@ pub struct Refusals {
     pub out_of_memory: u64,
 }
 
-tagged!(Refusals { 1 requests, 2 connections, 3 out_of_memory });
+tagged!(Rejections { 1 requests, 2 connections, 3 out_of_memory });
 
 /// The TLS certificate that a member presents.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

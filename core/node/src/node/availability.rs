@@ -10,15 +10,15 @@
 //! client. It always forwards renewals of leases and sessions, because a late response may still keep a lease alive.
 //!
 //! # Why it is safe
-//! Nothing here affects what is proposed or chosen. A request that is rejected with [`Refusal::NotLeader`] has never
-//! left this member, so it is never executed. A request that was already forwarded gets [`Refusal::Deposed`], which
+//! Nothing here affects what is proposed or chosen. A request that is rejected with [`Rejection::NotLeader`] has never
+//! left this member, so it is never executed. A request that was already forwarded gets [`Rejection::Deposed`], which
 //! means that its outcome is unknown. The client retries it in the same session, which executes it at most once.
 
 use super::Node;
 use crate::{
     batch::Command,
     interface::Output,
-    message::Refusal,
+    message::Rejection,
     replica::flow::admission::Request,
     service::Service,
     time::{Nanos, Time},
@@ -177,8 +177,8 @@ impl<S: Service> Node<S> {
     }
 
     /// The rejection that sends a client to the leader.
-    pub(super) fn redirection(&self) -> Refusal {
-        Refusal::NotLeader { leader: self.replica.member.leader() }
+    pub(super) fn redirection(&self) -> Rejection {
+        Rejection::NotLeader { leader: self.replica.member.leader() }
     }
 }
 

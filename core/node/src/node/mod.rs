@@ -595,7 +595,7 @@ impl<S: Service> Node<S> {
             scrub: self.scrub_status(),
             quarantine: self.quarantine().cloned(),
             forks: self.replica.witness.known_forks.iter().collect(),
-            refusal: self.replica.member.refusal(self.now),
+            rejection: self.replica.member.rejection(self.now),
             foreigners: Vec::new(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
             draft: Some(self.configuration().draft().clone()),

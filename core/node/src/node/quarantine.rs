@@ -29,7 +29,7 @@ impl<S: Service> Node<S> {
             return;
         };
         // The gateway's watches outlive its connections, and must move to another member.
-        self.watches.refuse_all(out);
+        self.watches.reject_all(out);
         self.end_service(out);
         for connection in Vec::from_iter(self.connections.keys().copied()) {
             self.forget_connection(connection);

@@ -2,7 +2,7 @@
 
 use crate::{
     caller::fair::{Tenant, TokenBuckets},
-    message::Refusal,
+    message::Rejection,
     time::{Nanos, Time},
 };
 use core::num::NonZeroU32;
@@ -20,10 +20,10 @@ pub(super) struct RateLimits {
 }
 
 impl RateLimits {
-    pub fn admit(&mut self, now: Time, tenant: Tenant, limit: NonZeroU32) -> Result<(), Refusal> {
+    pub fn admit(&mut self, now: Time, tenant: Tenant, limit: NonZeroU32) -> Result<(), Rejection> {
         let cost = request_cost(limit);
-        let refusal = |retry_after| Refusal::RateLimited { limit: limit.get(), retry_after };
-        self.requests.take(now, tenant, cost, Nanos(BURST.0 - cost.0)).map_err(refusal)
+        let rejection = |retry_after| Rejection::RateLimited { limit: limit.get(), retry_after };
+        self.requests.take(now, tenant, cost, Nanos(BURST.0 - cost.0)).map_err(rejection)
     }
 
     /// Undoes the latest [`Self::admit`] of this tenant.
@@ -33,9 +33,9 @@ impl RateLimits {
 
     /// Admits a command that is exempt from its user's rate limit. Such commands have their own bucket, with a fixed
     /// rate.
-    pub fn admit_exempt(&mut self, now: Time, tenant: Tenant, bytes: usize) -> Result<(), Refusal> {
+    pub fn admit_exempt(&mut self, now: Time, tenant: Tenant, bytes: usize) -> Result<(), Rejection> {
         let cost = EXEMPT_COST.times(1 + (bytes >> 10) as u64);
-        self.exempt.take(now, tenant, cost, BURST).map_err(|retry_after| Refusal::Overloaded { retry_after })
+        self.exempt.take(now, tenant, cost, BURST).map_err(|retry_after| Rejection::Overloaded { retry_after })
     }
 }
 

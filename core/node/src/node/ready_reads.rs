@@ -40,7 +40,7 @@ struct SlowClient {
 
 /// A read that was refused because its queue is full.
 #[derive(Debug)]
-pub(super) struct RefusedRead {
+pub(super) struct RejectedRead {
     pub read: Read,
     /// The byte limit that caused the refusal. `None` if the cause was the limit on the number of reads,
     /// [`Options::reads_max`].
@@ -54,7 +54,7 @@ impl ReadyReads {
     }
 
     /// Queues a read. Refuses it if too many reads or bytes are queued already.
-    pub fn push(&mut self, read: Read, options: &Options) -> Result<(), RefusedRead> {
+    pub fn push(&mut self, read: Read, options: &Options) -> Result<(), RejectedRead> {
         if self.slow.contains_key(&read.connection) {
             return self.defer(read, &options.limits);
         }
@@ -62,7 +62,7 @@ impl ReadyReads {
         let (tenant_reads, tenant_bytes) = self.queue.usage(tenant);
         let bytes_fit = has_room(tenant_bytes, self.queue.bytes(), options.limits.ready_read_bytes);
         if !bytes_fit || !has_room(tenant_reads, self.queue.len(), options.reads_max) {
-            return Err(RefusedRead { read, limit: (!bytes_fit).then_some(Limit::ReadyReadBytes) });
+            return Err(RejectedRead { read, limit: (!bytes_fit).then_some(Limit::ReadyReadBytes) });
         }
         self.queue.push_back(tenant, memory_bytes(&read), read);
         Ok(())
@@ -75,7 +75,7 @@ impl ReadyReads {
 
     /// The next read: `Ok` if it should be answered, `Err` if it should be refused. The reads of slow clients come
     /// after all other reads.
-    pub fn next(&mut self, limits: &Limits) -> Option<Result<Read, RefusedRead>> {
+    pub fn next(&mut self, limits: &Limits) -> Option<Result<Read, RejectedRead>> {
         while let Some(read) = self.queue.pop_front() {
             if !self.slow.contains_key(&read.connection) {
                 return Some(Ok(read));
@@ -102,13 +102,13 @@ impl ReadyReads {
         Some(read)
     }
 
-    fn defer(&mut self, mut read: Read, limits: &Limits) -> Result<(), RefusedRead> {
+    fn defer(&mut self, mut read: Read, limits: &Limits) -> Result<(), RejectedRead> {
         let slow = self.slow.get_mut(&read.connection).expect("both callers have found the client in `slow`");
         if slow.bytes >= limits.slow_client_bytes {
-            return Err(RefusedRead { read, limit: Some(Limit::SlowClientBytes) });
+            return Err(RejectedRead { read, limit: Some(Limit::SlowClientBytes) });
         }
         if !self.deferred_bytes.has_room(read.tenant(), limits.ready_read_bytes) {
-            return Err(RefusedRead { read, limit: Some(Limit::ReadyReadBytes) });
+            return Err(RejectedRead { read, limit: Some(Limit::ReadyReadBytes) });
         }
         slow.bytes += memory_bytes(&read);
         self.deferred_bytes.add(read.tenant(), memory_bytes(&read));

@@ -1,6 +1,6 @@
 //! Client requests: the node answers them, or passes them on to the replica.
 
-use super::{Node, Phase, Unavailable, ready_reads::RefusedRead, snapshots::BlockRequest};
+use super::{Node, Phase, Unavailable, ready_reads::RejectedRead, snapshots::BlockRequest};
 use crate::{
     batch::Command,
     caller::{
@@ -11,7 +11,7 @@ use crate::{
     interface::{Note, Output},
     limits::Limit,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status, Topic,
+        Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, RequestKey, Role, Status, Topic,
     },
     node::histogram::Latencies,
     replica::{
@@ -37,7 +37,7 @@ const STRANGER_READ_BYTES_MAX: usize = 1 << 10;
 const CHECK_INTERVAL: Nanos = Nanos::millis(200);
 
 /// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
-pub(super) type RequestOutcome = Result<Option<ClientResponse>, Refusal>;
+pub(super) type RequestOutcome = Result<Option<ClientResponse>, Rejection>;
 
 impl<S: Service> Node<S> {
     /// Handles a client's request. The reply may come later.
@@ -52,11 +52,11 @@ impl<S: Service> Node<S> {
         {
             return send_denial(out, (connection, key), &caller, denial, &ClientRequest::new(tag, body).to_string());
         }
-        if let Err(refusal) = self.check_limits(&caller, &body) {
-            return out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
+        if let Err(rejection) = self.check_limits(&caller, &body) {
+            return out.push(Output::Reply { connection, response: ClientResponse::Rejected { request: key, rejection } });
         }
         let result = match body {
-            Body::Login(_) => Err(Refusal::Invalid("a login must be the first request of its connection".to_string())),
+            Body::Login(_) => Err(Rejection::Invalid("a login must be the first request of its connection".to_string())),
             Body::Write { session, sequence, acked, timeout, payload } => {
                 let is_urgent = payload.len() <= URGENT_BYTES_MAX && self.machine.service().is_urgent(&payload);
                 let command = Command::Request { session, sequence, acked, payload };
@@ -100,29 +100,29 @@ impl<S: Service> Node<S> {
         match result {
             Ok(None) => {}
             Ok(Some(response)) => out.push(Output::Reply { connection, response }),
-            Err(refusal) => {
-                out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
+            Err(rejection) => {
+                out.push(Output::Reply { connection, response: ClientResponse::Rejected { request: key, rejection } });
             }
         }
     }
 
     /// Checks a request for the member `to`, which the driver has not passed on.
-    fn check_relay(&self, to: NodeId, request: &Admin) -> Result<(), Refusal> {
+    fn check_relay(&self, to: NodeId, request: &Admin) -> Result<(), Rejection> {
         if !request.can_be_relayed() {
-            return Err(Refusal::Invalid("snapshots and surveys are not relayed".to_string()));
+            return Err(Rejection::Invalid("snapshots and surveys are not relayed".to_string()));
         }
-        if to == self.config.node { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
+        if to == self.config.node { Ok(()) } else { Err(Rejection::NotLeader { leader: None }) }
     }
 
     /// Enforces the caller's per-user limits.
     #[inline]
-    fn check_limits(&mut self, caller: &Caller, body: &Body) -> Result<(), Refusal> {
+    fn check_limits(&mut self, caller: &Caller, body: &Body) -> Result<(), Rejection> {
         let (service, caller) = (self.machine.service(), caller.borrowed());
         let limits = service.limits_of(caller);
         if let (Some(limit), Body::Watch { .. }) = (limits.watches, body)
             && self.watches.count_of(caller.tenant()) >= limit.get() as usize
         {
-            return Err(Refusal::TooManyWatches { limit: limit.get() });
+            return Err(Rejection::TooManyWatches { limit: limit.get() });
         }
         match (limits.requests_per_second, body) {
             // The rate limit must not make a user's leases and sessions expire, so their renewals first draw on a
@@ -166,7 +166,7 @@ impl<S: Service> Node<S> {
     #[inline]
     fn submit(&mut self, out: &mut Vec<Output>, request: Request) -> RequestOutcome {
         if !self.participates() {
-            return Err(Refusal::NotReady);
+            return Err(Rejection::NotReady);
         }
         if self.is_too_far_behind_for(&request) {
             return Err(self.redirection());
@@ -186,9 +186,9 @@ impl<S: Service> Node<S> {
             self.rate_limits.admit_exempt(self.now, caller.tenant(), request.command.size_with_caller(caller))?;
         }
         if let Command::Request { payload, .. } = &request.command
-            && let Err(refusal) = self.check_write(caller, payload)
+            && let Err(rejection) = self.check_write(caller, payload)
         {
-            return self.refuse_write(out, request, refusal);
+            return self.reject_write(out, request, rejection);
         }
         if let Waiter::Client { connection, .. } = request.waiter
             && self.refers_clients()
@@ -202,9 +202,9 @@ impl<S: Service> Node<S> {
     /// The refusal of a write that has failed a check. Alarms and the quota are checked against this member's state,
     /// which may be stale at a follower.
     #[cold]
-    fn refuse_write(&mut self, out: &mut Vec<Output>, request: Request, refusal: Refusal) -> RequestOutcome {
-        let may_be_stale = matches!(refusal, Refusal::Alarm(_) | Refusal::Full { .. });
-        let Waiter::Client { connection, .. } = request.waiter else { return Err(refusal) };
+    fn reject_write(&mut self, out: &mut Vec<Output>, request: Request, rejection: Rejection) -> RequestOutcome {
+        let may_be_stale = matches!(rejection, Rejection::Alarm(_) | Rejection::Full { .. });
+        let Waiter::Client { connection, .. } = request.waiter else { return Err(rejection) };
         if may_be_stale && self.replica.member.role() != Role::Leader && !connection.is_local() {
             return self.recheck_later(out, request);
         }
@@ -216,7 +216,7 @@ impl<S: Service> Node<S> {
         {
             self.rate_limits.refund(caller.tenant(), limit);
         }
-        Err(refusal)
+        Err(rejection)
     }
 
     /// Postpones the refusal of a command: see [`Purpose::Recheck`]. Without forwarding, the client is redirected.
@@ -243,17 +243,17 @@ impl<S: Service> Node<S> {
     #[cold]
     fn recheck(&mut self, out: &mut Vec<Output>, read: &Read) {
         let (service, caller) = (self.machine.service(), read.caller.borrowed());
-        let refusal = match service.identify(caller) {
+        let rejection = match service.identify(caller) {
             Err(denial) => report_denial(out, &read.caller, denial, USE_OF_SESSION),
-            Ok(_) if read.payload.is_empty() => Refusal::NotReady,
-            Ok(_) => self.check_write(caller, &read.payload).err().unwrap_or(Refusal::NotReady),
+            Ok(_) if read.payload.is_empty() => Rejection::NotReady,
+            Ok(_) => self.check_write(caller, &read.payload).err().unwrap_or(Rejection::NotReady),
         };
-        let response = ClientResponse::Refused { request: read.key(), refusal };
+        let response = ClientResponse::Rejected { request: read.key(), rejection };
         out.push(Output::Reply { connection: read.connection, response });
     }
 
     #[inline]
-    fn check_write(&mut self, caller: CallerRef<'_>, payload: &[u8]) -> Result<(), Refusal> {
+    fn check_write(&mut self, caller: CallerRef<'_>, payload: &[u8]) -> Result<(), Rejection> {
         self.machine.check(Access::Write, payload)?;
         self.metered_check(caller, payload, |service| Ok(service.check_quota(caller, payload)?))
     }
@@ -267,7 +267,7 @@ impl<S: Service> Node<S> {
             Command::Request { session, sequence, payload, .. }
                 if !payload.is_empty() && !machine.has_executed(*session, *sequence) =>
             {
-                machine.service().admit(payload, programs).map_err(Refusal::Invalid)
+                machine.service().admit(payload, programs).map_err(Rejection::Invalid)
             }
             _ => Ok(()),
         });
@@ -279,14 +279,14 @@ impl<S: Service> Node<S> {
         &mut self,
         caller: CallerRef<'_>,
         payload: &[u8],
-        check: impl FnOnce(&S) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
+        check: impl FnOnce(&S) -> Result<(), Rejection>,
+    ) -> Result<(), Rejection> {
         let (service, (since, debts)) = (self.machine.service(), &mut self.check_debts);
         if self.now.since(*since) >= CHECK_INTERVAL {
             (*since, *debts) = (self.now, Debts::new(&self.config.options.limits));
         }
         if debts.bars(|| caller.tenant()) {
-            return Err(Refusal::OVERLOADED);
+            return Err(Rejection::OVERLOADED);
         }
         let before = service.work();
         let result = check(service);
@@ -315,7 +315,7 @@ impl<S: Service> Node<S> {
             ReadMode::Leader | ReadMode::Participant => self.participates(),
         };
         if !is_ready || !self.has_own_state() {
-            return Err(Refusal::NotReady);
+            return Err(Rejection::NotReady);
         }
         if read.payload.len() > STRANGER_READ_BYTES_MAX
             && let Err(denial) = self.machine.service().identify(read.caller.borrowed())
@@ -357,7 +357,7 @@ impl<S: Service> Node<S> {
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
             Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
             Admin::Survey(Topic::Events) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
-            _ if self.phase != Phase::Running && !is_rescue => Err(Refusal::NotReady),
+            _ if self.phase != Phase::Running && !is_rescue => Err(Rejection::NotReady),
             Admin::Survey(_) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
             Admin::Transfer { to } => {
                 self.with_turn(out, |replica, turn| replica.transfer_requested(turn, (connection, tag), to));
@@ -370,7 +370,7 @@ impl<S: Service> Node<S> {
                 Ok(None)
             }
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if !self.knows_rights_of(caller.borrowed()) => {
-                Err(Refusal::NotReady)
+                Err(Rejection::NotReady)
             }
             Admin::Snapshot { above } => {
                 self.snapshot_covering(out, above).map(|it| Some(self.snapshot_response(tag, it)))
@@ -392,11 +392,11 @@ impl<S: Service> Node<S> {
 
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, and one
     /// that is catching up has no new events yet. Such members accept only watches that tolerate stale data.
-    fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
+    fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Rejection> {
         let has_state =
             self.participates() && !self.replica.member.paxos().has_lost_state() && !self.origin().is_waiting();
         if !has_state || self.has_outdated_rights(caller.borrowed()) {
-            return Err(Refusal::NotReady);
+            return Err(Rejection::NotReady);
         }
         let action = Action::Watch(watch);
         self.metered_check(caller.borrowed(), watch, |service| {
@@ -443,7 +443,7 @@ impl<S: Service> Node<S> {
     /// Queues a read. It is answered at the end of the loop iteration, or once its client accepts data again.
     fn queue_read(&mut self, out: &mut Vec<Output>, read: Read) {
         if let Err(refused) = self.ready_reads.push(read, &self.config.options) {
-            refuse_read(out, &refused);
+            reject_read(out, &refused);
         }
     }
 
@@ -466,7 +466,7 @@ impl<S: Service> Node<S> {
                     self.ready_reads.charge(read.tenant(), work::as_bytes(work));
                     spent += work;
                 }
-                Err(refused) => refuse_read(out, &refused),
+                Err(refused) => reject_read(out, &refused),
             }
             if spent >= self.config.options.limits.work_per_step as Work && !self.ready_reads.is_empty() {
                 return Output::put_limit(out, Limit::WorkPerStep);
@@ -506,9 +506,9 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
 
 /// Reports a denial for the audit log, and returns the refusal for the client.
 #[cold]
-fn report_denial(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Refusal {
+fn report_denial(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Rejection {
     Output::put_denial(out, caller.borrowed(), &denial, summary);
-    Refusal::Denied(denial)
+    Rejection::Denied(denial)
 }
 
 /// Reports a denial for the audit log, and sends the refusal to the client.
@@ -519,14 +519,14 @@ fn send_denial(
     denial: Denial,
     summary: &str,
 ) {
-    let response = ClientResponse::Refused { request, refusal: report_denial(out, caller, denial, summary) };
+    let response = ClientResponse::Rejected { request, rejection: report_denial(out, caller, denial, summary) };
     out.push(Output::Reply { connection, response });
 }
 
-fn refuse_read(out: &mut Vec<Output>, RefusedRead { read, limit }: &RefusedRead) {
+fn reject_read(out: &mut Vec<Output>, RejectedRead { read, limit }: &RejectedRead) {
     out.extend(limit.map(|limit| Output::Note(Note::LimitReached(limit))));
-    let (request, refusal) = (read.key(), Refusal::OVERLOADED);
-    out.push(Output::Reply { connection: read.connection, response: ClientResponse::Refused { request, refusal } });
+    let (request, rejection) = (read.key(), Rejection::OVERLOADED);
+    out.push(Output::Reply { connection: read.connection, response: ClientResponse::Rejected { request, rejection } });
 }
 
 /// Answers the client that waits for a command. If a follower forwarded the command, that follower answers.
@@ -549,8 +549,8 @@ pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, 
 }
 
 fn response_for(request: RequestKey, answer: CommandResult) -> ClientResponse {
-    if let Some(refusal) = answer.refusal() {
-        return ClientResponse::Refused { request, refusal };
+    if let Some(rejection) = answer.rejection() {
+        return ClientResponse::Rejected { request, rejection };
     }
     match (request, answer) {
         (RequestKey::Write(session, sequence), CommandResult::Reply { revision, payload, .. }) => {

@@ -17,7 +17,7 @@ use crate::{
     interface::{FileId, Note, Output},
     journal::{BlockRead, SnapshotMeta},
     limits::Limit,
-    message::{ClientResponse, DurableSnapshot, Refusal, RequestKey},
+    message::{ClientResponse, DurableSnapshot, Rejection, RequestKey},
     replica::{Replica, catch_up::snapshot::SnapshotEvent},
     service::{
         Service,
@@ -263,7 +263,7 @@ impl<S: Service> Node<S> {
         }
         let reads_max = self.config.options.limits.snapshot_reads;
         if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, reads_max, out) {
-            return Err(Refusal::OVERLOADED);
+            return Err(Rejection::OVERLOADED);
         }
         self.replica.catch_up.pin_snapshot(&self.replica.member, self.now, block.number == 0);
         self.block_requests.push(block);
@@ -276,7 +276,7 @@ impl<S: Service> Node<S> {
         &mut self,
         out: &mut Vec<Output>,
         index_min: Index,
-    ) -> Result<Option<DurableSnapshot>, Refusal> {
+    ) -> Result<Option<DurableSnapshot>, Rejection> {
         let newest = self.durable_snapshot().filter(|snapshot| snapshot.meta.index >= index_min);
         let newest = newest.or_else(|| self.memory_snapshot_covering(index_min));
         if newest.is_some() {
@@ -285,7 +285,7 @@ impl<S: Service> Node<S> {
         // A snapshot needs an entry. Even in an empty cluster, a leader proposes one with the capacities.
         let expects_entry = self.leader().is_some() && self.config.options.capacity.is_some();
         if self.applied == Index::ZERO && !(expects_entry && index_min > Index::ZERO) {
-            return Err(Refusal::Invalid(NO_STATE.to_string()));
+            return Err(Rejection::Invalid(NO_STATE.to_string()));
         }
         // Request the snapshot only once `index_min` is applied. An earlier snapshot would not cover that index.
         if index_min <= self.applied && self.journal.lacks_storage() {
@@ -324,7 +324,7 @@ impl<S: Service> Node<S> {
                 BlockRead::Done(payload) => ClientResponse::SnapshotBlock { tag, payload },
                 // The client retries after a backoff.
                 BlockRead::Failed => {
-                    ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED }
+                    ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::OVERLOADED }
                 }
                 BlockRead::Damaged => self.snapshot_response(tag, self.durable_snapshot()),
             };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    message::{Admin, ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{Admin, ClientRequest, ClientResponse, ReadMode, Rejection},
     ram::cluster::RamCluster,
     service::tape::Tape,
 };
@@ -79,11 +79,11 @@ fn clients_read_at_most_four_blocks_at_once() {
     let meta = node.durable_snapshot().unwrap().meta;
     let responses = [1, 2, 3, 4, 5].map(|tag| node.ask(tag, Admin::SnapshotBlock { meta, number: 0 }));
     assert!(responses[..4].iter().all(Vec::is_empty), "{responses:?}");
-    assert!(matches!(responses[4][..], [ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. }]));
+    assert!(matches!(responses[4][..], [ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. }]));
 }
 
 #[test]
-fn a_disk_with_two_committed_batches_at_an_index_or_an_impossible_promise_is_refused() {
+fn a_disk_with_two_committed_batches_at_an_index_or_an_impossible_promise_is_rejected() {
     let mut cluster = cluster();
     let (genesis, options) = (cluster.configuration.genesis_hash(), cluster.options.journal.clone());
     let (_, mut recovered) = Journal::open(NodeId(1), genesis, options, &mut cluster.member(NodeId(1)).disk).unwrap();

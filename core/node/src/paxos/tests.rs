@@ -161,7 +161,7 @@ fn news_of_a_later_view_commits_no_older_acceptance() {
 }
 
 #[test]
-fn leader_refuses_another_batch_in_its_own_view() {
+fn leader_rejects_another_batch_in_its_own_view() {
     assert_eq!(chosen()[0].accept(view(1, 0), 8), Err(Diverged));
 }
 

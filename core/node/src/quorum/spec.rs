@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_quorum_system_is_refused_with_an_example() {
+    fn a_malformed_quorum_system_is_rejected_with_an_example() {
         for (text, form) in [
             ("fixed:x", "fixed:K"),
             ("fixed", "fixed:K"),

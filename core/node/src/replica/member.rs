@@ -13,7 +13,7 @@ use crate::{
     configuration::role,
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     log::Log,
-    message::{self, Launch, Refusal},
+    message::{self, Launch, Rejection},
     options::Options,
     paxos::Paxos,
     quorum::QuorumSystem,
@@ -169,8 +169,8 @@ impl Member {
         retry_interval(&self.options)
     }
 
-    pub(super) fn not_leader(&self) -> Refusal {
-        Refusal::NotLeader { leader: self.followed_leader }
+    pub(super) fn not_leader(&self) -> Rejection {
+        Rejection::NotLeader { leader: self.followed_leader }
     }
 
     pub(super) fn leads(&self, view: View) -> bool {

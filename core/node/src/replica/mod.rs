@@ -157,7 +157,7 @@ impl Replica {
         match message {
             PeerMessage::Hello(hello) => return self.hello_received(turn, from, *hello),
             PeerMessage::Refused { nonce, incarnation, why } => {
-                return self.link_refusal_received(turn, from, nonce, incarnation, why);
+                return self.link_rejection_received(turn, from, nonce, incarnation, why);
             }
             PeerMessage::Challenge(start) => return challenge_received(turn, &self.member, from, start),
             PeerMessage::ChallengeAck(start) => return self.witness.challenge_acked(turn, &self.member, from, start),
@@ -281,7 +281,7 @@ impl Replica {
                 self.forwards.forward_outcome_received(turn, &self.member, from, nonce, outcome)
             }
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
-            PeerMessage::ChangeAnswer { nonce, refusal } => self.forwards.change_answered(turn, from, nonce, refusal),
+            PeerMessage::ChangeAnswer { nonce, rejection } => self.forwards.change_answered(turn, from, nonce, rejection),
             PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unasked),
             PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(turn, &self.member, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
@@ -386,7 +386,7 @@ impl Replica {
         if !self.member.paxos.is_commit_index_recorded() {
             self.member.paxos.sync_commit_index(turn.journal);
         }
-        self.refuse_waiting(turn);
+        self.reject_waiting(turn);
         self.reads.give_up_quorum_reads(turn, &self.member, Time::NEVER);
         self.reads.give_up_read_index(turn, &self.member, Time::NEVER);
     }
@@ -486,7 +486,7 @@ impl Replica {
         self.election.note_view(self.member.promised());
         self.replication.end_view();
         self.member.followed_leader = None;
-        self.forwards.refuse_all(turn, &self.member.options, None);
+        self.forwards.reject_all(turn, &self.member.options, None);
         self.reads.view_changed(turn);
     }
 
@@ -505,7 +505,7 @@ impl Replica {
         // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
         if was_leader_or_candidate {
             self.replication.end_view();
-            self.refuse_waiting(turn);
+            self.reject_waiting(turn);
         }
         self.election.observe(turn, Evidence::WaitBegan);
     }
@@ -519,11 +519,11 @@ impl Replica {
 
     /// Refuses all waiting requests of clients and peers: those that this node would answer as the leader, and those
     /// for which it would relay the leader's answer.
-    fn refuse_waiting(&mut self, turn: &mut Turn) {
+    fn reject_waiting(&mut self, turn: &mut Turn) {
         let leader = self.member.other_leader();
-        self.requests.refuse_all(turn, &self.member.options, leader);
-        self.forwards.refuse_all(turn, &self.member.options, leader);
-        self.reads.refuse_all(turn, leader);
+        self.requests.reject_all(turn, &self.member.options, leader);
+        self.forwards.reject_all(turn, &self.member.options, leader);
+        self.reads.reject_all(turn, leader);
     }
 
     fn retire(&mut self, why: Quarantine) {

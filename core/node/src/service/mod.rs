@@ -36,7 +36,7 @@ use crate::{
     caller::CallerRef,
     configuration::program::{Program, Programs},
     ids::{Index, Revision},
-    message::{AlarmKind, Refusal},
+    message::{AlarmKind, Rejection},
     time::Time,
 };
 use alloc::{string::String, vec::Vec};
@@ -91,13 +91,13 @@ pub enum RequestError {
     Alarm(AlarmKind),
 }
 
-impl From<RequestError> for Refusal {
-    fn from(error: RequestError) -> Refusal {
+impl From<RequestError> for Rejection {
+    fn from(error: RequestError) -> Rejection {
         match error {
-            RequestError::Invalid(why) => Refusal::Invalid(why),
-            RequestError::TooLarge { limit, actual } => Refusal::TooLarge { limit, actual },
-            RequestError::Full { limit } => Refusal::Full { limit },
-            RequestError::Alarm(kind) => Refusal::Alarm(kind),
+            RequestError::Invalid(why) => Rejection::Invalid(why),
+            RequestError::TooLarge { limit, actual } => Rejection::TooLarge { limit, actual },
+            RequestError::Full { limit } => Rejection::Full { limit },
+            RequestError::Alarm(kind) => Rejection::Alarm(kind),
         }
     }
 }

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_and_ambiguous_times_are_refused() {
+    fn impossible_and_ambiguous_times_are_rejected() {
         let dates = ["2026-02-29T00:00Z", "2026-00-01T00:00Z", "1969-12-31T23:00Z", "1970-01-01T00:00+01:00"];
         for text in ["", "11:40Z", "2026-12-28T11:40", "2026-12-28T24:00Z", "2026-12-28T11:40Zé"].iter().chain(&dates)
         {

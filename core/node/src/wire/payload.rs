@@ -192,8 +192,8 @@ impl<P> PeerMessage<P> {
             PeerMessage::Pong { ping, pause, sync } => PeerMessage::Pong { ping, pause, sync },
             PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
-            PeerMessage::ChangeAnswer { nonce, ref refusal } => {
-                PeerMessage::ChangeAnswer { nonce, refusal: refusal.clone() }
+            PeerMessage::ChangeAnswer { nonce, ref rejection } => {
+                PeerMessage::ChangeAnswer { nonce, rejection: rejection.clone() }
             }
         })
     }
@@ -263,8 +263,8 @@ impl<P> ClientResponse<P> {
             ClientResponse::Read { tag, revision, ref payload } => {
                 ClientResponse::Read { tag, revision, payload: convert(payload)? }
             }
-            ClientResponse::Refused { request, ref refusal } => {
-                ClientResponse::Refused { request, refusal: refusal.clone() }
+            ClientResponse::Rejected { request, ref rejection } => {
+                ClientResponse::Rejected { request, rejection: rejection.clone() }
             }
             ClientResponse::Status { tag, ref status } => ClientResponse::Status { tag, status: status.clone() },
             ClientResponse::Members { tag, node, cluster, ref members, ref offer } => {

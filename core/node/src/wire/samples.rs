@@ -109,7 +109,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
     let first_messages = vec![
         PeerMessage::Hello(Box::new(hello)),
         PeerMessage::Hello(Box::new(hello_before_bootstrap)),
-        PeerMessage::Refused { nonce, incarnation, why: LinkRefusal::Disk },
+        PeerMessage::Refused { nonce, incarnation, why: LinkRejection::Disk },
         PeerMessage::PreVote { view: VIEW, commit_index: Index(4) },
         PeerMessage::PreVoteReply { view: VIEW, missing_leader: true, is_far_ahead: false, promised: View::ZERO },
         PeerMessage::Prepare { view: VIEW, from: Index(5), prefix: PREFIX },
@@ -155,7 +155,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
             nonce: request_id,
             outcome: ForwardOutcome::Proposed { index: Index(5), digest: Digest(9), at: 1, first: 2, count: 3 },
         },
-        PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Refused { first: 0, count: 3 } },
+        PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Rejected { first: 0, count: 3 } },
         PeerMessage::Forwarded {
             nonce: request_id,
             outcome: ForwardOutcome::Overloaded { first: 1, count: 2, retry_after: Nanos::millis(300) },
@@ -192,7 +192,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Probe(probe),
         PeerMessage::ProbeAck(probe),
         PeerMessage::ForwardChange(Box::new(forwarded_change)),
-        PeerMessage::ChangeAnswer { nonce: request_id, refusal: Some("n2 does not answer".into()) },
+        PeerMessage::ChangeAnswer { nonce: request_id, rejection: Some("n2 does not answer".into()) },
         PeerMessage::Survey(SurveyMessage::Question { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
         PeerMessage::Survey(SurveyMessage::Answer { number: 7, part: Some(vec![1, 2]) }.into()),
         PeerMessage::Survey(
@@ -319,34 +319,34 @@ fn in_force() -> InForce {
     InForce { epoch: Epoch(2), first: Index(9), draft: ConfigurationDraft::default() }
 }
 
-fn refusals() -> [Refusal; 20] {
+fn rejections() -> [Rejection; 20] {
     [
-        Refusal::NotLeader { leader: Some(NodeId(1)) },
-        Refusal::NotReady,
-        Refusal::OVERLOADED,
-        Refusal::Invalid("no such verb".into()),
-        Refusal::TooLarge { limit: 10, actual: 11 },
-        Refusal::Deposed { leader: None },
-        Refusal::Expired,
-        Refusal::Stale,
-        Refusal::NotServed { mode: ReadMode::Participant },
-        Refusal::NoTransfer("n2 does not answer".into()),
-        Refusal::NoStorage,
-        Refusal::Full { limit: 1 << 30 },
-        Refusal::Compacted { oldest: Revision(7) },
-        Refusal::NoChange("n2 does not answer".into()),
-        Refusal::Alarm(AlarmKind::Corrupt),
-        Refusal::Denied(crate::caller::rights::Denial::Forbidden),
-        Refusal::Denied(crate::caller::rights::Denial::ForbiddenBecause("why".into())),
-        Refusal::RateLimited { limit: 1000, retry_after: Nanos::millis(1) },
-        Refusal::TooManyWatches { limit: 100 },
-        Refusal::NoData,
+        Rejection::NotLeader { leader: Some(NodeId(1)) },
+        Rejection::NotReady,
+        Rejection::OVERLOADED,
+        Rejection::Invalid("no such verb".into()),
+        Rejection::TooLarge { limit: 10, actual: 11 },
+        Rejection::Deposed { leader: None },
+        Rejection::Expired,
+        Rejection::Stale,
+        Rejection::NotServed { mode: ReadMode::Participant },
+        Rejection::NoTransfer("n2 does not answer".into()),
+        Rejection::NoStorage,
+        Rejection::Full { limit: 1 << 30 },
+        Rejection::Compacted { oldest: Revision(7) },
+        Rejection::NoChange("n2 does not answer".into()),
+        Rejection::Alarm(AlarmKind::Corrupt),
+        Rejection::Denied(crate::caller::rights::Denial::Forbidden),
+        Rejection::Denied(crate::caller::rights::Denial::ForbiddenBecause("why".into())),
+        Rejection::RateLimited { limit: 1000, retry_after: Nanos::millis(1) },
+        Rejection::TooManyWatches { limit: 100 },
+        Rejection::NoData,
     ]
 }
 
 pub(super) fn responses() -> Vec<ClientResponse> {
     let tag = 5;
-    let refused = |refusal| ClientResponse::Refused { request: RequestKey::Write(SESSION, Sequence(9)), refusal };
+    let refused = |rejection| ClientResponse::Rejected { request: RequestKey::Write(SESSION, Sequence(9)), rejection };
     let mut all = vec![
         ClientResponse::Welcome { tag, node: NodeId(0), leader: Some(NodeId(2)) },
         ClientResponse::Registered { tag, session: SESSION, ttl: Nanos::secs(60) },
@@ -358,9 +358,9 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         },
         ClientResponse::Done { tag },
         ClientResponse::Read { tag, revision: Revision(100), payload: Bytes::from(vec![b'r'; 3000]) },
-        ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NotReady },
+        ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::NotReady },
     ];
-    all.extend(refusals().map(refused));
+    all.extend(rejections().map(refused));
     let status = Status {
         node: NodeId(0),
         incarnation: Incarnation(4),

@@ -115,18 +115,18 @@ fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
         if bytes.len() > 20_000 {
             continue;
         }
-        let assert_refused = |bytes: Vec<u8>, what: &str| {
+        let assert_rejected = |bytes: Vec<u8>, what: &str| {
             let result = decode_frame::<M>(&Bytes::from(bytes));
             assert!(result.is_err(), "{message:?} with {what} became {result:?}");
         };
         for end in 0..bytes.len() {
-            assert_refused(bytes[..end].to_vec(), "its end cut off");
+            assert_rejected(bytes[..end].to_vec(), "its end cut off");
         }
-        assert_refused([&bytes[..], &[0]].concat(), "an extra byte");
+        assert_rejected([&bytes[..], &[0]].concat(), "an extra byte");
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_refused(damaged, "a bit flipped");
+            assert_rejected(damaged, "a bit flipped");
         }
     }
 }
@@ -290,7 +290,7 @@ fn unicast_and_broadcast_encodings_are_equal() {
 fn short_and_long_headers_round_trip() {
     for length in 0..200 {
         let response =
-            ClientResponse::Refused { request: RequestKey::Tag(1), refusal: Refusal::Invalid("x".repeat(length)) };
+            ClientResponse::Rejected { request: RequestKey::Tag(1), rejection: Rejection::Invalid("x".repeat(length)) };
         assert_eq!(decode_frame::<ClientResponse>(&encode(&response)), Ok(response));
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, CallerRef, Configuration, ConfigurationDraft, ConnectionId, Input, NodeId, Options, Participant,
     RamCluster, Revision, Sequence, Nanos,
-    message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
     rights::{Action, Denial},
     service::{
         Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Service, Timed, Watchable,
@@ -110,13 +110,13 @@ fn the_service_sees_the_caller_of_reads_and_watches() {
     let read = |mode| Body::Read { mode, payload: Bytes::new() };
     let watch = Body::Watch { from: Revision(1), credit: 100, payload: Bytes::new() };
     for body in [read(ReadMode::Leader), read(ReadMode::Stale), watch] {
-        let mut refusal =
+        let mut rejection =
             |caller| match cluster.request(FOLLOWER, ClientRequest::new(1, body.clone()).by(caller)).unwrap() {
-                ClientResponse::Refused { refusal, .. } => Some(refusal),
+                ClientResponse::Rejected { rejection, .. } => Some(rejection),
                 _ => None,
             };
-        assert_eq!(refusal(guest()), Some(Refusal::Denied(Denial::NoUser)), "{body:?}");
-        assert_eq!(refusal(ada()), None, "{body:?}");
+        assert_eq!(rejection(guest()), Some(Rejection::Denied(Denial::NoUser)), "{body:?}");
+        assert_eq!(rejection(ada()), None, "{body:?}");
     }
 }
 

@@ -72,7 +72,7 @@ fn edit(cluster: &mut Cluster, edit: &Edit) -> Result<(), String> {
     let change = Box::new(cluster.node(leader).unwrap().roster().edited(edit).unwrap().unwrap());
     let response = cluster.request(leader, ClientRequest::new(1, Admin::ChangeMembers { change, force: true }));
     cluster.run_for(Nanos::secs(3));
-    if let ClientResponse::Refused { refusal, .. } = response.unwrap() { Err(refusal.to_string()) } else { Ok(()) }
+    if let ClientResponse::Rejected { rejection, .. } = response.unwrap() { Err(rejection.to_string()) } else { Ok(()) }
 }
 
 #[test]

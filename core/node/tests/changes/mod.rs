@@ -62,7 +62,7 @@ fn a_change_that_leaves_both_quorums_is_accepted() {
 }
 
 #[test]
-fn a_change_that_could_stop_the_cluster_is_refused() {
+fn a_change_that_could_stop_the_cluster_is_rejected() {
     for case in [
         Case { quorum: QuorumSpec::AllIn, force: true, ..of(&[Up, Up, Cut]) },
         Case { quorum: QuorumSpec::OneIn, ..of(&[Up, Up, Stopped]) },

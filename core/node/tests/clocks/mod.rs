@@ -71,7 +71,7 @@ impl Clocks {
             leader(&mut self.cluster).service().query(&payload(Operation::RevisionAt { time }), &mut reply);
             match Reply::decode(&reply) {
                 Ok(Reply::Outcomes(it)) if it[..] == [OperationReply::Number(revision.0.cast_signed())] => {}
-                Ok(Reply::Refused(ExecutionError::DoubtfulTime(_))) if !must_answer => {}
+                Ok(Reply::Rejected(ExecutionError::DoubtfulTime(_))) if !must_answer => {}
                 reply => panic!("the revision at {time} was {revision}, not {reply:?}"),
             }
         }

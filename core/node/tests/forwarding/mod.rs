@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, Note, Options, Output,
     Participant, RamCluster, Sequence, Nanos, StepObserver,
-    message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, Rejection},
     service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable},
 };
 
@@ -48,14 +48,14 @@ impl Timed for LongReplyService {}
 impl Integrity for LongReplyService {}
 
 /// Collects the refusals that the client gets, and panics if the second write is executed.
-struct Refusals(Vec<Refusal>);
+struct Rejections(Vec<Rejection>);
 
-impl StepObserver for Refusals {
+impl StepObserver for Rejections {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
                 Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("a refused write was executed"),
-                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => self.0.push(refusal.clone()),
+                Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => self.0.push(rejection.clone()),
                 _ => {}
             }
         }
@@ -63,11 +63,11 @@ impl StepObserver for Refusals {
 }
 
 #[test]
-fn duplicate_of_refused_write_is_not_executed() {
+fn duplicate_of_rejected_write_is_not_executed() {
     let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =
-        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Refusals(Vec::new()));
+        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Rejections(Vec::new()));
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
     let follower = NodeId(1);
@@ -82,7 +82,7 @@ fn duplicate_of_refused_write_is_not_executed() {
         |envelope: &&Envelope| matches!(&envelope.message, PeerMessage::Forward { batch, .. } if batch.len() == 2);
     let copy = cluster.network.iter().find(has_both).expect("both writes are forwarded together").clone();
     cluster.run_for(Nanos::millis(200));
-    assert_eq!(cluster.observer.0, [Refusal::OVERLOADED]);
+    assert_eq!(cluster.observer.0, [Rejection::OVERLOADED]);
     cluster.deliver(copy);
     cluster.run_for(Nanos::secs(10));
 }
@@ -92,7 +92,7 @@ fn write_at_a_follower_waits_for_no_timer() {
     let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =
-        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Refusals(Vec::new()));
+        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Rejections(Vec::new()));
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
     cluster.run_for(Nanos::secs(1));

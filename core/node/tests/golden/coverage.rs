@@ -14,7 +14,7 @@ macro_rules! names {
 }
 
 names!(NOTES, Note {
-    Opened { .. }, Bootstrapped { .. }, Verified { .. }, RefusedLink { .. }, Ignored(..), PreVoteStarted { .. },
+    Opened { .. }, Bootstrapped { .. }, Verified { .. }, LinkRejected { .. }, Ignored(..), PreVoteStarted { .. },
     Candidate { .. }, Leading { .. }, WindowOpened { .. }, SteppedDown { .. }, Promised { .. }, Proposed { .. },
     Accepted { .. }, Chosen { .. }, Committed { .. }, Applied { .. }, Executed { .. }, Repeated { .. }, Expired { .. },
     ReadQueued { .. }, Repaired { .. }, Whole {}, Fetching { .. }, Retransmitted { .. },

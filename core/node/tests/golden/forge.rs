@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     Addresses, Batch, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Time, View,
-    message::{ForwardOptions, LinkRefusal, PeerMessage, PeerStatus, Probe, Promise, SnapshotMeta},
+    message::{ForwardOptions, LinkRejection, PeerMessage, PeerStatus, Probe, Promise, SnapshotMeta},
 };
 
 /// The words of a message: its kind, a view, and `key=value` pairs.
@@ -106,7 +106,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
         "Refused" => PeerMessage::Refused {
             nonce: DiskNonce(u128::from(words.number("nonce"))),
             incarnation,
-            why: LinkRefusal::Disk,
+            why: LinkRejection::Disk,
         },
         kind => return message_with_nonce(kind, &words),
     })

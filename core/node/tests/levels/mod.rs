@@ -47,7 +47,7 @@ fn leader(cluster: &Cluster) -> NodeId {
 fn request(cluster: &mut Cluster, change: &Change) -> Result<(), String> {
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
     match cluster.request(leader(cluster), request).unwrap() {
-        ClientResponse::Refused { refusal, .. } => Err(refusal.to_string()),
+        ClientResponse::Rejected { rejection, .. } => Err(rejection.to_string()),
         _ => Ok(()),
     }
 }

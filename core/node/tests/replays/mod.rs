@@ -26,7 +26,7 @@ fn change_program(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_changed_replay_is_refused_and_leaves_no_mark() {
+fn a_changed_replay_is_rejected_and_leaves_no_mark() {
     let mut spilling = options();
     spilling.limits.log_memory_bytes = 1;
     for options in [options(), spilling] {

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use iosdb_core::{
     ConnectionId, Delegate, Input, NodeId, Options, Participant, Sequence, Nanos,
-    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, Role},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, Role},
 };
 use iosdb_store::Operation;
 
@@ -63,12 +63,12 @@ fn only_response(cluster: &Cluster, connection: ConnectionId) -> &ClientResponse
 }
 
 #[test]
-fn a_member_refuses_commands_before_the_bootstrap() {
+fn a_member_rejects_commands_before_the_bootstrap() {
     let mut cluster: Cluster = formatted(2, options());
     cluster.start(N0).unwrap();
     assert_eq!(cluster.node(N0).unwrap().status().role, Role::Bootstrapping);
     let response = cluster.request(N0, ClientRequest::new(1, Body::Register));
-    assert!(matches!(response, Some(ClientResponse::Refused { refusal: Refusal::NotReady, .. })), "{response:?}");
+    assert!(matches!(response, Some(ClientResponse::Rejected { rejection: Rejection::NotReady, .. })), "{response:?}");
 }
 
 /// A request waits only for its batch, and for the heartbeat that tells a follower the commit index.
@@ -88,10 +88,10 @@ fn each_request_gets_one_response_within_a_heartbeat_even_if_another_client_leav
                 let is_right = match response {
                     ClientResponse::Written { revision, .. } => serves && *revision > before,
                     ClientResponse::Read { revision, .. } => serves && *revision >= before,
-                    ClientResponse::Refused { refusal: Refusal::NotReady, .. } => {
+                    ClientResponse::Rejected { rejection: Rejection::NotReady, .. } => {
                         is_quorum_read && !cluster.configuration.members().contains(&member)
                     }
-                    ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(N0) }, .. } => !serves,
+                    ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(N0) }, .. } => !serves,
                     _ => false,
                 };
                 assert!(is_right, "{member} answers {mode:?} with {response}");
@@ -123,12 +123,12 @@ fn an_idle_cluster_sends_only_heartbeats_and_log_time() {
 }
 
 #[test]
-fn a_follower_that_shuts_down_refuses_each_pending_request() {
+fn a_follower_that_shuts_down_rejects_each_pending_request() {
     for mut cluster in clusters() {
         let requests = send_requests(&mut cluster, N1, 0);
         cluster.step(N1, Input::Shutdown);
         for (connection, _) in requests {
-            assert!(matches!(only_response(&cluster, connection), ClientResponse::Refused { .. }));
+            assert!(matches!(only_response(&cluster, connection), ClientResponse::Rejected { .. }));
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::fixture::*;
 use iosdb_core::{
     Caller, Input, LeaseId, Nanos,
     backup::{Restoration, RestoredLeases},
-    message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Refusal},
+    message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Rejection},
     rights::Action,
     service::{Machine, Restorer, Rights, StampFilter, Watchable},
 };
@@ -85,7 +85,7 @@ fn keys_users_and_the_owners_of_leases_are_restored_but_no_alarm() {
 }
 
 #[test]
-fn a_restored_cluster_refuses_old_sessions_and_revisions() {
+fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     let old = &mut old_cluster();
     let new = &mut restored(old);
     let (status, (session, _)) = (leader(old).status(), old.observer.session.unwrap());
@@ -94,8 +94,8 @@ fn a_restored_cluster_refuses_old_sessions_and_revisions() {
     // A new session comes first, so that a reused id would show.
     let read = next_write(new, Operation::Range(Range { at: status.revision, ..Range::new(Keys::ALL) }));
     let ClientResponse::Written { payload, .. } = ask(new, read) else { panic!("a read is refused") };
-    assert!(matches!(Reply::decode(&payload), Ok(Reply::Refused(ExecutionError::Compacted(_)))));
-    assert!(matches!(ask(new, Body::KeepAlive { session }), ClientResponse::Refused { refusal: Refusal::Expired, .. }));
+    assert!(matches!(Reply::decode(&payload), Ok(Reply::Rejected(ExecutionError::Compacted(_)))));
+    assert!(matches!(ask(new, Body::KeepAlive { session }), ClientResponse::Rejected { rejection: Rejection::Expired, .. }));
     let watch = Body::Watch { from: status.revision.next(), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() };
-    assert!(matches!(ask(new, watch), ClientResponse::Refused { refusal: Refusal::Compacted { .. }, .. }));
+    assert!(matches!(ask(new, watch), ClientResponse::Rejected { rejection: Rejection::Compacted { .. }, .. }));
 }

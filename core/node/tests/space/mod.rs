@@ -8,7 +8,7 @@ use crate::fixture::*;
 use iosdb_core::{
     ConnectionId, DiskAction, DiskError, DiskResult, FileId, Input, InstantDisk, NodeId, Options, RamDisk, ReadDisk,
     Seal, Nanos,
-    message::{ClientRequest, ClientResponse, Refusal},
+    message::{ClientRequest, ClientResponse, Rejection},
     service::{Machine, Restorer},
 };
 use iosdb_store::{Operation, Store};
@@ -152,7 +152,7 @@ fn try_write(cluster: &mut Cluster<Volume>, operation: Operation<'_>) -> bool {
         assert_eq!(cluster.members.iter().find_map(|member| member.disk.overflow.as_ref()), None, "a volume is full");
         match cluster.last_response.take() {
             Some(ClientResponse::Written { .. }) => return true,
-            Some(ClientResponse::Refused { refusal: Refusal::Full { .. }, .. }) => return false,
+            Some(ClientResponse::Rejected { rejection: Rejection::Full { .. }, .. }) => return false,
             response => must_send = response.is_some(),
         }
     }

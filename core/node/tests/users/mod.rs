@@ -4,7 +4,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, Note, Options,
     Output, Participant, RamCluster, Revision, Sequence, SessionId, Nanos, StepObserver, journal,
-    message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
+    message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Role},
     rights::{Denial, UserLimits},
     service::{Integrity, Rights},
 };
@@ -74,11 +74,11 @@ impl World {
         self.cluster.settle();
     }
 
-    fn ask(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Refusal> {
+    fn ask(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Rejection> {
         let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
         match self.cluster.request(id, request).expect("the member answers") {
-            ClientResponse::Refused { refusal: Refusal::Denied(denial), .. } => Err(Refusal::Denied(denial.kind())),
-            ClientResponse::Refused { refusal, .. } => Err(refusal),
+            ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. } => Err(Rejection::Denied(denial.kind())),
+            ClientResponse::Rejected { rejection, .. } => Err(rejection),
             response => Ok(response),
         }
     }
@@ -88,7 +88,7 @@ impl World {
         session
     }
 
-    fn write(&mut self, id: NodeId, user: &str, session: SessionId, payload: Bytes) -> Result<ClientResponse, Refusal> {
+    fn write(&mut self, id: NodeId, user: &str, session: SessionId, payload: Bytes) -> Result<ClientResponse, Rejection> {
         self.sequence += 1;
         let (sequence, acked) = (Sequence(self.sequence), Sequence(self.sequence - 1));
         self.ask(id, user, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
@@ -121,12 +121,12 @@ fn every_member_enforces_the_latest_permissions() {
         let allow = [Allow::Read, Allow::Write, Allow::ReadWrite][random.next_u32() as usize % 3];
         let [admin_member, user_member] = [(); 2].map(|()| up[random.next_u32() as usize % 2]);
         world.manage(admin_member, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
-        let verdict = |is_denied: bool| is_denied.then_some(Refusal::Denied(Denial::Forbidden));
+        let verdict = |is_denied: bool| is_denied.then_some(Rejection::Denied(Denial::Forbidden));
         let read = world.ask(user_member, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
         assert_eq!(read.err(), verdict(allow == Allow::Write), "step {step}");
         // The session belongs to Ada, so even root cannot use it.
         let write_by_root = world.write(user_member, "root", session, put.clone());
-        assert_eq!(write_by_root.err(), Some(Refusal::Expired), "step {step}");
+        assert_eq!(write_by_root.err(), Some(Rejection::Expired), "step {step}");
         let write_by_ada = world.write(user_member, "ada", session, put.clone());
         assert_eq!(write_by_ada.err(), verdict(allow == Allow::Read), "step {step}");
         world.cluster.nodes().for_each(|node| node.service().audit().unwrap());
@@ -144,7 +144,7 @@ fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
         world.cluster.defers_end_of_turn = !is_proposed;
         world.cluster.step(N0, Input::Client { connection: ConnectionId(2), request });
         world.cluster.defers_end_of_turn = false;
-        assert_eq!(world.ask(N0, "ada", write).err(), Some(Refusal::Expired));
+        assert_eq!(world.ask(N0, "ada", write).err(), Some(Rejection::Expired));
     }
 }
 
@@ -160,8 +160,8 @@ fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
         }
         let change = Box::new(world.cluster.node(N0).unwrap().roster().as_change());
         let epoch = change.epoch;
-        let refusal = world.ask(follower, "ada", Admin::ChangeMembers { change, force: false }).unwrap_err();
-        assert!(matches!(refusal, Refusal::Deposed { .. }), "the follower has forwarded the change: {refusal}");
+        let rejection = world.ask(follower, "ada", Admin::ChangeMembers { change, force: false }).unwrap_err();
+        assert!(matches!(rejection, Rejection::Deposed { .. }), "the follower has forwarded the change: {rejection}");
         assert_eq!(world.cluster.node(N0).unwrap().epoch() == epoch, !is_revoked);
     }
 }
@@ -176,13 +176,13 @@ fn a_member_enforces_the_limits_of_a_user() {
     let watch = Body::Watch { from: Revision(1), credit: 1000, payload };
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
     assert!(world.ask(N0, "ada", watch.clone()).is_ok());
-    assert_eq!(world.ask(N0, "ada", watch), Err(Refusal::TooManyWatches { limit: 1 }));
+    assert_eq!(world.ask(N0, "ada", watch), Err(Rejection::TooManyWatches { limit: 1 }));
     let verdicts = ["ada", "ada", "root", "ada"].map(|user| world.ask(N0, user, read.clone()).err());
-    assert!(matches!(verdicts, [None, None, None, Some(Refusal::RateLimited { limit: 3, .. })]), "{verdicts:?}");
+    assert!(matches!(verdicts, [None, None, None, Some(Rejection::RateLimited { limit: 3, .. })]), "{verdicts:?}");
 }
 
 #[test]
-fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_for_the_refusal() {
+fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_for_the_rejection() {
     let mut world = World::with_participant(Participant::Redirect);
     let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };
     world.manage(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
@@ -192,17 +192,17 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
     let (session, payload) = (world.register(N0, "ada"), encode(&[Operation::put(b"k", b"")]).unwrap());
     let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
     let request = ClientRequest::new(1, write).by(Caller::ANONYMOUS.with_user("ada").unwrap());
-    let limited = Refusal::RateLimited { limit: 1, retry_after: Nanos::secs(1) };
+    let limited = Rejection::RateLimited { limit: 1, retry_after: Nanos::secs(1) };
     for (id, connection, expected) in [
-        (N0, 2, [Refusal::Alarm(kind), limited.clone()]),
-        (NodeId(1), 2, [Refusal::NotLeader { leader: Some(N0) }, limited]),
-        (NodeId(1), ConnectionId::FIRST_LOCAL, [Refusal::Alarm(kind), Refusal::Alarm(kind)]),
+        (N0, 2, [Rejection::Alarm(kind), limited.clone()]),
+        (NodeId(1), 2, [Rejection::NotLeader { leader: Some(N0) }, limited]),
+        (NodeId(1), ConnectionId::FIRST_LOCAL, [Rejection::Alarm(kind), Rejection::Alarm(kind)]),
     ] {
         world.cluster.run_for(Nanos::secs(3));
         for expected in expected {
             world.cluster.feed(id, Input::Client { connection: ConnectionId(connection), request: request.clone() });
-            let Some(ClientResponse::Refused { refusal, .. }) = world.cluster.last_response.take() else { panic!() };
-            assert_eq!(discriminant(&refusal), discriminant(&expected), "{id} on {connection}: {refusal}");
+            let Some(ClientResponse::Rejected { rejection, .. }) = world.cluster.last_response.take() else { panic!() };
+            assert_eq!(discriminant(&rejection), discriminant(&expected), "{id} on {connection}: {rejection}");
         }
         world.cluster.finish_turn(id);
     }
@@ -215,9 +215,9 @@ fn partitioned_member_honours_stale_rights_for_a_minute() {
     world.cluster.run_for(Nanos::secs(1));
     [N0, NodeId(2)].into_iter().for_each(|other| world.cluster.stop(other));
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
-    for (wait, refusal) in [(50, None), (20, Some(Refusal::NotReady))] {
+    for (wait, rejection) in [(50, None), (20, Some(Rejection::NotReady))] {
         world.cluster.run_for(Nanos::secs(wait));
-        assert_eq!(["ada", "root"].map(|user| world.ask(follower, user, read.clone()).err()), [refusal, None]);
+        assert_eq!(["ada", "root"].map(|user| world.ask(follower, user, read.clone()).err()), [rejection, None]);
     }
 }
 
@@ -225,8 +225,8 @@ fn partitioned_member_honours_stale_rights_for_a_minute() {
 fn follower_does_not_forward_unauthenticated_requests() {
     let mut world = World::new();
     world.cluster.run_for(Nanos::secs(1));
-    assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Refusal::Denied(Denial::Forbidden)));
-    assert_eq!(world.ask(N0, "eve", Body::Register), Err(Refusal::Denied(Denial::Forbidden)));
+    assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Rejection::Denied(Denial::Forbidden)));
+    assert_eq!(world.ask(N0, "eve", Body::Register), Err(Rejection::Denied(Denial::Forbidden)));
 }
 
 #[test]
@@ -239,11 +239,11 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
         Body::Watch { from: Revision(1), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() },
         Admin::Snapshot { above: Index::ZERO }.into(),
     ];
-    for refusal in [Refusal::NotReady, Refusal::Denied(Denial::Forbidden)] {
+    for rejection in [Rejection::NotReady, Rejection::Denied(Denial::Forbidden)] {
         world.cluster.run_for(Nanos::secs(3));
         requests
             .iter()
-            .for_each(|body| assert_eq!(world.ask(new, "eve", body.clone()), Err(refusal.clone()), "{body:?}"));
+            .for_each(|body| assert_eq!(world.ask(new, "eve", body.clone()), Err(rejection.clone()), "{body:?}"));
         world.cluster.cuts.clear();
     }
 }
@@ -299,7 +299,7 @@ fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() 
         has_lagged |= node.status().role == Role::Recovering && node.service().identify(bob.borrowed()).is_err();
         let request = ClientRequest::new(1, Body::Register).by(bob.clone());
         cluster.step(new, Input::Client { connection: ConnectionId(2), request });
-        assert!(!matches!(cluster.last_response, Some(ClientResponse::Refused { refusal: Refusal::Denied(_), .. })));
+        assert!(!matches!(cluster.last_response, Some(ClientResponse::Rejected { rejection: Rejection::Denied(_), .. })));
         match cluster.network.pop_front() {
             Some(envelope) => cluster.deliver(envelope),
             None => assert!(cluster.wake(new)),
@@ -339,15 +339,15 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
 #[test]
 fn the_long_read_of_an_unknown_user_is_denied_unparsed() {
     let (mut world, read) = (World::new(), Body::Read { mode: ReadMode::Leader, payload: vec![0xff; 2000].into() });
-    assert_eq!(world.ask(N0, "eve", read.clone()), Err(Refusal::Denied(Denial::Forbidden)));
-    assert!(matches!(world.ask(N0, "ada", read), Err(Refusal::Invalid(_))));
+    assert_eq!(world.ask(N0, "eve", read.clone()), Err(Rejection::Denied(Denial::Forbidden)));
+    assert!(matches!(world.ask(N0, "ada", read), Err(Rejection::Invalid(_))));
 }
 
 /// A denial would fail all calls that wait for the gateway's session, even those of `root`.
 #[test]
 fn a_gateway_that_registers_as_authentication_begins_is_told_to_retry() {
     for (connection, expected) in
-        [(2, Refusal::Denied(Denial::NoUser)), (ConnectionId::FIRST_LOCAL, Refusal::OVERLOADED)]
+        [(2, Rejection::Denied(Denial::NoUser)), (ConnectionId::FIRST_LOCAL, Rejection::OVERLOADED)]
     {
         let mut world = World::new();
         world.manage(N0, AuthRequest::Disable);
@@ -359,7 +359,7 @@ fn a_gateway_that_registers_as_authentication_begins_is_told_to_retry() {
         let request = ClientRequest::new(2, Body::Register);
         world.cluster.step(N0, Input::Client { connection: ConnectionId(connection), request });
         world.cluster.run_for(Nanos::millis(100));
-        let Some(ClientResponse::Refused { refusal, .. }) = world.cluster.last_response else { panic!() };
-        assert_eq!(discriminant(&refusal), discriminant(&expected), "{refusal}");
+        let Some(ClientResponse::Rejected { rejection, .. }) = world.cluster.last_response else { panic!() };
+        assert_eq!(discriminant(&rejection), discriminant(&expected), "{rejection}");
     }
 }

@@ -103,7 +103,7 @@ pub enum FollowError {
     )]
     Diverged(Point),
     #[error("the cluster refuses to be followed: {0}")]
-    Refused(ExecutionError),
+    Rejected(ExecutionError),
     #[error("the reply of the cluster does not continue the archive")]
     InvalidReply,
 }
@@ -307,7 +307,7 @@ impl Follower {
         let (Some(reply), Some(open_segment)) = (reply, &mut self.open_segment) else { return Ok(()) };
         let end = self.unverified_base.unwrap_or(open_segment.end);
         match decode_page(reply) {
-            Ok(Some(_)) | Err(FollowError::Refused(ExecutionError::Compacted(_))) if self.unverified_base.is_some() => {
+            Ok(Some(_)) | Err(FollowError::Rejected(ExecutionError::Compacted(_))) if self.unverified_base.is_some() => {
                 (self.unverified_base, self.timers.read) = (None, now);
                 Ok(())
             }
@@ -324,7 +324,7 @@ impl Follower {
                 }
                 Ok(())
             }
-            Err(FollowError::Refused(ExecutionError::Compacted(_))) => {
+            Err(FollowError::Rejected(ExecutionError::Compacted(_))) => {
                 self.seal(now);
                 let later_base = self.catalog.bases.last().filter(|base| base.position > end.position);
                 self.open_segment = later_base.map(|base| Period { start: *base, end: *base });
@@ -332,7 +332,7 @@ impl Follower {
                 self.may_have_diverged = false;
                 Err(FollowError::Outrun(end))
             }
-            Err(FollowError::Refused(ExecutionError::TimeTooOld(_))) => Err(FollowError::Diverged(end)),
+            Err(FollowError::Rejected(ExecutionError::TimeTooOld(_))) => Err(FollowError::Diverged(end)),
             other => other.and(Err(FollowError::InvalidReply)),
         }
     }
@@ -394,7 +394,7 @@ fn decode_page(reply: &[u8]) -> Result<Option<Page<'_>>, FollowError> {
         Reply::Outcomes(outcomes) => {
             Ok(if let [OperationReply::Stream(page)] = outcomes[..] { Some(page) } else { None })
         }
-        Reply::Refused(error) => Err(FollowError::Refused(error)),
+        Reply::Rejected(error) => Err(FollowError::Rejected(error)),
         Reply::Brief(_) => Ok(None),
     }
 }

@@ -172,7 +172,7 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
         assert_eq!(resume(2001, changes), diverged);
     }
     assert_eq!(resume(2001, &[put]), diverged);
-    assert!(matches!(resume(2000, &[put]).0, Err(FollowError::Refused(_))), "this member only lags");
+    assert!(matches!(resume(2000, &[put]).0, Err(FollowError::Rejected(_))), "this member only lags");
 }
 
 /// Returns a store to use as a base, the period of the later changes, and an encoded page with those changes. The page

@@ -78,10 +78,10 @@ impl Contender {
         if has_written && self.waiter.own_key().is_none() {
             return ContenderState::Lost;
         }
-        let is_refused = matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(_) });
+        let is_rejected = matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(_) });
         match (result, self.waiter.fence()) {
             (Err(WaitError::LeaseEnded | WaitError::Fatal(_)), _) => ContenderState::Failed,
-            _ if is_refused => ContenderState::Failed,
+            _ if is_rejected => ContenderState::Failed,
             (_, Some(fence)) if self.waiter.is_idle() => ContenderState::Won(fence.clone()),
             _ if self.waiter.may_have_entered() => ContenderState::Queued,
             _ => ContenderState::NotQueued,

@@ -161,7 +161,7 @@ impl LeaseKeeper {
             (LeaseStage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => {
                 self.confirm(sent_at, ttl)
             }
-            (LeaseStage::Grant, Answer::Refused(ExecutionError::LeaseExists(_))) => self.replace(),
+            (LeaseStage::Grant, Answer::Rejected(ExecutionError::LeaseExists(_))) => self.replace(),
             (LeaseStage::Grant, Answer::Failed { is_outcome_unknown, .. }) => {
                 if is_outcome_unknown {
                     self.stage = LeaseStage::Refresh;
@@ -176,7 +176,7 @@ impl LeaseKeeper {
                 _ => self.replace(),
             },
             (LeaseStage::Refresh, Answer::Failed { .. }) => {}
-            (_, Answer::Refused(error)) => return Err(error.to_string()),
+            (_, Answer::Rejected(error)) => return Err(error.to_string()),
             (_, Answer::Fatal(why)) => return Err(why),
             (_, Answer::Done(..)) => return Err(unexpected_answer()),
         }

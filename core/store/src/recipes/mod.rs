@@ -38,7 +38,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId},
-    message::Refusal,
+    message::Rejection,
 };
 
 #[cfg(doc)]
@@ -114,7 +114,7 @@ pub enum Report {
     /// The value in the claim's key was replaced, at this revision.
     Proclaimed { revision: Revision },
     /// The new value was refused, and the claim keeps the previous value.
-    NotProclaimed { why: Refusal },
+    NotProclaimed { why: Rejection },
     /// The leader of an observed election, or `None` if there is none.
     Leader(Option<Leader>),
     /// The claim is no longer held, or never was.

@@ -99,7 +99,7 @@ impl Observer {
                 }
             }
             Answer::Done(..) => unexpected_answer(),
-            Answer::Refused(error) => error.to_string(),
+            Answer::Rejected(error) => error.to_string(),
             Answer::Fatal(why) => why,
         };
         self.end(context, End::Failed(failure));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision, Nanos, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
-    message::{ReadMode, Refusal},
+    message::{ReadMode, Rejection},
 };
 
 /// The minimum delay between two attempts. It matters for immediate failures, such as a full queue. Most other failures
@@ -162,7 +162,7 @@ pub(super) const LINEARIZABLE_READ: ExecutionMode = ExecutionMode::Read(ReadMode
 pub(super) enum Answer<'a> {
     Done(Revision, crate::OperationReply<'a>),
     /// The store refused the request, which changed nothing.
-    Refused(ExecutionError),
+    Rejected(ExecutionError),
     /// The request can be retried. It has definitely not taken effect, unless `is_outcome_unknown` is set.
     Failed {
         is_outcome_unknown: bool,
@@ -177,7 +177,7 @@ impl<'a> Answer<'a> {
         match outcome {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
-                Ok(Reply::Refused(error)) => Answer::Refused(error),
+                Ok(Reply::Rejected(error)) => Answer::Rejected(error),
                 // A brief reply omits the results. A retry will see the effects of this request, if it had any.
                 Ok(Reply::Brief(brief)) => {
                     Answer::Failed { is_outcome_unknown: brief != BriefReply::Refused, why: brief.to_string() }
@@ -185,7 +185,7 @@ impl<'a> Answer<'a> {
                 _ => Answer::Fatal(unexpected_answer()),
             },
             // The denied key is random, so a right to that key alone would not help.
-            Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(denial)) } if denial.reason().is_some() => {
+            Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(denial)) } if denial.reason().is_some() => {
                 Answer::Fatal(alloc::format!("{denial}; a lock or election needs its rights on the whole prefix NAME/"))
             }
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use iosdb_core::{
     LeaseId, Revision, Nanos, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
-    message::Refusal,
+    message::Rejection,
 };
 
 /// Maximum number of permits of a semaphore. Each read of the queue returns about one key per permit.
@@ -147,7 +147,7 @@ pub(super) struct OwnKey {
     has_unknown_write: bool,
     /// A new value that was refused, and the reason. Both are kept while an earlier attempt to write that value may
     /// still take effect.
-    refused_write: Option<(Bytes, Refusal)>,
+    rejected_write: Option<(Bytes, Rejection)>,
 }
 
 impl OwnKey {
@@ -162,7 +162,7 @@ impl OwnKey {
             is_holder: false,
             is_stale: true,
             has_unknown_write: false,
-            refused_write: None,
+            rejected_write: None,
         }
     }
 
@@ -226,7 +226,7 @@ impl Waiter {
     pub fn set_value(&mut self, value: Bytes) {
         self.target.value = value;
         if let Some(own_key) = &mut self.own_key {
-            own_key.refused_write = None;
+            own_key.rejected_write = None;
         }
     }
 
@@ -248,7 +248,7 @@ impl Waiter {
             Some(own_key) if own_key.is_stale => Some(RequestKind::Read),
             Some(own_key) if self.is_etcd_compatible && !own_key.is_own_write => Some(RequestKind::Proclaim),
             Some(own_key)
-                if own_key.is_holder && (own_key.refused_write.is_some() || own_key.value != self.target.value) =>
+                if own_key.is_holder && (own_key.rejected_write.is_some() || own_key.value != self.target.value) =>
             {
                 Some(RequestKind::Proclaim)
             }
@@ -328,8 +328,8 @@ impl Waiter {
     ) -> Result<(), WaitError> {
         let Some((_, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         let (kind, value) = self.pending.clone();
-        if let (RequestKind::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(refusal) }) = (kind, outcome) {
-            self.keep_previous_value(context, value, refusal.clone());
+        if let (RequestKind::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(rejection) }) = (kind, outcome) {
+            self.keep_previous_value(context, value, rejection.clone());
             return Ok(());
         }
         let (revision, outcomes) = match answer {
@@ -340,8 +340,8 @@ impl Waiter {
                 self.may_have_entered |= is_outcome_unknown && kind == RequestKind::Enter;
                 return Ok(());
             }
-            Answer::Refused(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
-            Answer::Refused(error) => return Err(WaitError::Fatal(error.to_string())),
+            Answer::Rejected(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
+            Answer::Rejected(error) => return Err(WaitError::Fatal(error.to_string())),
             Answer::Fatal(why) => return Err(WaitError::Fatal(why)),
         };
         self.may_have_entered = true;
@@ -360,7 +360,7 @@ impl Waiter {
             (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own_key)) => {
                 (own_key.value, own_key.modified, own_key.has_unknown_write) = (value, revision, false);
                 own_key.is_own_write = true;
-                context.report(match own_key.refused_write.take() {
+                context.report(match own_key.rejected_write.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
                     None => Report::Proclaimed { revision },
                 });
@@ -384,7 +384,7 @@ impl Waiter {
         }
         (own_key.value, own_key.modified, own_key.has_unknown_write) = (found.value.clone(), found.modified, false);
         own_key.is_own_write = false;
-        let (wanted, refusal) = match own_key.refused_write.take() {
+        let (wanted, rejection) = match own_key.rejected_write.take() {
             // The stored value stays, regardless of which attempt wrote it.
             Some((refused, why)) => {
                 self.target.value = own_key.value.clone();
@@ -394,7 +394,7 @@ impl Waiter {
         };
         if own_key.value == wanted {
             context.report(Report::Proclaimed { revision: own_key.modified });
-        } else if let Some(why) = refusal {
+        } else if let Some(why) = rejection {
             context.report(Report::NotProclaimed { why });
         }
     }
@@ -403,14 +403,14 @@ impl Waiter {
     ///
     /// An earlier attempt to write the new value may still be in flight. Each attempt requires that the key's modify
     /// revision is unchanged. So rewriting the previous value ensures that the earlier attempt can no longer succeed.
-    fn keep_previous_value(&mut self, context: &mut StepContext, refused: Bytes, why: Refusal) {
+    fn keep_previous_value(&mut self, context: &mut StepContext, refused: Bytes, why: Rejection) {
         let own_key = self.own_key.as_mut().expect("only the holder of a key replaces its value");
         // The application may have proclaimed yet another value in the meantime.
         let is_latest_value = self.target.value == refused;
-        match own_key.refused_write.take() {
+        match own_key.rejected_write.take() {
             // The rewrite of the previous value was refused too.
             Some((_, why)) => context.report(Report::NotProclaimed { why }),
-            None if is_latest_value && own_key.has_unknown_write => own_key.refused_write = Some((refused, why)),
+            None if is_latest_value && own_key.has_unknown_write => own_key.rejected_write = Some((refused, why)),
             None => context.report(Report::NotProclaimed { why }),
         }
         if is_latest_value {

@@ -181,7 +181,7 @@ pub enum Reply<'a> {
     /// One outcome for each operation.
     Outcomes(Vec<OperationReply<'a>>),
     /// The whole request was refused, and changed nothing.
-    Refused(ExecutionError),
+    Rejected(ExecutionError),
     /// The reply to a retry, if the original reply was too long for the session to cache.
     Brief(BriefReply),
 }
@@ -338,14 +338,14 @@ pub struct DecodeReplyError;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplyError {
     #[error(transparent)]
-    Refused(ExecutionError),
+    Rejected(ExecutionError),
     /// The reply does not match its request.
     #[error("the reply does not match the request")]
     Unexpected,
 }
 
 const OUTCOMES: u8 = 0;
-const REFUSED: u8 = 1;
+const REJECTED: u8 = 1;
 const BRIEF: u8 = 2;
 
 const FOUND: u8 = 1;
@@ -367,9 +367,9 @@ const SIZES: u8 = 32;
 const STREAM: u8 = 28;
 
 impl<'a> Reply<'a> {
-    /// Whether these bytes are a [`Reply::Refused`], without decoding them.
-    pub fn is_refusal(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&REFUSED)
+    /// Whether these bytes are a [`Reply::Rejected`], without decoding them.
+    pub fn is_rejection(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&REJECTED)
     }
 
     /// Decodes a reply. Keys and values are slices of `bytes`.
@@ -377,7 +377,7 @@ impl<'a> Reply<'a> {
         let mut from = Cursor::new(bytes);
         let reply = match from.u8() {
             Some(OUTCOMES) => decode_outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
-            Some(REFUSED) => ExecutionError::decode(&mut from).map(Reply::Refused),
+            Some(REJECTED) => ExecutionError::decode(&mut from).map(Reply::Rejected),
             Some(BRIEF) => decode_brief(&mut from).map(Reply::Brief),
             _ => None,
         };
@@ -388,7 +388,7 @@ impl<'a> Reply<'a> {
     pub(crate) fn only_outcome(bytes: &'a [u8]) -> Result<OperationReply<'a>, ReplyError> {
         match Reply::decode(bytes) {
             Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
-            Ok(Reply::Refused(error)) => Err(ReplyError::Refused(error)),
+            Ok(Reply::Rejected(error)) => Err(ReplyError::Rejected(error)),
             _ => Err(ReplyError::Unexpected),
         }
     }
@@ -421,7 +421,7 @@ pub(super) fn write_brief_reply(reply: &[u8], brief: &mut Vec<u8>) {
         Reply::Outcomes(outcomes) => {
             (true, !outcomes.iter().any(|outcome| matches!(outcome, OperationReply::Branch { succeeded: false, .. })))
         }
-        Reply::Refused(_) | Reply::Brief(BriefReply::Refused) => (false, false),
+        Reply::Rejected(_) | Reply::Brief(BriefReply::Refused) => (false, false),
         Reply::Brief(BriefReply::Done { succeeded }) => (true, succeeded),
     };
     brief.extend_from_slice(&[BRIEF, u8::from(done), u8::from(succeeded)]);
@@ -536,9 +536,9 @@ impl<'a> Writer<'a> {
     }
 
     /// Discards the reply so far, and writes the reason for a refusal instead.
-    pub fn refuse(self, error: &ExecutionError) {
+    pub fn reject(self, error: &ExecutionError) {
         self.out.truncate(self.start);
-        self.out.push(REFUSED);
+        self.out.push(REJECTED);
         error.encode(self.out);
     }
 

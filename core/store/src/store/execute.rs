@@ -55,7 +55,7 @@ impl Store {
         let result = result.and_then(|()| self.check_ceiling(before, self.footprint()));
         if let Err(error) = result.and_then(|()| self.check_prefix_quotas(start)) {
             self.undo(start);
-            writer.refuse(&error);
+            writer.reject(&error);
         }
         self.meter.charge(meter.reading());
         self.end_changes(start, execution.revision, (self.bytes + self.history.bytes()).saturating_sub(bytes));

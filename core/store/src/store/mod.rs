@@ -339,7 +339,7 @@ impl Service for Store {
             let mut writer = Writer::new(reply, &self.work_limits, meter).for_read();
             writer.idle_time = leader_time.since(self.log_time);
             if let Err(error) = self.read_all(List::new(request), &mut writer) {
-                writer.refuse(&error);
+                writer.reject(&error);
             }
         });
     }

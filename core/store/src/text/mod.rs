@@ -109,7 +109,7 @@ fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
 pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     let outcomes = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes,
-        Ok(Reply::Refused(error)) => return Err(format!("error: {error}").into_bytes()),
+        Ok(Reply::Rejected(error)) => return Err(format!("error: {error}").into_bytes()),
         Ok(Reply::Brief(brief @ BriefReply::Done { .. })) => return Ok(brief.to_string().into_bytes()),
         Ok(Reply::Brief(brief)) => return Err(format!("error: {brief}").into_bytes()),
         Err(error) => return Err(format!("error: {error}").into_bytes()),

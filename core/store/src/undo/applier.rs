@@ -83,7 +83,7 @@ impl Applier {
             // A brief reply lacks the reason for the refusal. The driver sends the request again, and the next reply
             // has the reason.
             Ok(Reply::Brief(BriefReply::Refused)) => return Ok(()),
-            Ok(Reply::Refused(error)) => return self.on_refusal(error),
+            Ok(Reply::Rejected(error)) => return self.on_rejection(error),
             _ => return Err(ReplyError::Unexpected),
         };
         let failed = |(position, succeeded): (usize, bool)| (!succeeded).then_some(position);
@@ -111,7 +111,7 @@ impl Applier {
         }
     }
 
-    fn on_refusal(&mut self, error: ExecutionError) -> Result<(), ReplyError> {
+    fn on_rejection(&mut self, error: ExecutionError) -> Result<(), ReplyError> {
         match error {
             ExecutionError::TooLarge => self.on_too_large(),
             ExecutionError::LeaseNotFound(lease) => {
@@ -120,7 +120,7 @@ impl Applier {
                 (ended, self.unwritten) = self.unwritten.iter().copied().partition(has_lease);
                 ended.into_iter().for_each(|position| self.steps[position].1 = Action::LeaseEnded);
             }
-            error => return Err(ReplyError::Refused(error)),
+            error => return Err(ReplyError::Rejected(error)),
         }
         Ok(())
     }

@@ -59,7 +59,7 @@ impl Merge {
     pub fn on_reply(&mut self, revision: Revision, reply: &Bytes) -> Result<Bytes, ReplyError> {
         match (self.unchecked_leases.pop_first(), Reply::only_outcome(reply)) {
             (Some(_), Ok(OperationReply::Lease { .. })) => {}
-            (Some(lease), Err(ReplyError::Refused(ExecutionError::LeaseNotFound(_)))) => {
+            (Some(lease), Err(ReplyError::Rejected(ExecutionError::LeaseNotFound(_)))) => {
                 self.ended_leases.insert(lease);
             }
             (None, Ok(OperationReply::Found(found))) => match take_covered(&mut self.uncompared, &found) {

@@ -106,8 +106,8 @@ fn changes_after_the_plan_are_conflicts_and_a_compaction_does_no_harm() {
     cluster.compact();
     assert_eq!(cluster.finish(Applier::new(&plan)), "conflict a, conflict b, conflict c, restore d");
     assert_eq!(cluster.state(), "b=3 d=1");
-    assert_eq!(cluster.plan(revisions(4, 4)), Err(ReplyError::Refused(ExecutionError::Compacted(Revision(5)))));
-    assert_eq!(cluster.plan(revisions(7, 7)), Err(ReplyError::Refused(ExecutionError::FutureRevision(Revision(6)))));
+    assert_eq!(cluster.plan(revisions(4, 4)), Err(ReplyError::Rejected(ExecutionError::Compacted(Revision(5)))));
+    assert_eq!(cluster.plan(revisions(7, 7)), Err(ReplyError::Rejected(ExecutionError::FutureRevision(Revision(6)))));
 }
 
 #[test]

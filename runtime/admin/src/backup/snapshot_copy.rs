@@ -6,7 +6,7 @@ use bytes::Bytes;
 use iosdb_core::{
     ClusterId, Index, NodeId, Nanos,
     journal::checksum,
-    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal},
+    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Rejection},
 };
 use iosdb_engine_client::{
     MemberError,
@@ -111,7 +111,7 @@ impl SnapshotCopy {
                 ClientResponse::Snapshot { .. } => {
                     return Err(io::Error::other("its snapshot was damaged, or replaced by a newer one"));
                 }
-                ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
+                ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. } => {}
                 other => return Err(io::Error::other(MemberError::from_response(other))),
             }
             wait_to_retry(&mut self.connection, "it is overloaded with other snapshot transfers")?;

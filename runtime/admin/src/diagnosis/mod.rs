@@ -23,7 +23,7 @@ use advice::{Advice, is_bootstrap_incomplete, is_new_cluster, or_without_data, r
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
     NodeId, Nanos,
-    message::{Refusal, Report, Role, Status, Storage},
+    message::{Rejection, Report, Role, Status, Storage},
 };
 use iosdb_engine_client::MemberError;
 use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
@@ -145,7 +145,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::QUOTA_EXCEEDED, remedies::quota),
     Local(&conditions::TOO_SMALL, remedies::smallest_member),
     Local(&conditions::ALARM, remedies::alarm),
-    Local(&conditions::CONNECTIONS_REFUSED, remedies::connections),
+    Local(&conditions::CONNECTIONS_REJECTED, remedies::connections),
     Local(&conditions::CERTIFICATE_INVALID, remedies::invalid_certificate),
     Local(&conditions::FOREIGN_MEMBER, quarantine::foreign_member),
     Local(&conditions::OVERLOADED, remedies::overloaded),
@@ -283,7 +283,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     if member.waits_without_data() {
         return ("it runs, but its data directory is empty".to_owned(), without_data(member, all));
     }
-    if matches!(error, NoReport::Failed(MemberError::Refused(Refusal::NotReady))) {
+    if matches!(error, NoReport::Failed(MemberError::Refused(Rejection::NotReady))) {
         let advice = "wait until the member has read its data; if this persists, its log says what it is waiting for";
         return ("it is still starting".to_owned(), advice.into());
     }

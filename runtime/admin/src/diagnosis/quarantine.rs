@@ -12,7 +12,7 @@ use iosdb_config::shell_commands::{move_aside, quoted};
 use iosdb_core::{
     Addresses, DiskNonce, NodeId,
     lifecycle::role_after_takeover,
-    message::{Introduction, LinkRefusal, Quarantine, Relation, Report},
+    message::{Introduction, LinkRejection, Quarantine, Relation, Report},
 };
 
 const SAVE_WRITES: &str = "`ios recover --help` says how to save the writes of the side that is given up";
@@ -133,10 +133,10 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
     let has_flags = subject.member.start.as_ref().is_some_and(StartInfo::has_etcd_flags);
     let (settings, join) =
         if has_flags { ("--initial-cluster", "--initial-cluster-state=existing") } else { ("configuration", "--join") };
-    match subject.report.refusal.expect("the condition holds").1 {
-        LinkRefusal::Version => "install the same version of Ios for all members".into(),
-        LinkRefusal::Outdated(version) => format!("run a program that has version {version} of the service").into(),
-        LinkRefusal::Genesis | LinkRefusal::Stranger => {
+    match subject.report.rejection.expect("the condition holds").1 {
+        LinkRejection::Version => "install the same version of Ios for all members".into(),
+        LinkRejection::Outdated(version) => format!("run a program that has version {version} of the service").into(),
+        LinkRejection::Genesis | LinkRejection::Stranger => {
             let compare = format!(
                 "all members of a new cluster need the same {settings} and the same backup: find the one that \
                  differs, and stop it"
@@ -146,10 +146,10 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
                  add it to a running cluster, start it empty and with {join}"
             ))
         }
-        LinkRefusal::Taken(_) | LinkRefusal::Clone => {
+        LinkRejection::Taken(_) | LinkRejection::Clone => {
             "two processes have this id: stop the one that is not meant to run".into()
         }
-        LinkRefusal::Cluster | LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::OldCopy => {
+        LinkRejection::Cluster | LinkRejection::Disk | LinkRejection::Incarnation | LinkRejection::OldCopy => {
             let replace = match has_flags {
                 true => format!("{join}, after `etcdctl member remove` and `etcdctl member add`"),
                 false => "`--join HOST:PORT --replace`, or with `replace = \"auto\"`".to_owned(),

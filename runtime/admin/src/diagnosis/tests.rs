@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, DiskNonce, Epoch, Index, NodeId, UnixTime, View,
-    message::{Introduction, LastBackup, Launch, LinkRefusal, Quarantine, Utilization},
+    message::{Introduction, LastBackup, Launch, LinkRejection, Quarantine, Utilization},
 };
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
@@ -128,7 +128,7 @@ fn troubled_reports() -> Vec<Report> {
     let with_old_id = Some((NodeId(1), DiskNonce(1), Default::default()));
     let mut base = member(1, |_| ()).answer.unwrap();
     base.quarantine = Some(Quarantine::OldCopy);
-    base.refusal = Some((NodeId(0), LinkRefusal::Disk));
+    base.rejection = Some((NodeId(0), LinkRejection::Disk));
 
     let mut reports = vec![Report { lag: None, ..base.clone() }];
     let mut add = |change: &dyn Fn(&mut Report)| {
@@ -140,8 +140,8 @@ fn troubled_reports() -> Vec<Report> {
         add(&|report| report.quarantine = Some(Quarantine::Displaced(other.clone())));
         add(&|report| report.quarantine = Some(Quarantine::TakenOver(other.clone())));
     }
-    for why in [LinkRefusal::Version, LinkRefusal::Outdated(2), LinkRefusal::Genesis, LinkRefusal::Taken(Epoch(1))] {
-        add(&|report| report.refusal = Some((NodeId(0), why)));
+    for why in [LinkRejection::Version, LinkRejection::Outdated(2), LinkRejection::Genesis, LinkRejection::Taken(Epoch(1))] {
+        add(&|report| report.rejection = Some((NodeId(0), why)));
     }
     add(&|report| report.quarantine = Some(Quarantine::Forked));
     add(&|report| report.status.role = Role::Learner);

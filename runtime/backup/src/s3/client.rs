@@ -94,33 +94,33 @@ impl Client {
         loop {
             let key = credentials::current(network).map_err(io::Error::other)?;
             let (bucket, agent) = lock().clone();
-            let refusal = match sign(&bucket, Some(&key.credentials)).run(&agent) {
+            let rejection = match sign(&bucket, Some(&key.credentials)).run(&agent) {
                 Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(response) => Refusal::of(response),
+                Ok(response) => Rejection::of(response),
                 Err(error) => {
                     let error = io::Error::other(format!("{}: {}", bucket.base_url(), network.describe(&error)));
                     thread::sleep(delays.next().ok_or(error)?);
                     continue;
                 }
             };
-            let error = refusal.explain(&bucket, &key);
-            if let Some(region) = refusal.region.as_ref().filter(|region| may_move && *region != bucket.region()) {
+            let error = rejection.explain(&bucket, &key);
+            if let Some(region) = rejection.region.as_ref().filter(|region| may_move && *region != bucket.region()) {
                 may_move = false;
                 *lock() = server(self.settings, &self.name, region).map_err(io::Error::other)?;
-            } else if may_renew && refusal.is_about_key() {
+            } else if may_renew && rejection.is_about_key() {
                 may_renew = false;
                 if !credentials::replace(&key, network).map_err(|why| io::Error::other(format!("{error}; {why}")))? {
                     return Err(error);
                 }
             } else {
-                thread::sleep(delays.next().filter(|_| refusal.is_temporary()).ok_or(error)?);
+                thread::sleep(delays.next().filter(|_| rejection.is_temporary()).ok_or(error)?);
             }
         }
     }
 }
 
 /// A response with an error status.
-struct Refusal {
+struct Rejection {
     status: StatusCode,
     code: String,
     message: String,
@@ -128,7 +128,7 @@ struct Refusal {
     region: Option<String>,
 }
 
-impl Refusal {
+impl Rejection {
     fn of(response: Response<Body>) -> Self {
         let (head, mut body) = response.into_parts();
         let text = body.read_to_string().unwrap_or_default();

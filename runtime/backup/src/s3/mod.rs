@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_that_a_listing_would_miss_is_refused() {
+    fn a_path_that_a_listing_would_miss_is_rejected() {
         for text in ["bucket/a//b", "bucket/./a", "bucket/a/../b"] {
             assert!(matches!(S3Path::parse(text), Err(Mistake::S3 { why: S3Mistake::Path, .. })), "{text}");
         }

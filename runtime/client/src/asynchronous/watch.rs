@@ -75,8 +75,8 @@ impl Watch {
     fn decode(&mut self, batch: Option<WatchEvent>) -> Result<(), StoreError> {
         let payload = match batch {
             Some(WatchEvent::Events { payload, .. }) => payload,
-            Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => {
-                return Err(StoreError::NotDone(WhyNotDone::Refused(refusal)));
+            Some(WatchEvent::Ended { why: WatchEnd::Rejected(rejection), .. }) => {
+                return Err(StoreError::NotDone(WhyNotDone::Refused(rejection)));
             }
             Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) | None => return Err(StoreError::CLOSED),
         };

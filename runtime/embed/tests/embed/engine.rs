@@ -52,7 +52,7 @@ fn http_gets_an_explanation() {
 }
 
 #[test]
-fn settings_of_the_store_are_refused() {
+fn settings_of_the_store_are_rejected() {
     let mut site = Site::new(1, "");
     let member = fs::read_to_string(site.path("ios.toml")).unwrap();
     for (table, key, value) in [

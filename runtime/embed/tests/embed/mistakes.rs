@@ -63,7 +63,7 @@ fn a_changed_type_stops_the_member_and_harms_no_data() {
 }
 
 #[test]
-fn a_changed_apply_is_refused_after_a_crash_and_keeps_the_data_after_a_clean_stop() {
+fn a_changed_apply_is_rejected_after_a_crash_and_keeps_the_data_after_a_clean_stop() {
     machine!(Fragile { text: String }, |notes, more: String| {
         assert_ne!(more, "!");
         notes.text += &more;
@@ -182,7 +182,7 @@ fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
 }
 
 #[test]
-fn a_value_that_would_become_none_is_refused() {
+fn a_value_that_would_become_none_is_rejected() {
     machine!(Wrapped { last: Option<Option<u8>> }, |it, last: Option<u8>| it.last.replace(last).is_some());
     #[derive(Serialize)]
     struct Newtype(Option<u8>);
@@ -213,7 +213,7 @@ fn a_state_that_holds_the_deepest_command_loads() {
 }
 
 #[test]
-fn malformed_requests_are_refused() {
+fn malformed_requests_are_rejected() {
     machine!(Forest {}, |_, _: Tree| "");
     let (service, valid) = (Typed::new(Forest {}), iosdb_typed::Request::<Forest>::Command(Tree(vec![])));
     let valid = valid.encode().unwrap();

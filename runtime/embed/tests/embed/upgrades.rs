@@ -214,13 +214,13 @@ fn restarts_backups_and_takeovers_keep_the_version() {
 }
 
 #[test]
-fn without_versions_a_new_command_is_refused_while_a_member_lacks_it() {
+fn without_versions_a_new_command_is_rejected_while_a_member_lacks_it() {
     type Newer = Second<NO_VERSION>;
     let site = Site::new(3, "");
     let client = Client::<Newer>::new(&site.config).unwrap();
     let mut old = [0, 1, 2].map(|id| Some(site.start::<Queue>(id, Start::Bootstrap).unwrap()));
     let leader = || eventually(|| client.members().ok()?.leader).0;
-    let assert_refused = |client: &Client<Newer>, why: &str| {
+    let assert_rejected = |client: &Client<Newer>, why: &str| {
         client.propose(Command::Push("job".into())).unwrap();
         let effect = || assert_fails(client.propose(Command::Pause(true)), why).effect();
         // After a retry, a client cannot know that the first copy was refused too.
@@ -232,7 +232,7 @@ fn without_versions_a_new_command_is_refused_while_a_member_lacks_it() {
     };
     let last = leader();
     let first = upgrade((last + 1) % 3);
-    assert_refused(&first, "Run the new program at all members");
+    assert_rejected(&first, "Run the new program at all members");
     let second = upgrade((last + 2) % 3);
     second.propose(Command::Push("job".into())).unwrap();
 
@@ -241,9 +241,9 @@ fn without_versions_a_new_command_is_refused_while_a_member_lacks_it() {
     let missing = format!("`Pause` is missing at {}", iosdb_core::NodeSet::only(NodeId(last)));
     drop((first, second));
     let newer = [1, 2].map(|step| site.start::<Newer>((last + step) % 3, Start::Restart).unwrap());
-    assert_refused(&newer[0], &missing);
+    assert_rejected(&newer[0], &missing);
     let back = site.start::<Queue>(last, Start::Restart).unwrap();
-    newer.iter().for_each(|member| assert_refused(member, "Run the new program at all members"));
+    newer.iter().for_each(|member| assert_rejected(member, "Run the new program at all members"));
     let jobs = client.query(()).unwrap();
     eventually(|| (back.query_local(()).ok()? == jobs).then_some(()));
 
@@ -322,8 +322,8 @@ fn the_leader_admits_what_the_old_program_can_read_without_a_loss() {
         (New::Paint(Some(NewColor::Blue)), Some("`Blue`")),
     ] {
         let request = iosdb_typed::Request::<Sink<New>>::Command(command).encode().unwrap();
-        let refusal = leader.admit(&request, &programs).err();
-        assert_eq!(refusal.as_ref().and_then(|why| why.split(' ').next()), missing);
+        let rejection = leader.admit(&request, &programs).err();
+        assert_eq!(rejection.as_ref().and_then(|why| why.split(' ').next()), missing);
         assert!(missing.is_some() || iosdb_typed::Request::<Sink<Old>>::decode(&request).is_ok());
     }
 }
@@ -401,7 +401,7 @@ fn the_simulator_finds_each_change_that_does_not_wait_for_its_version() {
 }
 
 #[test]
-fn a_scenario_upgrades_members_and_an_old_one_is_refused() {
+fn a_scenario_upgrades_members_and_an_old_one_is_rejected() {
     let text = "upgrade n0\nupgrade n1\ncrash all for=10ms\nwait 2s\nc0 propose raise_version 2 expect not-done
         upgrade n2\nstop n2 for=10ms\nwait 2s\ncrash n2\nc0 propose raise_version 2 expect raised
         downgrade n2\nrestart n2\nwait 2s\ncrash n0\nc0 propose Pause true expect Done";

@@ -47,7 +47,7 @@ use iosdb_core::{
         Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
         WatchEnd, WatchId,
     },
-    message::{ClientResponse, Refusal},
+    message::{ClientResponse, Rejection},
     rights::Denial,
     wire::Encoder,
 };
@@ -682,7 +682,7 @@ impl Driver {
         let read = stream.read(&mut self.read_buffer, |mut response| {
             self.has_response = true;
             is_login_rejected |=
-                matches!(response, ClientResponse::Refused { refusal: Refusal::Denied(Denial::Credentials), .. });
+                matches!(response, ClientResponse::Rejected { rejection: Rejection::Denied(Denial::Credentials), .. });
             if response.is_announcement() {
                 for (&lane, &endpoint) in &*lanes {
                     inputs.push(lane, ClientInput::Received { endpoint, response: response.clone() });

@@ -47,14 +47,14 @@ impl Routes {
         match response {
             ClientResponse::Written { session, .. }
             | ClientResponse::Progress { request: RequestKey::Write(session, _), .. }
-            | ClientResponse::Refused { request: RequestKey::Write(session, _), .. } => {
+            | ClientResponse::Rejected { request: RequestKey::Write(session, _), .. } => {
                 self.lane_by_session.get(session).copied()
             }
             ClientResponse::Welcome { tag, .. }
             | ClientResponse::Registered { tag, .. }
             | ClientResponse::Done { tag }
             | ClientResponse::Read { tag, .. }
-            | ClientResponse::Refused { request: RequestKey::Tag(tag), .. }
+            | ClientResponse::Rejected { request: RequestKey::Tag(tag), .. }
             | ClientResponse::Progress { request: RequestKey::Tag(tag), .. }
             | ClientResponse::Status { tag, .. }
             | ClientResponse::Report { tag, .. }

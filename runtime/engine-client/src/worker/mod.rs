@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn closing_ends_queued_calls_and_refuses_new_ones() {
+    fn closing_ends_queued_calls_and_rejects_new_ones() {
         let (worker, _silent) = full_worker();
         let mut queued = pin!(write(&worker, Nanos::secs(600)));
         poll_once(queued.as_mut());

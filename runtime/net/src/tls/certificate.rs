@@ -339,7 +339,7 @@ BxQ9MAUGAytlcANBALA17NKM2aVZG7wlDMKg4MIr5E93kSFQV8b7woOQXnpgC+MV
     }
 
     #[test]
-    fn damaged_certificate_is_refused_or_lacks_a_valid_signature() {
+    fn damaged_certificate_is_rejected_or_lacks_a_valid_signature() {
         let der = CertificateDer::from_pem_slice(AUTHORITY).unwrap();
         let authority = Certificate::parse(&der).unwrap();
         let provider = provider();

@@ -162,7 +162,7 @@ enum Defect {
     /// The file of client authorities has no authority that is valid now.
     NoAuthority,
     /// Peers with the same TLS settings would reject this member's certificate.
-    Refused,
+    Rejected,
 }
 
 pub(super) struct Reloader {
@@ -253,7 +253,7 @@ impl Reloader {
     /// Shares the TLS configuration and the status of the files in use with the event loop.
     fn publish(&self, unix_seconds: u64) {
         let (defects, first_to_expire) = (self.defects(&self.loaded, unix_seconds), self.loaded.first_to_expire());
-        let defect = [Defect::Name, Defect::NoAuthority, Defect::Refused].iter().find_map(|defect| defects.get(defect));
+        let defect = [Defect::Name, Defect::NoAuthority, Defect::Rejected].iter().find_map(|defect| defects.get(defect));
         let Shared { loaded, status } = &mut *lock(&self.shared);
         *loaded = self.loaded.clone();
         (status.valid_from, status.expires) = (first_to_expire.not_before, first_to_expire.not_after);
@@ -307,9 +307,9 @@ impl Reloader {
             .into_iter()
             .filter_map(|(defect, why)| Some((defect, file_error(&self.files.certificate, why?))));
         let mut defects: BTreeMap<_, _> = found.collect();
-        if let Some(why) = loaded.refusal_by_peers(unix_seconds).filter(|_| !defects.contains_key(&Defect::Dates)) {
+        if let Some(why) = loaded.rejection_by_peers(unix_seconds).filter(|_| !defects.contains_key(&Defect::Dates)) {
             let why = format!("would be refused by the other members: {why}");
-            defects.insert(Defect::Refused, file_error(&self.files.certificate, why));
+            defects.insert(Defect::Rejected, file_error(&self.files.certificate, why));
         }
         let is_usable =
             |cert: &Certificate| (cert.is_ca || cert.is_self_issued()) && cert.validity_error(unix_seconds).is_none();
@@ -344,7 +344,7 @@ impl LoadedFiles {
 
     /// For the peer port: checks this member's certificate as if it came from a peer, and returns why peers would
     /// reject the certificate.
-    fn refusal_by_peers(&self, unix_seconds: u64) -> Option<String> {
+    fn rejection_by_peers(&self, unix_seconds: u64) -> Option<String> {
         let verifier = self.verifier.as_ref().filter(|_| self.dialer.is_some())?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
         let roles = [(&self.chain, Usage::Server), (self.dialing_chain.as_ref().unwrap_or(&self.chain), Usage::Client)];

@@ -240,7 +240,7 @@ fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
 }
 
 #[test]
-fn revocation_lists_are_read_as_pem_and_as_der_and_damage_is_refused() {
+fn revocation_lists_are_read_as_pem_and_as_der_and_damage_is_rejected() {
     let (fixture, day) = (Fixture::new(), date_time_ymd(2020, 1, 1));
     fixture.renew(|params| params.serial_number = Some(0x8001.into()));
     let list = |serials: &[u64]| {
@@ -290,15 +290,15 @@ fn authorities_of_clients_and_members_must_be_unrelated() {
     let child =
         CertifiedIssuer::signed_by(ca_params("child"), KeyPair::generate().unwrap(), &fixture.authority).unwrap();
     let [own, other] = ["ca", "other"].map(|name| fixture.files.key.with_file_name(name));
-    let is_refused = |own_ca: String, other_ca: String| {
+    let is_rejected = |own_ca: String, other_ca: String| {
         fs::write(&own, own_ca).and_then(|()| fs::write(&other, other_ca)).unwrap();
         let files = TlsSettings { unrelated_ca: Some(other.clone()), ..fixture.files.clone() };
         Certificates::watch(files, None).is_err_and(|error| error.why.contains("peer_names"))
     };
     let (root, stranger) = (|| fixture.authority.pem(), || stranger.authority.pem());
-    assert!(!is_refused(root(), stranger()), "authorities with the same name but different keys are unrelated");
-    assert!(is_refused(root(), stranger() + &root()));
-    assert!(is_refused(root(), child.pem()) && is_refused(child.pem(), root()));
+    assert!(!is_rejected(root(), stranger()), "authorities with the same name but different keys are unrelated");
+    assert!(is_rejected(root(), stranger() + &root()));
+    assert!(is_rejected(root(), child.pem()) && is_rejected(child.pem(), root()));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::{
     HOW_TO_ISSUE, NO_END,
     certificate::{Certificate, Usage},
     provider::provider,
-    verify::refuse,
+    verify::reject,
 };
 use rustls::{
     CertificateError, Error,
@@ -57,7 +57,7 @@ impl Chain {
         let parse = |der: &CertificateDer<'_>| -> Result<Certificate, Error> {
             let certificate = Certificate::parse(der).ok_or(CertificateError::BadEncoding)?;
             match certificate.malformation {
-                Some(malformation) => refuse(format_args!("{:?} {malformation}", certificate.shown_name())),
+                Some(malformation) => reject(format_args!("{:?} {malformation}", certificate.shown_name())),
                 None => Ok(certificate),
             }
         };
@@ -90,7 +90,7 @@ impl TrustStore {
             return Ok(trusted);
         }
         if leaf.is_ca {
-            return refuse(format_args!(
+            return reject(format_args!(
                 "belongs to an authority (CA:true), and is not itself in the file of trusted certificates. \
                  {HOW_TO_ISSUE}"
             ));
@@ -110,13 +110,13 @@ impl TrustStore {
             return Ok(trusted);
         }
         if search.work > WORK_MAX {
-            return refuse(
+            return reject(
                 "has a chain that takes too much work to verify. Send only the intermediate certificates that it \
                  needs, and prefer keys of P-256 or RSA to those of P-384 and P-521",
             );
         }
         if leaf.is_version_1 {
-            return refuse(format_args!(
+            return reject(format_args!(
                 "has X.509 version 1, so it must be signed directly by a valid authority in client_ca. That authority \
                  must have no name constraints, and the signature must not use SHA-1. The certificate has no such \
                  signature. {HOW_TO_ISSUE}"
@@ -199,15 +199,15 @@ impl<'a> Search<'a, '_> {
             let issuer = path[position];
             self.verify_signature(certificate, issuer)?;
             if let Some(reason) = issuer_error(issuer, position - 1, self.usages, self.now) {
-                return refuse(format_args!("depends on the issuer {:?}, which {reason}", issuer.shown_name()));
+                return reject(format_args!("depends on the issuer {:?}, which {reason}", issuer.shown_name()));
             }
             if certificate.depends_on_policies {
                 let name = certificate.shown_name();
-                return refuse(format_args!("{name:?} requires certificate policies, which Ios does not evaluate"));
+                return reject(format_args!("{name:?} requires certificate policies, which Ios does not evaluate"));
             }
         }
         if path[0].is_version_1 {
-            return if path[1].name_constraint_count == 0 { Ok(()) } else { refuse("is subject to name constraints") };
+            return if path[1].name_constraint_count == 0 { Ok(()) } else { reject("is subject to name constraints") };
         }
         self.spend(webpki_work(path))?;
         validate_with_webpki(path, self.now)
@@ -257,7 +257,7 @@ fn check_leaf(leaf: &Certificate, usages: &[Usage], now: UnixTime) -> Result<(),
         return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
     }
     match extension_error(leaf, usages) {
-        Some(reason) => refuse(format_args!("{reason}. {HOW_TO_ISSUE}")),
+        Some(reason) => reject(format_args!("{reason}. {HOW_TO_ISSUE}")),
         None => Ok(()),
     }
 }
@@ -330,8 +330,8 @@ fn validate_with_webpki(path: &[&Certificate], now: UnixTime) -> Result<(), Erro
     };
     match validate() {
         Ok(()) => Ok(()),
-        Err(webpki::Error::NameConstraintViolation) => refuse("has a name that its issuers may not certify"),
-        Err(error) => refuse(format_args!("has an invalid chain: {error}")),
+        Err(webpki::Error::NameConstraintViolation) => reject("has a name that its issuers may not certify"),
+        Err(error) => reject(format_args!("has an invalid chain: {error}")),
     }
 }
 

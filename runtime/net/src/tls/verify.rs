@@ -52,17 +52,17 @@ pub(super) struct ServerVerifier {
 /// Why a certificate is refused, in words. `Debug` prints the bare text, because `rustls` formats errors with `Debug`.
 #[derive(thiserror::Error)]
 #[error("{0}")]
-struct CertificateRefusal(String);
+struct CertificateRejection(String);
 
-impl fmt::Debug for CertificateRefusal {
+impl fmt::Debug for CertificateRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
 /// Refuses a certificate. `why` completes a sentence that begins with "the certificate".
-pub(super) fn refuse<T>(why: impl fmt::Display) -> Result<T, Error> {
-    Err(CertificateError::Other(OtherError(Arc::new(CertificateRefusal(format!("the certificate {why}"))))).into())
+pub(super) fn reject<T>(why: impl fmt::Display) -> Result<T, Error> {
+    Err(CertificateError::Other(OtherError(Arc::new(CertificateRejection(format!("the certificate {why}"))))).into())
 }
 
 fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
@@ -99,9 +99,9 @@ impl ClientVerifier {
     fn check_peer(&self, rules: &PeerRules, certificate: &Certificate, role: Usage) -> Result<(), Error> {
         let name = certificate.common_name().unwrap_or_default();
         if certificate.names.is_empty() && !self.ignores_hosts_of(certificate, role) {
-            refuse("names no host, so it cannot belong to a member")
+            reject("names no host, so it cannot belong to a member")
         } else if !rules.names.is_empty() && !rules.names.contains(&name) {
-            refuse(format_args!("has the common name {:?}, which is not in peer_names", certificate.shown_name()))
+            reject(format_args!("has the common name {:?}, which is not in peer_names", certificate.shown_name()))
         } else {
             Ok(())
         }
@@ -112,7 +112,7 @@ impl ClientVerifier {
         if self.allowed_hosts.is_empty() || self.allowed_hosts.iter().any(covers) {
             return Ok(());
         }
-        refuse(format_args!("is valid for none of the allowed hosts: {}", self.allowed_hosts.join(", ")))
+        reject(format_args!("is valid for none of the allowed hosts: {}", self.allowed_hosts.join(", ")))
     }
 
     /// `trusted` is the certificate at which the path of `chain` ends.
@@ -188,7 +188,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let chain = Chain::parse(der, intermediates)?;
         if chain.leaf.is_version_1 {
-            return refuse(format_args!(
+            return reject(format_args!(
                 "has X.509 version 1, and so it has no host name. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"
             ));
         }
@@ -298,7 +298,7 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the issuer is not in client_ca, or an intermediate certificate is missing".to_owned()
         }
-        Error::InvalidCertificate(CertificateError::Other(OtherError(why))) if why.is::<CertificateRefusal>() => {
+        Error::InvalidCertificate(CertificateError::Other(OtherError(why))) if why.is::<CertificateRejection>() => {
             why.to_string()
         }
         Error::InvalidCertificate(

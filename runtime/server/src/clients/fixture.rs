@@ -154,8 +154,8 @@ impl Fixture {
         self.clients.usage().memory
     }
 
-    pub fn refusals(&self) -> Refusals {
-        self.clients.usage().refusals
+    pub fn rejections(&self) -> Rejections {
+        self.clients.usage().rejections
     }
 
     pub fn enable_auth(&mut self) {
@@ -192,7 +192,7 @@ impl Fixture {
     fn diagnostics(&self) -> Diagnostics {
         let mut latencies = Latencies::default();
         latencies.reads.record(Nanos::micros(1500));
-        let ClientUsage { connections, memory, refusals, .. } = self.clients.usage();
+        let ClientUsage { connections, memory, rejections, .. } = self.clients.usage();
         let report = Report {
             quotas: Default::default(),
             is_left_out: false,
@@ -216,7 +216,7 @@ impl Fixture {
             ..Report::default()
         };
         let (activity, compacted, watches) = Default::default();
-        Diagnostics { report, latencies, refusals, overview: None, activity, compacted, watches }
+        Diagnostics { report, latencies, rejections, overview: None, activity, compacted, watches }
     }
 
     pub fn turns(&mut self, count: usize) {

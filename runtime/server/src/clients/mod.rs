@@ -42,7 +42,7 @@ use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
     ConnectionId, Input, Nanos, Time,
     fair::{FairQueue, Tenant},
-    message::{ClientResponse, Refusals},
+    message::{ClientResponse, Rejections},
     wire::Encoder,
 };
 use iosdb_net::{
@@ -326,7 +326,7 @@ impl Clients {
         ClientUsage {
             connections: self.table.connections(),
             memory: self.table.memory(&*self.gateway),
-            refusals: Refusals { requests: self.gateway.refused_calls(), ..self.table.refusals() },
+            rejections: Rejections { requests: self.gateway.rejected_calls(), ..self.table.rejections() },
             certificate: self.certificates.report(),
         }
     }

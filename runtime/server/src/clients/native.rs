@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, Principal, SessionId, Time,
-    message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
     rights::Denial,
     wire::{Encoder, FrameError, FrameReader, SmallPayloads},
 };
@@ -42,7 +42,7 @@ pub(super) struct Native {
     /// While a request is only partly received: when the upload began, or when the client last got a progress report.
     uploading_since: Option<Time>,
     /// Refusals that do not come from the node. They wait here until [`Native::respond`].
-    refusals: Vec<ClientResponse>,
+    rejections: Vec<ClientResponse>,
     /// The credentials from the connection's login request, until they are passed to the gateway for verification.
     pub(super) credentials: Option<Box<Credentials>>,
     /// Tags of the `Members` requests that are deferred while a login is being verified. A client sends nothing else
@@ -82,10 +82,10 @@ impl Native {
                 tags.push(request.tag);
                 continue;
             }
-            let refusal = match admission {
-                Admission::StatusOnly if !asks_for_status(&request) => Refusal::OVERLOADED,
-                Admission::NoData => Refusal::NoData,
-                _ if admission == Admission::Nothing || self.handshakes.is_some() => Refusal::NotReady,
+            let rejection = match admission {
+                Admission::StatusOnly if !asks_for_status(&request) => Rejection::OVERLOADED,
+                Admission::NoData => Rejection::NoData,
+                _ if admission == Admission::Nothing || self.handshakes.is_some() => Rejection::NotReady,
                 _ => {
                     self.is_known_to_node = true;
                     self.is_identified |= admission == Admission::All;
@@ -94,22 +94,22 @@ impl Native {
                     continue;
                 }
             };
-            self.refusals.push(ClientResponse::Refused { request: request.key(), refusal });
+            self.rejections.push(ClientResponse::Rejected { request: request.key(), rejection });
         }
         Ok(())
     }
 
     /// Refuses the request that is arriving from a caller without a user, if its payload has more than `max` bytes.
-    pub(super) fn refuse_above(&mut self, max: usize, caller: &Caller) -> Result<Option<Refusal>, FrameError> {
+    pub(super) fn reject_above(&mut self, max: usize, caller: &Caller) -> Result<Option<Rejection>, FrameError> {
         let Some((request, rest)) = self.reader.abandon_above(max)? else { return Ok(None) };
-        let refusal = match caller.borrowed().principal() {
-            _ if self.handshakes.is_some() => Refusal::NotReady,
-            Principal::Rejected => Refusal::Denied(Denial::Credentials),
-            _ => Refusal::Denied(Denial::NoUser),
+        let rejection = match caller.borrowed().principal() {
+            _ if self.handshakes.is_some() => Rejection::NotReady,
+            Principal::Rejected => Rejection::Denied(Denial::Credentials),
+            _ => Rejection::Denied(Denial::NoUser),
         };
         self.bytes_to_skip = rest;
-        self.refusals.push(ClientResponse::Refused { request: request.key(), refusal: refusal.clone() });
-        Ok(Some(refusal))
+        self.rejections.push(ClientResponse::Rejected { request: request.key(), rejection: rejection.clone() });
+        Ok(Some(rejection))
     }
 
     #[inline]
@@ -136,7 +136,7 @@ impl Native {
     pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
         let mut push =
             |response| pipe.push(Encoder::default().encode_for_one(&response).expect("the response is short"));
-        std::mem::take(&mut self.refusals).into_iter().for_each(&mut push);
+        std::mem::take(&mut self.rejections).into_iter().for_each(&mut push);
         if self.reader.buffered_bytes() == 0 || !self.is_identified {
             self.uploading_since = None;
         } else if now.since(*self.uploading_since.get_or_insert(now)) >= PROGRESS_INTERVAL {
@@ -182,11 +182,11 @@ pub(super) fn announce_version(pipe: &mut Pipe) {
 
 /// The refusal to send instead of a read response that exceeds the frame limit. A write cannot be refused at this
 /// point, because it was already executed. Its client gets no response and reports an unknown outcome.
-pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
+pub(super) fn rejection_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
     match (response, error) {
-        (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Refused {
+        (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Rejected {
             request: RequestKey::Tag(*tag),
-            refusal: Refusal::TooLarge { limit, actual },
+            rejection: Rejection::TooLarge { limit, actual },
         }),
         _ => None,
     }

@@ -4,7 +4,7 @@ use super::{
     Clients,
     connection::{Connection, Protocol},
     mark_readable, mark_unsent,
-    native::refusal_for,
+    native::rejection_for,
     table::Table,
 };
 use crate::gateway::Gateway;
@@ -30,8 +30,8 @@ impl Clients {
                 if let Some(suppressed) = self.error_log.record(now) {
                     tracing::error!(%error, suppressed, "a response of this member is too large to be sent");
                 }
-                let Some(refusal) = refusal_for(response, error) else { return };
-                return self.queue_response(now, to, &refusal, inputs);
+                let Some(rejection) = rejection_for(response, error) else { return };
+                return self.queue_response(now, to, &rejection, inputs);
             }
         };
         let length = match frame {

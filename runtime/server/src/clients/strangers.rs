@@ -10,7 +10,7 @@ use super::{
     native::Native,
 };
 use crate::gateway::{Gateway, Scope};
-use iosdb_core::{Caller, ConnectionId, Nanos, Time, fair::FairQueue, message::Refusal, wire::FrameError};
+use iosdb_core::{Caller, ConnectionId, Nanos, Time, fair::FairQueue, message::Rejection, wire::FrameError};
 use iosdb_net::LogLimiter;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub(super) struct Strangers {
     held: BTreeMap<ConnectionId, usize>,
     by_size: BTreeSet<(usize, ConnectionId)>,
     total: usize,
-    refusal_log: LogLimiter,
+    rejection_log: LogLimiter,
 }
 
 impl Strangers {
@@ -59,8 +59,8 @@ impl Strangers {
 
     /// Refuses the native request that is arriving, if it is long.
     pub(super) fn check_length(&mut self, now: Time, native: &mut Native, caller: &Caller) -> Result<(), FrameError> {
-        if let Some(Refusal::Denied(denial)) = native.refuse_above(PAYLOAD_BYTES_MAX, caller)?
-            && let Some(suppressed) = self.refusal_log.record(now)
+        if let Some(Rejection::Denied(denial)) = native.reject_above(PAYLOAD_BYTES_MAX, caller)?
+            && let Some(suppressed) = self.rejection_log.record(now)
         {
             tracing::warn!(target: "audit", %caller, request = "a long request", ?denial, suppressed, "refused");
         }

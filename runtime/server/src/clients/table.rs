@@ -34,7 +34,7 @@ use crate::{
 use iosdb_core::{
     ConnectionId, Nanos, Time,
     fair::{Shares, Tenant},
-    message::{Refusals, Utilization},
+    message::{Rejections, Utilization},
 };
 use iosdb_net::{LogLimiter, Pipe, Slab};
 use std::{
@@ -169,8 +169,8 @@ pub(super) struct Table {
     /// The part of `memory` that unidentified connections hold.
     unidentified_memory: usize,
     pressure: Pressure,
-    refusals: Refusals,
-    refusal_log: LogLimiter,
+    rejections: Rejections,
+    rejection_log: LogLimiter,
     evictions: Counter,
     eviction_log: LogLimiter,
 }
@@ -189,8 +189,8 @@ impl Table {
             memory: 0,
             unidentified_memory: 0,
             pressure: Pressure::default(),
-            refusals: Refusals::default(),
-            refusal_log: LogLimiter::default(),
+            rejections: Rejections::default(),
+            rejection_log: LogLimiter::default(),
             evictions,
             eviction_log: LogLimiter::default(),
         }
@@ -226,8 +226,8 @@ impl Table {
     }
 
     /// Counts of refusals since the member started.
-    pub(super) fn refusals(&self) -> Refusals {
-        self.refusals
+    pub(super) fn rejections(&self) -> Rejections {
+        self.rejections
     }
 
     // ---- The number of connections.
@@ -325,8 +325,8 @@ impl Table {
             self.monitoring_count += usize::from(connection.listener_scope == Scope::Monitoring);
         }
         if is_full {
-            self.refusals.connections += 1;
-            if let Some(suppressed) = self.refusal_log.record(now) {
+            self.rejections.connections += 1;
+            if let Some(suppressed) = self.rejection_log.record(now) {
                 let (address, limit) = (connection.address, self.limits.connections);
                 tracing::warn!(%address, limit, suppressed, "too many client connections; refused one");
             }
@@ -478,7 +478,7 @@ impl Table {
                 None => to_close.push(id),
             }
         }
-        self.refusals.out_of_memory += to_close.len() as u64;
+        self.rejections.out_of_memory += to_close.len() as u64;
         to_close
     }
 }

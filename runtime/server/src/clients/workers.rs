@@ -257,12 +257,12 @@ impl Workers {
     /// Adds the workers' usage to `usage`, which already holds the event loop's usage and the member-wide limits.
     pub(crate) fn add_usage(&self, usage: &mut ClientUsage) {
         for handle in &self.handles {
-            let ClientUsage { connections, memory, refusals, .. } = lock(&handle.link.mailbox).usage;
+            let ClientUsage { connections, memory, rejections, .. } = lock(&handle.link.mailbox).usage;
             usage.connections.used += connections.used;
             usage.memory.used += memory.used;
-            usage.refusals.requests += refusals.requests;
-            usage.refusals.connections += refusals.connections;
-            usage.refusals.out_of_memory += refusals.out_of_memory;
+            usage.rejections.requests += rejections.requests;
+            usage.rejections.connections += rejections.connections;
+            usage.rejections.out_of_memory += rejections.out_of_memory;
         }
     }
 }

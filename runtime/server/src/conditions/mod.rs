@@ -89,7 +89,7 @@ conditions! {
     QUOTA_EXCEEDED = error("quota-exceeded", quota_exceeded);
     TOO_SMALL = error("too-small", too_small);
     ALARM = error("alarm", alarm);
-    CONNECTIONS_REFUSED = error("connections-refused", connections_refused);
+    CONNECTIONS_REJECTED = error("connections-refused", connections_refused);
     CERTIFICATE_INVALID = error("certificate-invalid", certificate_invalid);
     ADDRESS_CHANGED = error("address-changed", address_changed);
     FOREIGN_MEMBER = warning("foreign-member", foreign_member);
@@ -218,7 +218,7 @@ fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<Strin
 }
 
 fn refused(report: &Report) -> Option<String> {
-    let (by, why) = report.refusal.filter(|_| report.status.leader.is_none() || report.status.role == Role::Learner)?;
+    let (by, why) = report.rejection.filter(|_| report.status.leader.is_none() || report.status.role == Role::Learner)?;
     Some(format!("{by} refuses it: {why}"))
 }
 
@@ -400,14 +400,14 @@ fn overloaded(report: &Report) -> Option<String> {
     match describe_first_matching(&[(report.queued, "requests")], is_nearly_full) {
         Some(amount) => Some(format!("it is overloaded: {amount} are queued")),
         None => {
-            describe_if(report.host.refusals.requests > 0, "it has refused requests as overloaded in the last minute")
+            describe_if(report.host.rejections.requests > 0, "it has refused requests as overloaded in the last minute")
         }
     }
 }
 
 fn connections_refused(report: &Report) -> Option<String> {
     describe_if(
-        report.host.refusals.connections > 0,
+        report.host.rejections.connections > 0,
         "it has refused clients in the last minute: too many are connected",
     )
 }
@@ -418,7 +418,7 @@ fn connections_nearly_full(Report { host, .. }: &Report) -> Option<String> {
 }
 
 fn client_memory(Report { host, .. }: &Report) -> Option<String> {
-    if host.refusals.out_of_memory > 0 {
+    if host.rejections.out_of_memory > 0 {
         return Some("it has closed connections in the last minute: the memory for clients was used up".to_owned());
     }
     let amount = describe_first_matching(&[(host.client_memory, "bytes")], is_nearly_full)?;

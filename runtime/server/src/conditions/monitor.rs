@@ -4,7 +4,7 @@
 use super::{ALL, BEHIND, BOOTSTRAPPING, Condition, LEARNER, NO_LEADER, PEER_UNREACHABLE, REFUSED};
 use iosdb_core::{
     Index, Nanos, Time,
-    message::{Refusals, Report},
+    message::{Rejections, Report},
 };
 use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ pub(crate) struct Monitor {
     /// The state of each condition, in the order of [`ALL`].
     states: Vec<ConditionState>,
     /// The total refusal counts at the most recent checks, oldest first.
-    refusals: VecDeque<Refusals>,
+    rejections: VecDeque<Rejections>,
     /// The applied index, and the time since which it has not advanced although writes are pending. `None` if no writes
     /// are pending.
     commit_wait_start: Option<(Index, Time)>,
@@ -43,8 +43,8 @@ impl Monitor {
     pub(crate) fn new() -> Self {
         let state =
             |_| ConditionState { consecutive_checks: 0, is_logged: false, limiter: LogLimiter::with_burst(LOG_BURST) };
-        let refusals = [Refusals::default()].into();
-        Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), refusals, commit_wait_start: None }
+        let rejections = [Rejections::default()].into();
+        Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), rejections, commit_wait_start: None }
     }
 
     /// When [`Monitor::check`] is due.
@@ -62,9 +62,9 @@ impl Monitor {
     }
 
     /// The refusals of the last minute. `total` counts the refusals since the member started.
-    pub(crate) fn recent_refusals(&self, total: Refusals) -> Refusals {
-        let oldest = self.refusals[0];
-        Refusals {
+    pub(crate) fn recent_rejections(&self, total: Rejections) -> Rejections {
+        let oldest = self.rejections[0];
+        Rejections {
             requests: total.requests - oldest.requests,
             connections: total.connections - oldest.connections,
             out_of_memory: total.out_of_memory - oldest.out_of_memory,
@@ -77,12 +77,12 @@ impl Monitor {
     }
 
     /// Checks all conditions. `total` counts the refusals since the member started.
-    pub(crate) fn check(&mut self, now: Time, report: &Report, total: Refusals) {
+    pub(crate) fn check(&mut self, now: Time, report: &Report, total: Rejections) {
         self.next_check = now + CHECK_INTERVAL;
-        if self.refusals.len() > RECENT_CHECKS {
-            self.refusals.pop_front();
+        if self.rejections.len() > RECENT_CHECKS {
+            self.rejections.pop_front();
         }
-        self.refusals.push_back(total);
+        self.rejections.push_back(total);
         let applied = report.status.applied;
         let ongoing_wait = self.commit_wait_start.filter(|(index, _)| *index == applied);
         self.commit_wait_start = has_pending_writes(report).then(|| ongoing_wait.unwrap_or((applied, now)));

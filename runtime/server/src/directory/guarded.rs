@@ -114,10 +114,10 @@ impl GuardedPath {
             FileType::Symlink => ("a symbolic link", "If you trust its target, move or mount that there"),
             _ => ("a special file", "Remove it"),
         };
-        Err(self.refusal(&format!("is {what}, which root does not open in the directory of another user. {remedy}")))
+        Err(self.rejection(&format!("is {what}, which root does not open in the directory of another user. {remedy}")))
     }
 
-    fn refusal(&self, why: &str) -> io::Error {
+    fn rejection(&self, why: &str) -> io::Error {
         io::Error::new(ErrorKind::PermissionDenied, format!("{} {why}", self.name.display()))
     }
 
@@ -138,7 +138,7 @@ impl GuardedPath {
         // A hard link that was removed after the open would not be counted, so the name must still lead to the file.
         let (opened, found) = (fstat(&file)?, self.stat()?);
         if (opened.st_dev, opened.st_ino) != (found.st_dev, found.st_ino) {
-            return Err(self.refusal("was replaced while it was being opened"));
+            return Err(self.rejection("was replaced while it was being opened"));
         }
         self.check_type(&opened).and(self.check_type(&found))?;
         if flags.contains(OFlags::TRUNC) {
@@ -217,7 +217,7 @@ impl GuardedPath {
         // No call both creates and opens a directory. If another one has taken its place, it must hold nothing.
         let directory = self.open_directory()?;
         if !names_in(directory.try_clone()?)?.is_empty() {
-            return Err(self.refusal("was replaced while it was being created"));
+            return Err(self.rejection("was replaced while it was being created"));
         }
         self.hand_over(&directory, owner)
     }

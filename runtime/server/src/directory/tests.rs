@@ -11,7 +11,7 @@ fn configuration() -> Configuration {
     Configuration::new(ConfigurationDraft::default()).unwrap()
 }
 
-fn refusal<T: std::fmt::Debug>(result: Result<T, impl ToString>) -> String {
+fn rejection<T: std::fmt::Debug>(result: Result<T, impl ToString>) -> String {
     result.unwrap_err().to_string()
 }
 
@@ -31,22 +31,22 @@ fn format(data: &Path) -> Result<(), crate::ServerError> {
 #[test]
 fn only_empty_directories_are_formatted_and_only_formatted_ones_opened() {
     let root = with_files(&["identity", "log/messages", "snap", "member/ios.tmp/snap/000000000007.snap"]);
-    assert!(refusal(Directory::open(&root.path().join("n0"))).contains("does not exist"));
-    assert!(refusal(Directory::open(&root.path().join("snap"))).contains("cannot read data directory"));
-    assert!(refusal(Directory::open(root.path())).contains("is empty"));
+    assert!(rejection(Directory::open(&root.path().join("n0"))).contains("does not exist"));
+    assert!(rejection(Directory::open(&root.path().join("snap"))).contains("cannot read data directory"));
+    assert!(rejection(Directory::open(root.path())).contains("is empty"));
     format(root.path()).unwrap();
     let identity = Directory::peek_identity(root.path());
     format(root.path()).expect("the command may have died before it could report its success");
     assert_eq!(Directory::peek_identity(root.path()), identity);
     let state = Machine::new(Store::default(), configuration().session_ttl());
     assert!(
-        refusal(crate::restore(root.path(), N0, &configuration(), state, RestoredLeases::Keep))
+        rejection(crate::restore(root.path(), N0, &configuration(), state, RestoredLeases::Keep))
             .contains("would destroy that data")
     );
 
     let mut lock_holder = Directory::open(root.path()).unwrap();
     assert_eq!(lock_holder.files().unwrap().len(), 1);
-    assert!(refusal(Directory::lock_for_removal(root.path())).contains(&format!("first: kill {}", std::process::id())));
+    assert!(rejection(Directory::lock_for_removal(root.path())).contains(&format!("first: kill {}", std::process::id())));
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn no_data_is_taken_for_an_empty_directory() {
         (&["log/00000001.seg"], "an earlier version"),
         (&["restored.backup"], "an earlier version"),
     ] {
-        assert!(refusal(format(with_files(files).path())).contains(reason), "{files:?}");
+        assert!(rejection(format(with_files(files).path())).contains(reason), "{files:?}");
     }
 }
 
@@ -139,8 +139,8 @@ fn opening_to_read_changes_nothing_and_locks_out_writers() {
     assert_eq!((names(), fs::metadata(root.path()).unwrap().modified().unwrap()), before);
 
     let member = Directory::open(root.path()).unwrap();
-    assert!(refusal(Directory::open_to_read(root.path())).contains("in use by another process (pid"));
+    assert!(rejection(Directory::open_to_read(root.path())).contains("in use by another process (pid"));
     drop(member);
     let _two_readers = [(); 2].map(|()| Directory::open_to_read(root.path()).unwrap());
-    assert!(refusal(Directory::open(root.path())).contains("in use by another process"));
+    assert!(rejection(Directory::open(root.path())).contains("in use by another process"));
 }

@@ -40,7 +40,7 @@ use crate::{
 };
 use iosdb_core::{
     DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Nanos, Time,
-    message::{ClientResponse, Host, PeerMessage, Refusal, Report},
+    message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
     wire::Encoder,
 };
@@ -125,7 +125,7 @@ pub(crate) struct EventLoop<S> {
     /// Survey questions that this member has received, but not answered yet.
     questions: VecDeque<surveys::Question>,
     /// Requests that the node has refused because of overload.
-    overload_refusals: u64,
+    overload_rejections: u64,
     state: LoopState,
 }
 
@@ -221,7 +221,7 @@ impl<S: Service> EventLoop<S> {
             relays: relays::Relays::new(unix_ns()),
             round_trips: Default::default(),
             questions: VecDeque::new(),
-            overload_refusals: 0,
+            overload_rejections: 0,
             state,
         }
     }
@@ -385,7 +385,7 @@ impl<S: Service> EventLoop<S> {
         Diagnostics {
             report: self.report(now),
             latencies: self.node.latencies().clone(),
-            refusals: self.usage().refusals,
+            rejections: self.usage().rejections,
             overview: self.overview.latest.clone(),
             activity: self.node.service().activity(),
             compacted: self.node.service().oldest(),
@@ -480,7 +480,7 @@ impl<S: Service> EventLoop<S> {
             self.update_gate(now);
             self.audit_log.expire(now);
             let report = self.report(now);
-            self.monitor.check(now, &report, self.usage().refusals);
+            self.monitor.check(now, &report, self.usage().rejections);
             self.event_log.check(now, &self.monitor, &report);
         }
         self.event_log.observe_node(now, &self.node);
@@ -496,12 +496,12 @@ impl<S: Service> EventLoop<S> {
     /// The report of the node, extended with the facts that only the runtime knows.
     fn report(&self, now: Time) -> Report {
         let report = self.node.report();
-        let ClientUsage { connections, memory, refusals, certificate } = self.usage();
+        let ClientUsage { connections, memory, rejections, certificate } = self.usage();
         let host = Host {
             commit_wait: self.monitor.commit_wait(now, report.status.applied),
             clients: connections,
             client_memory: memory,
-            refusals: self.monitor.recent_refusals(refusals),
+            rejections: self.monitor.recent_rejections(rejections),
             certificate,
             root_on_loopback: self.clients.root_on_loopback,
             round_trips: self.round_trips.iter().map(|(peer, times)| (*peer, times.median())).collect(),
@@ -514,14 +514,14 @@ impl<S: Service> EventLoop<S> {
     fn usage(&self) -> ClientUsage {
         let mut usage = self.clients.usage();
         self.workers.add_usage(&mut usage);
-        usage.refusals.requests += self.overload_refusals;
+        usage.rejections.requests += self.overload_rejections;
         usage
     }
 
     /// Distributes the node's outputs to the connection and disk queues. Returns `Some` if the node stopped or
     /// fenced itself.
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
-        self.extend_reports_and_count_refusals(now);
+        self.extend_reports_and_count_rejections(now);
         let LoopState { inputs, out, operations, encoder, step_started_at, oversized_message_log, .. } =
             &mut self.state;
         let mut members_changed = false;
@@ -565,8 +565,8 @@ impl<S: Service> EventLoop<S> {
                         _ => {}
                     }
                 }
-                Output::Newcomer { peer, start, refusal } => {
-                    self.peers.answer_newcomer(now, (peer, start), refusal.as_deref(), inputs);
+                Output::Newcomer { peer, start, rejection } => {
+                    self.peers.answer_newcomer(now, (peer, start), rejection.as_deref(), inputs);
                 }
                 Output::Fence(fault) => return Some(End::Fenced(fault)),
                 Output::Stopped => return Some(End::Stopped),
@@ -581,7 +581,7 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Extends the node's reports with the facts that only the runtime knows, and counts refusals.
-    fn extend_reports_and_count_refusals(&mut self, now: Time) {
+    fn extend_reports_and_count_rejections(&mut self, now: Time) {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {
             match output {
@@ -590,10 +590,10 @@ impl<S: Service> EventLoop<S> {
                 {
                     **report = self.report(now);
                 }
-                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => match refusal {
-                    Refusal::Overloaded { .. } => self.overload_refusals += 1,
-                    Refusal::Full { .. } => self.monitor.log_promptly(&conditions::QUOTA_EXCEEDED),
-                    Refusal::Alarm(_) => self.monitor.log_promptly(&conditions::ALARM),
+                Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => match rejection {
+                    Rejection::Overloaded { .. } => self.overload_rejections += 1,
+                    Rejection::Full { .. } => self.monitor.log_promptly(&conditions::QUOTA_EXCEEDED),
+                    Rejection::Alarm(_) => self.monitor.log_promptly(&conditions::ALARM),
                     _ => {}
                 },
                 _ => {}

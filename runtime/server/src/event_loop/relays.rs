@@ -7,7 +7,7 @@ use super::EventLoop;
 use iosdb_core::{
     Caller, ConnectionId, Input, NodeId, NodeSet, Output, Nanos, Time,
     fair::Tenant,
-    message::{Admin, ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, SurveyMessage},
+    message::{Admin, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, SurveyMessage},
     rights::Action,
     service::Service,
 };
@@ -55,7 +55,7 @@ impl Relays {
     /// Tells the clients of some requests that their outcome is unknown.
     pub(super) fn abandon(&mut self, is_lost: impl Fn(&Relay) -> bool, out: &mut Vec<Output>) {
         let lost = self.waiting.extract_if(.., |_, relay| is_lost(relay));
-        out.extend(lost.map(|(_, relay)| refuse(relay.client, Refusal::Deposed { leader: None })));
+        out.extend(lost.map(|(_, relay)| reject(relay.client, Rejection::Deposed { leader: None })));
     }
 
     /// The reply to the client that waits for this response of a peer.
@@ -67,15 +67,15 @@ impl Relays {
             Ok(ClientResponse::Status { status, .. }) => ClientResponse::Status { tag, status },
             Ok(ClientResponse::Report { report, .. }) => ClientResponse::Report { tag, report },
             Ok(ClientResponse::Roster { roster, .. }) => ClientResponse::Roster { tag, roster },
-            Ok(ClientResponse::Refused { refusal, .. }) => return Some(refuse(client, refusal)),
-            _ => return Some(refuse(client, Refusal::Deposed { leader: None })),
+            Ok(ClientResponse::Rejected { rejection, .. }) => return Some(reject(client, rejection)),
+            _ => return Some(reject(client, Rejection::Deposed { leader: None })),
         };
         Some(Output::Reply { connection, response })
     }
 }
 
-fn refuse((connection, tag): (ConnectionId, u64), refusal: Refusal) -> Output {
-    Output::Reply { connection, response: ClientResponse::Refused { request: RequestKey::Tag(tag), refusal } }
+fn reject((connection, tag): (ConnectionId, u64), rejection: Rejection) -> Output {
+    Output::Reply { connection, response: ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection } }
 }
 
 pub(super) fn is_of_peer(connection: ConnectionId) -> bool {
@@ -109,7 +109,7 @@ impl<S: Service> EventLoop<S> {
         match self.relays.insert(Relay { client, tenant: caller.borrowed().tenant(), to, at: now }) {
             Some(number) => self.send_survey(to, SurveyMessage::Request { number, caller, request }),
             // The peer is silent, and this member is not overloaded. So the refusal is that for a peer without a link.
-            None => self.state.out.push(refuse(client, Refusal::NotLeader { leader: None })),
+            None => self.state.out.push(reject(client, Rejection::NotLeader { leader: None })),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
 };
 use iosdb_core::{
     Caller, Input, NodeId, NodeSet, Output, Time,
-    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, SurveyMessage, Topic},
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, SurveyMessage, Topic},
     rights::{Action, Right},
     service::Service,
 };
@@ -59,8 +59,8 @@ impl<S: Service> EventLoop<S> {
         let now = self.clock.tick();
         match input {
             Input::Client { connection, request } if self.host_info.is_for_tests && changes_disks(&request.body) => {
-                let refusal = Refusal::NoChange("this cluster was created for tests, so it keeps its members".into());
-                let response = ClientResponse::Refused { request: request.key(), refusal };
+                let rejection = Rejection::NoChange("this cluster was created for tests, so it keeps its members".into());
+                let response = ClientResponse::Rejected { request: request.key(), rejection };
                 self.state.out.push(Output::Reply { connection, response });
             }
             Input::Peer { from, message: PeerMessage::Survey(message) } => {
@@ -99,7 +99,7 @@ impl<S: Service> EventLoop<S> {
         let is_admission =
             |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::Survey { .. }, .. });
         if out.extract_if(first_new.., is_admission).count() > 0 && !self.surveys.push(survey) {
-            let response = ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED };
+            let response = ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::OVERLOADED };
             out.push(Output::Reply { connection, response });
         }
     }

@@ -182,7 +182,7 @@ impl EventLog {
                 };
                 self.record_unless_repeated("request", INFO, format!("was asked for {what} by {caller}"));
             }
-            Note::RefusedLink { peer, why } => {
+            Note::LinkRejected { peer, why } => {
                 self.record_unless_repeated("link", WARNING, format!("its link with {peer} is refused: {why}"));
             }
             Note::Slow { queue, sync, consensus, .. } => {

@@ -15,7 +15,7 @@ use callers::{Callers, local_addresses};
 use iosdb_core::{
     ClusterId, NodeId, Roster, UnixTime,
     backup::RestoredLeases,
-    lifecycle::{Contents, Intent, Metadata, StartRefusal, Startup, Step, TakeoverRefusal},
+    lifecycle::{Contents, Intent, Metadata, StartRejection, Startup, Step, TakeoverRejection},
     recover::identity_in,
     service::{Machine, Service},
 };
@@ -49,7 +49,7 @@ pub trait Program: Send {
     /// Lets the service remember the cluster that it comes from.
     fn add_ancestor(_service: &mut Self::Service, _cluster: ClusterId) {}
 
-    fn refused(&self, why: StartRefusal) -> Self::Error;
+    fn rejected(&self, why: StartRejection) -> Self::Error;
 
     fn failed(&self, error: ServerError) -> Self::Error;
 }
@@ -88,7 +88,7 @@ impl<P: Program> Driver<'_, P> {
     fn decide(&mut self) -> Result<(Contents, Step), P::Error> {
         let contents = self.read().map_err(|error| self.program.failed(error))?;
         let step = self.startup.next_step(&contents, UnixTime::from_nanos(unix_ns()));
-        Ok((contents, step.map_err(|why| self.program.refused(why))?))
+        Ok((contents, step.map_err(|why| self.program.rejected(why))?))
     }
 
     fn read(&mut self) -> Result<Contents, ServerError> {
@@ -187,7 +187,7 @@ fn force_new_cluster<P: Program>(config: &ServerConfig) -> Result<(), ServerErro
              anew, and let it join with an empty directory. Leases have new ids. Old members that cannot reach this \
              one go on serving"
         ),
-        Err(TakeoverError::Refused(why @ TakeoverRefusal::Alone)) => tracing::info!("--force-new-cluster: {why}"),
+        Err(TakeoverError::Rejected(why @ TakeoverRejection::Alone)) => tracing::info!("--force-new-cluster: {why}"),
         Err(TakeoverError::Server(error)) => return Err(error),
         Err(why) => tracing::error!("--force-new-cluster is refused, and this member starts as before: {why}"),
     }

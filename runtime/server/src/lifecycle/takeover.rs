@@ -5,7 +5,7 @@ use crate::{Directory, ServerConfig, ServerError};
 use iosdb_core::{
     Addresses, ClusterId, NodeSet,
     backup::RestoredLeases,
-    lifecycle::{Metadata, Survivor, TakeoverRefusal},
+    lifecycle::{Metadata, Survivor, TakeoverRejection},
     message::is_wildcard,
     recover::{RecoveryError, SurvivingDisk},
     service::Service,
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
     #[error(transparent)]
-    Refused(#[from] TakeoverRefusal),
+    Rejected(#[from] TakeoverRejection),
     #[error("a member may still run, but TLS fails at {0}. Renew the certificates, or stop that process")]
     Tls(String),
     #[error(transparent)]

@@ -54,9 +54,9 @@ const TABLE: &[Row] = &[
         "Client connections at all addresses, out of `clients_max`"),
     ("ios_client_buffer_bytes", |it| it.report.host.client_memory.used,
         "Memory for incomplete requests and unsent responses, out of `clients_memory`"),
-    ("ios_client_connections_refused_total", |it| it.refusals.connections,
+    ("ios_client_connections_refused_total", |it| it.rejections.connections,
         "Connections that were refused because of `clients_max` or the limit of open files"),
-    ("ios_client_connections_out_of_memory_total", |it| it.refusals.out_of_memory,
+    ("ios_client_connections_out_of_memory_total", |it| it.rejections.out_of_memory,
         "Connections that were closed because `clients_memory` was used up"),
 
     ("ios_disk_writable", |it| (it.report.host.storage == Storage::Writable).into(),

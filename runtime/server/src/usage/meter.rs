@@ -9,7 +9,7 @@ use super::{Summary, Vocabulary, levels, shortened, sketch::Sketch};
 use hashbrown::HashTable;
 use iosdb_core::{
     Caller, CallerRef, ConnectionId, Principal, Nanos, Time,
-    message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    message::{Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
 };
 use std::{collections::BTreeMap, mem, sync::Arc};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -202,9 +202,9 @@ impl Meter {
     fn finish(&mut self, now: Time, request: Followed, response: &ClientResponse) {
         let Followed { client, sample, weight, arrived_at, .. } = request;
         let (is_error, bytes) = match response {
-            ClientResponse::Refused { refusal, .. } => (!matches!(refusal, Refusal::NotLeader { leader: Some(_) }), 0),
+            ClientResponse::Rejected { rejection, .. } => (!matches!(rejection, Rejection::NotLeader { leader: Some(_) }), 0),
             ClientResponse::Written { payload, .. } | ClientResponse::Read { payload, .. } => {
-                ((self.vocabulary.is_refusal)(payload), payload.len())
+                ((self.vocabulary.is_rejection)(payload), payload.len())
             }
             ClientResponse::SnapshotBlock { payload, .. } => (false, payload.len()),
             _ => (false, 0),

@@ -42,7 +42,7 @@ pub struct Vocabulary {
     pub request: fn(&[u8]) -> Option<Summary<'_>>,
     pub watch: fn(&[u8]) -> Option<Summary<'_>>,
     /// Whether a reply counts as an error.
-    pub is_refusal: fn(&[u8]) -> bool,
+    pub is_rejection: fn(&[u8]) -> bool,
     /// A watch of this key, or of all keys with this prefix. Who may open it, may see these keys in the statistics.
     pub watch_of_key: fn(&[u8]) -> Vec<u8>,
     pub watch_of_prefix: fn(&[u8]) -> Vec<u8>,
@@ -52,7 +52,7 @@ impl Vocabulary {
     pub(crate) const OPAQUE: Self = Self {
         request: |_| None,
         watch: |_| None,
-        is_refusal: |_| false,
+        is_rejection: |_| false,
         watch_of_key: |_| Vec::new(),
         watch_of_prefix: |_| Vec::new(),
     };

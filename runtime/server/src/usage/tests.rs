@@ -4,13 +4,13 @@ use super::*;
 use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, NodeId, Revision, Nanos, Time,
-    message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
 };
 use iosdb_gateway::messages::iospb::{TopResponse, Traffic};
 use iosdb_store::{Keys, Operation, Reply, encode};
 
 /// Decodes the store's requests, which these tests use as examples.
-const VOCABULARY: Vocabulary = Vocabulary { request: summarize, is_refusal: Reply::is_refusal, ..Vocabulary::OPAQUE };
+const VOCABULARY: Vocabulary = Vocabulary { request: summarize, is_rejection: Reply::is_rejection, ..Vocabulary::OPAQUE };
 
 fn summarize(request: &[u8]) -> Option<Summary<'_>> {
     let iosdb_store::Summary { operation, keys } = iosdb_store::Summary::of_request(request)?;
@@ -23,14 +23,14 @@ fn at(ms: u64) -> Time {
 }
 
 /// Counts a request and its response on the connection of `port`. The response is sent at the time 2 ms. It is
-/// `refusal` if one is given, and otherwise a read result of 10 bytes.
-fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>, refusal: Option<Refusal>) {
+/// `rejection` if one is given, and otherwise a read result of 10 bytes.
+fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>, rejection: Option<Rejection>) {
     let caller = Caller::from_address(([10, 0, 0, 7], port).into()).with_user(user).unwrap();
     let body = Body::Read { mode: ReadMode::Leader, payload: encode(&[operation]).unwrap() };
     let (connection, request) = (ConnectionId(port.into()), ClientRequest::new(1, body).by(caller));
     meter.count_request(connection, &request);
-    let response = match refusal {
-        Some(refusal) => ClientResponse::Refused { request: request.key(), refusal },
+    let response = match rejection {
+        Some(rejection) => ClientResponse::Rejected { request: request.key(), rejection },
         None => ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(&[0; 10]) },
     };
     meter.count_response(at(2), connection, &response, |_| None);
@@ -47,8 +47,8 @@ fn top_of(meter: &mut Meter, now: Time, member_count: u8) -> TopResponse {
 #[test]
 fn connections_and_members_add_up_and_old_requests_are_forgotten() {
     let meter = &mut Meter::new(at(0), 1, VOCABULARY);
-    let refusals = [None, Some(Refusal::OVERLOADED), Some(Refusal::NotLeader { leader: Some(NodeId(1)) })];
-    (1..).zip(refusals).for_each(|(port, it)| serve(meter, ("ada", port), Operation::get(b"/a/b/c"), it));
+    let rejections = [None, Some(Rejection::OVERLOADED), Some(Rejection::NotLeader { leader: Some(NodeId(1)) })];
+    (1..).zip(rejections).for_each(|(port, it)| serve(meter, ("ada", port), Operation::get(b"/a/b/c"), it));
     let TopResponse { clients, prefixes, .. } = top_of(meter, at(6000), 2);
     let (received_bytes, mean_latency_us, max_latency_us) = (60 * 13, 2000, 2000);
     let traffic = Traffic {
@@ -71,10 +71,10 @@ fn connections_and_members_add_up_and_old_requests_are_forgotten() {
 fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
     let meter = &mut Meter::new(at(0), 1, VOCABULARY);
     for number in 0..64_000 {
-        let (key, refusal) = (format!("jobs/{number}/state"), (number % 2 == 0).then_some(Refusal::OVERLOADED));
-        serve(meter, ("flood", 1), Operation::get(key.as_bytes()), refusal);
+        let (key, rejection) = (format!("jobs/{number}/state"), (number % 2 == 0).then_some(Rejection::OVERLOADED));
+        serve(meter, ("flood", 1), Operation::get(key.as_bytes()), rejection);
     }
-    serve(meter, ("quiet", 2), Operation::get(b"k"), Some(Refusal::NotReady));
+    serve(meter, ("quiet", 2), Operation::get(b"k"), Some(Rejection::NotReady));
     let TopResponse { clients, prefixes, .. } = top_of(meter, at(6000), 1);
     let [flood, quiet, jobs] = [clients[0].traffic, clients[1].traffic, prefixes[0].traffic].map(Option::unwrap);
     assert_eq!((flood.requests, quiet.requests, quiet.errors), (640_000, 10, 10));

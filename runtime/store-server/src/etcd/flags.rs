@@ -45,7 +45,7 @@ impl Flags {
             flags = Self::from_yaml(&path.text, &read_file(Path::new(&path.text))?)?;
             flags.values.insert("config-file", path);
         }
-        match Flag::all().find(|flag| flag.treatment == Treatment::Refused && flags.text(flag.name) != flag.default) {
+        match Flag::all().find(|flag| flag.treatment == Treatment::Rejected && flags.text(flag.name) != flag.default) {
             Some(flag) => Err(flags.error(flag.name, format!("Ios does not support this. {}", flag.note))),
             None => Ok(flags),
         }

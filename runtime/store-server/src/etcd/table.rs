@@ -1,7 +1,7 @@
 //! Every flag of etcd 3.5 to 3.7, and what Ios does with it. The table drives the parser, `--help` and
 //! `docs/reference/etcd-flags.md`.
 
-use Treatment::{Honoured, Needless, Refused};
+use Treatment::{Honoured, Needless, Rejected};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Treatment {
@@ -9,7 +9,7 @@ pub(super) enum Treatment {
     /// Accepted, with a line in the log.
     Needless,
     /// An error, unless the flag has its default value. No flag that restricts access is ever needless.
-    Refused,
+    Rejected,
 }
 
 /// Each flag is `name` or `name=default`. A flag with the default `true` or `false` needs no value.
@@ -94,8 +94,8 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         discovery-cert discovery-key discovery-user discovery-password discovery-insecure-transport=true \
         discovery-insecure-skip-tls-verify=false", "This tunes a feature that is off"),
 
-    (Refused, "discovery discovery-srv discovery-token discovery-endpoints", "List the members in `--initial-cluster`"),
-    (Refused, "proxy=off", "Ios serves only version 3 of the API"),
+    (Rejected, "discovery discovery-srv discovery-token discovery-endpoints", "List the members in `--initial-cluster`"),
+    (Rejected, "proxy=off", "Ios serves only version 3 of the API"),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -134,7 +134,7 @@ pub fn help() -> String {
         text += match rows[0].0 {
             Honoured => "\nHonoured:\n",
             Needless => "\nNeedless, and without effect:\n",
-            Refused => "\nRefused, except with the value shown:\n",
+            Rejected => "\nRefused, except with the value shown:\n",
         };
         for (_, flags, note) in rows {
             text.extend(flags.split(' ').map(|flag| format!("  --{flag}\n")));

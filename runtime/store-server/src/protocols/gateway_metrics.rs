@@ -1,7 +1,7 @@
 //! The metrics of a member's gateways. Each thread that serves clients has a gateway, which keeps its own counters. The
 //! threads publish copies here, and a scrape adds them up.
 
-use iosdb_gateway::{CallCounts, CompactionCause, Gateway, Limit, REFUSALS_METRIC, Refusals};
+use iosdb_gateway::{CallCounts, CompactionCause, Gateway, Limit, REJECTIONS_METRIC, Rejections};
 use iosdb_server::metrics::{Counter, Family, Gauge, Registry};
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ struct Counts {
     pending_events: u64,
     responses: BTreeMap<u16, u64>,
     compactions: [u64; CAUSES.len()],
-    refusals: Refusals,
+    rejections: Rejections,
     calls: CallCounts,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct GatewayMetrics {
     pending_events: Gauge,
     responses: Family<[(&'static str, u16); 1], Counter>,
     compactions: Family<[(&'static str, &'static str); 1], Counter>,
-    refusals: Family<[(&'static str, &'static str); 1], Counter>,
+    rejections: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
 impl GatewayMetrics {
@@ -49,8 +49,8 @@ impl GatewayMetrics {
                 "Compactions by this member. The cause `memory` means that the history is shorter than `history_time`",
                 Family::default(),
             ),
-            refusals: metrics.declare(
-                REFUSALS_METRIC,
+            rejections: metrics.declare(
+                REJECTIONS_METRIC,
                 "Calls and watches of etcd clients that failed because of a limit. Most label values name a setting",
                 Family::default(),
             ),
@@ -69,7 +69,7 @@ impl GatewayMetrics {
             pending_events: gateway.pending_events(),
             responses: gateway.responses().clone(),
             compactions: CAUSES.map(|(_, cause)| gateway.compactions(cause)),
-            refusals: gateway.refusals(),
+            rejections: gateway.rejections(),
             calls: gateway.call_counts(),
         };
         self.counts_by_thread.lock().unwrap_or_else(PoisonError::into_inner).insert(thread, counts);
@@ -91,7 +91,7 @@ impl GatewayMetrics {
             store(&self.compactions.get_or_create(&[("cause", name)]), sum(&|counts| counts.compactions[position]));
         }
         for (position, limit) in Limit::ALL.into_iter().enumerate() {
-            store(&self.refusals.get_or_create(&[("limit", limit.name())]), sum(&|counts| counts.refusals[position]));
+            store(&self.rejections.get_or_create(&[("limit", limit.name())]), sum(&|counts| counts.rejections[position]));
         }
         let mut calls = CallCounts::default();
         threads.values().for_each(|counts| calls.add(&counts.calls));

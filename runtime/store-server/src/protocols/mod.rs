@@ -112,7 +112,7 @@ fn scheme(tls: &Option<TlsSettings>) -> &'static str {
 const VOCABULARY: Vocabulary = Vocabulary {
     request: |request| iosdb_store::Summary::of_request(request).map(summary),
     watch: |watch| iosdb_store::Summary::of_watch(watch).map(summary),
-    is_refusal: Reply::is_refusal,
+    is_rejection: Reply::is_rejection,
     watch_of_key: |key| Watch::new(Keys::One(key)).to_bytes().into(),
     watch_of_prefix: |prefix| Watch::new(Keys::with_prefix(prefix, b"", &mut Vec::new())).to_bytes().into(),
 };
@@ -249,6 +249,6 @@ impl Gateway for StoreGateway {
         fn memory_by_connection(&;) -> BTreeMap<ConnectionId, usize>;
         fn memory_of_stranger(&; id: ConnectionId) -> usize;
         fn shed(&mut; id: ConnectionId, bytes: usize, held_min: usize) -> Option<usize>;
-        fn refused_calls(&;) -> u64;
+        fn rejected_calls(&;) -> u64;
     }
 }

@@ -60,7 +60,7 @@ pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Res
             answers.collect::<Option<_>>().ok_or(DecodeReplyError)?
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
-        Reply::Refused(error) => vec![Answer::Error(error.to_string())],
+        Reply::Rejected(error) => vec![Answer::Error(error.to_string())],
         // A retry gets a brief reply if the original reply was too long to cache. A brief reply has no answers to
         // check.
         Reply::Brief(_) => return Ok(Outcome::Unknown),

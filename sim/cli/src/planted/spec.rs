@@ -173,24 +173,24 @@ mod tests {
         format!("[[edit]]\nfile = \"a.rs\"\nfind = \"{find}\"\nreplace = \"{replace}\"\n")
     }
 
-    fn assert_refused(text: &str, message: &str) {
+    fn assert_rejected(text: &str, message: &str) {
         let error = Spec::parse("name", text).unwrap_err();
         assert!(error.contains(message), "{text}: {error}");
     }
 
     #[test]
-    fn an_invalid_spec_is_refused_with_a_reason() {
+    fn an_invalid_spec_is_rejected_with_a_reason() {
         let edit = edit("x", "y");
         assert!(Spec::parse("name", &format!("{HEADER}{edit}")).is_ok());
-        assert_refused(HEADER, "missing field `edit`");
-        assert_refused(&format!("{HEADER}edit = []\n"), "changes nothing");
-        assert_refused(&format!("{HEADER}colour = 3\n{edit}"), "unknown field `colour`");
-        assert_refused(&format!("{HEADER}harmless = true\n{edit}"), "a harmless change must list none");
-        assert_refused(&format!("{HEADER}{edit}").replace("[\"commit\"]", "[]"), "must list the oracles");
-        assert_refused(&format!("{HEADER}{edit}").replace("commit", "comit"), "unknown oracle \"comit\"");
-        assert_refused(&format!("{HEADER}{edit}").replace("= 9", "= 0"), "from 1 to");
-        assert_refused(&format!("{HEADER}{edit}").replace("\"a.rs\"", "\"../a.rs\""), "not a path from the root");
-        assert_refused(&format!("{HEADER}{edit}").replace("\"h\"", "\" \""), "must not be empty");
+        assert_rejected(HEADER, "missing field `edit`");
+        assert_rejected(&format!("{HEADER}edit = []\n"), "changes nothing");
+        assert_rejected(&format!("{HEADER}colour = 3\n{edit}"), "unknown field `colour`");
+        assert_rejected(&format!("{HEADER}harmless = true\n{edit}"), "a harmless change must list none");
+        assert_rejected(&format!("{HEADER}{edit}").replace("[\"commit\"]", "[]"), "must list the oracles");
+        assert_rejected(&format!("{HEADER}{edit}").replace("commit", "comit"), "unknown oracle \"comit\"");
+        assert_rejected(&format!("{HEADER}{edit}").replace("= 9", "= 0"), "from 1 to");
+        assert_rejected(&format!("{HEADER}{edit}").replace("\"a.rs\"", "\"../a.rs\""), "not a path from the root");
+        assert_rejected(&format!("{HEADER}{edit}").replace("\"h\"", "\" \""), "must not be empty");
     }
 
     #[test]

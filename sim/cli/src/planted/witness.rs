@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_bug_and_without_an_assertion_is_refused() {
+    fn a_file_without_a_bug_and_without_an_assertion_is_rejected() {
         let specs = [trial("bug", &["commit"], &[]).spec];
         let is_accepted = |name, text: &str| is_witness_or_script(name, &text.parse().unwrap(), &specs);
         assert!(!is_accepted("luck", "at 1s crash leader\nc0 put k a"));

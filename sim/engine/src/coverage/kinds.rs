@@ -11,7 +11,7 @@ use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown,
     client::ClientInput,
     message::{
-        Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, Quarantine, ReadMode, Refusal,
+        Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRejection, PeerMessage, Quarantine, ReadMode, Rejection,
     },
     rights::Denial,
 };
@@ -58,9 +58,9 @@ kinds! {
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
         Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Ping Pong Challenge ChallengeAck Forked
     } never { Survey };
-    ForwardOutcome { Proposed Refused Overloaded Received } never { Invalid };
+    ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
     // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
-    LinkRefusal { Incarnation Disk OldCopy } never { Version Genesis Cluster Stranger Taken Clone Outdated };
+    LinkRejection { Incarnation Disk OldCopy } never { Version Genesis Cluster Stranger Taken Clone Outdated };
     Quarantine { OldCopy Forked Displaced TakenOver };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
@@ -68,10 +68,10 @@ kinds! {
     } never { Login Relay };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock Survey };
     ClientResponse {
-        Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Roster
+        Welcome Registered Written Done Read Rejected Status Members Report Events Snapshot SnapshotBlock Roster
         Progress Survey
     };
-    Refusal {
+    Rejection {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
         NoChange Full Alarm Denied RateLimited TooManyWatches
     } never { NoData };
@@ -171,6 +171,6 @@ mod tests {
         assert_eq!(name(&ReadMode::Leader), "ReadMode::Leader");
         assert_eq!(name(&Delegate::Rotate(3)), "Delegate::Rotate");
         assert_eq!(name(&Seal::Eager), "Seal::Eager");
-        assert_eq!(LinkRefusal::Genesis.number(), None);
+        assert_eq!(LinkRejection::Genesis.number(), None);
     }
 }

@@ -143,7 +143,7 @@ impl Coverage {
             Ok(Reply::Outcomes(outcomes)) => {
                 outcomes.iter().for_each(|outcome: &OperationReply<'_>| self.record_variant(outcome));
             }
-            Ok(Reply::Refused(error)) => self.record_variant(&error),
+            Ok(Reply::Rejected(error)) => self.record_variant(&error),
             Ok(Reply::Brief(_)) => self.insert(Mark::BriefReply),
             Err(_) => {}
         }

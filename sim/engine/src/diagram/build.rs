@@ -512,7 +512,7 @@ impl Builder {
                 }
             }
             TraceEvent::Fault { node, text } => self.add_mark(at, Some(node.0), text.label, 1, event.to_string()),
-            TraceEvent::StartRefused { node, .. } => {
+            TraceEvent::StartRejected { node, .. } => {
                 self.add_mark(at, Some(node.0), "refuses to start", 1, event.to_string())
             }
             TraceEvent::PowerLost { node, .. } => self.add_mark(at, Some(node.0), "unsynced", 2, event.to_string()),

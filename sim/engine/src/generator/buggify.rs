@@ -66,7 +66,7 @@ const REQUESTS: &[Kind] = &[
 ];
 
 pub(super) fn buggify(draw: &mut Draw, scenario: &mut Scenario) {
-    for add_events in [timeouts, refusals, new_views, late_messages] {
+    for add_events in [timeouts, rejections, new_views, late_messages] {
         if draw.coin() {
             add_events(draw, scenario);
         }
@@ -86,7 +86,7 @@ fn timeouts(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// A disk refuses writes, so that its member refuses requests, snapshots and handovers. Or a client hangs up.
-fn refusals(draw: &mut Draw, scenario: &mut Scenario) {
+fn rejections(draw: &mut Draw, scenario: &mut Scenario) {
     at_moments(draw, scenario, 8, |draw, scenario| {
         if draw.one_in(3) {
             return Disconnect { client: ClientId(draw.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }

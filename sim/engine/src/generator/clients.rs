@@ -20,7 +20,7 @@ pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
     random_clients(draw, &mut scenario.workload);
     // Some seeds keep the keys apart, so that their history owes nothing to the model of the store.
     scenario.workload.shared_keys = !draw.one_in(5);
-    refusals(draw, scenario);
+    rejections(draw, scenario);
 }
 
 /// Draws the kind of claim (a lock, an election, and so on) for which the clients called *lockers* compete.
@@ -72,7 +72,7 @@ fn random_clients(draw: &mut Draw, workload: &mut Workload) {
 
 /// Draws alarms and a quota. Only random requests and random etcd calls raise alarms, and delete enough to get below a
 /// quota again.
-fn refusals(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
+fn rejections(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
     if workload.random_clients == 0 && workload.etcd.calls == 0 {
         return;
     }

@@ -49,7 +49,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             Cost::Nothing => true,
             Cost::RoundTrips => has_fast_links(scenario),
             Cost::Retransmissions => window <= NARROW_WINDOW_MAX,
-            Cost::Refusals => operations <= FEW_OPERATIONS_MAX,
+            Cost::Rejections => operations <= FEW_OPERATIONS_MAX,
             Cost::SessionExpiry if workload.etcd.clients > 0 && operations > FEW_OPERATIONS_MAX => false,
             Cost::SessionExpiry => cluster.session_ttl.max(session_ttl) <= Nanos::secs(2),
             Cost::WatchRoundTrips => scenario.client_network.delay.1 <= FAST_DELAY_MAX && workload.lockers == 0,

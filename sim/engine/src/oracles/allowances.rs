@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_core::{
     ConnectionId, Index, Input, NodeId, Output, Nanos, Time,
-    message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
     rights::{Action, Right, UserLimits},
     service::Rights as _,
 };
@@ -45,7 +45,7 @@ impl Usage {
         now: Time,
         limits: UserLimits,
         body: &Body,
-        refusal: Option<&Refusal>,
+        rejection: Option<&Rejection>,
     ) -> Result<(), &'static str> {
         if std::mem::replace(&mut self.limits, limits) != limits {
             self.read_until = now;
@@ -54,14 +54,14 @@ impl Usage {
         let cost = rate.map_or(Nanos::ZERO, |rate| Nanos(BURST.0 / u64::from(rate)));
         self.sent_until = self.sent_until.max(now) + cost;
         self.watches += u32::from(matches!(body, Body::Watch { .. }));
-        if let (Body::Read { .. }, None) = (body, refusal) {
+        if let (Body::Read { .. }, None) = (body, rejection) {
             self.read_until = self.read_until.max(now) + cost;
         }
-        match refusal {
-            Some(&Refusal::RateLimited { limit, .. }) if rate != Some(limit) || self.sent_until <= now + BURST => {
+        match rejection {
+            Some(&Rejection::RateLimited { limit, .. }) if rate != Some(limit) || self.sent_until <= now + BURST => {
                 Err("refuses a request within the user's rate")
             }
-            Some(&Refusal::TooManyWatches { limit }) if watches_max != Some(limit) || self.watches <= limit => {
+            Some(&Rejection::TooManyWatches { limit }) if watches_max != Some(limit) || self.watches <= limit => {
                 Err("refuses a watch within the user's limit")
             }
             None if self.read_until > now + BURST => Err("admits a read beyond the user's rate"),
@@ -96,22 +96,22 @@ impl Allowances {
         let since = self.leaderless_since.remove(&id).or(Some(now)).filter(|_| is_cut_off);
         self.leaderless_since.extend(since.map(|since| (id, since)));
         let Some((from, request, applied)) = request else { return Ok(()) };
-        let refusal = outputs.iter().find_map(|output| match output {
-            Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } } => {
-                ((*connection, *key) == (from, request.key())).then_some(refusal)
+        let rejection = outputs.iter().find_map(|output| match output {
+            Output::Reply { connection, response: ClientResponse::Rejected { request: key, rejection } } => {
+                ((*connection, *key) == (from, request.key())).then_some(rejection)
             }
             _ => None,
         });
         let caller = request.caller.borrowed();
         let state = event.model().states_during((applied, applied)).next().expect("a member has a state");
         let usage = self.usage.entry((id, caller.user().unwrap_or_default().into())).or_default();
-        let mut result = usage.count(now, state.limits_of(caller), &request.body, refusal);
+        let mut result = usage.count(now, state.limits_of(caller), &request.body, rejection);
         if since.is_some_and(|since| now.since(since) > event.scenario.cluster.options.durations.local_rights)
             && matches!(request.body, Body::Read { mode: ReadMode::Stale, .. })
             && state.verdict(caller, Action::Use(Right::Monitor)).is_err()
         {
             event.tally().marks.insert(Mark::RightsOutdated);
-            result = result.and(refusal.map(drop).ok_or("trusts its copy of the rights for too long"));
+            result = result.and(rejection.map(drop).ok_or("trusts its copy of the rights for too long"));
         }
         result.or_else(|why| event.violation(Oracle::Rights, format!("{id} {why}: {request} of {}", request.caller)))
     }
@@ -122,11 +122,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detects_an_early_and_a_missing_refusal() {
+    fn detects_an_early_and_a_missing_rejection() {
         let limits = UserLimits { requests_per_second: NonZeroU32::new(2), ..UserLimits::default() };
         let read = Body::Read { mode: ReadMode::Leader, payload: Default::default() };
-        let refused = Some(&Refusal::RateLimited { limit: 2, retry_after: Nanos::ZERO });
-        let passes = |answers: &[Option<&Refusal>]| {
+        let refused = Some(&Rejection::RateLimited { limit: 2, retry_after: Nanos::ZERO });
+        let passes = |answers: &[Option<&Rejection>]| {
             let mut usage = Usage::default();
             answers.iter().all(|answer| usage.count(Time::ZERO, limits, &read, *answer).is_ok())
         };

@@ -24,7 +24,7 @@ use crate::{
 use iosdb_core::{
     Nanos, Time,
     client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId},
-    message::{Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, Rejection, RequestKey},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -106,7 +106,7 @@ enum InputSummary {
     Referral,
     Expired,
     Denied,
-    Refused { request: RequestKey, retry_after: Nanos },
+    Rejected { request: RequestKey, retry_after: Nanos },
     Other,
 }
 
@@ -179,12 +179,12 @@ impl ClientCheck {
                 InputSummary::Other
             }
             ClientResponse::Written { .. } => InputSummary::Written,
-            ClientResponse::Refused { request, ref refusal } => match *refusal {
-                Refusal::Expired => InputSummary::Expired,
-                Refusal::Denied(_) => InputSummary::Denied,
-                Refusal::NotLeader { leader: Some(_) } | Refusal::Deposed { leader: Some(_) } => InputSummary::Other,
-                Refusal::Overloaded { retry_after } => InputSummary::Refused { request, retry_after },
-                _ => InputSummary::Refused { request, retry_after: Nanos::ZERO },
+            ClientResponse::Rejected { request, ref rejection } => match *rejection {
+                Rejection::Expired => InputSummary::Expired,
+                Rejection::Denied(_) => InputSummary::Denied,
+                Rejection::NotLeader { leader: Some(_) } | Rejection::Deposed { leader: Some(_) } => InputSummary::Other,
+                Rejection::Overloaded { retry_after } => InputSummary::Rejected { request, retry_after },
+                _ => InputSummary::Rejected { request, retry_after: Nanos::ZERO },
             },
             _ => InputSummary::Other,
         }
@@ -205,7 +205,7 @@ impl ClientCheck {
             }
             InputSummary::Done { tag } if tag == session_tag => self.session_active_at = sent_at,
             InputSummary::Written => self.may_retry_early = true,
-            InputSummary::Refused { request, retry_after } => {
+            InputSummary::Rejected { request, retry_after } => {
                 self.retry_not_before.insert(request, now + retry_after.min(RETRY_AFTER_MAX) + self.backoff_min(1));
             }
             _ => {}

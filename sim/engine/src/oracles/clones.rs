@@ -5,7 +5,7 @@ use super::{Event, Kind};
 use crate::oracle::{Oracle, Violation};
 
 /// Election timeouts in which undisturbed members refuse a clone. A challenge takes one round trip.
-const REFUSAL_TIMEOUTS: u64 = 3;
+const REJECTION_TIMEOUTS: u64 = 3;
 
 pub struct Clones;
 
@@ -16,7 +16,7 @@ impl Clones {
             return event.violation(Oracle::Copies, format!("{peer} has stopped a process of {id}, but is no voter"));
         }
         let Kind::CloneGreets { id, peer, started_at, is_admitted } = event.kind else { return Ok(()) };
-        let since = event.now - event.timeouts(REFUSAL_TIMEOUTS);
+        let since = event.now - event.timeouts(REJECTION_TIMEOUTS);
         let healthy = event.availability().healthy_set(since);
         if !healthy.contains(id) || !healthy.contains(peer) {
             return Ok(());
@@ -37,7 +37,7 @@ mod tests {
     use iosdb_core::{NodeId, Nanos, Time};
 
     #[test]
-    fn healthy_members_must_refuse_a_clone_in_time() {
+    fn healthy_members_must_reject_a_clone_in_time() {
         let mut fixture = Fixture::new("");
         fixture.now = Time::ZERO + Nanos::secs(60);
         let check = |started_at, is_admitted| {

@@ -95,7 +95,7 @@ impl HistoryCheck {
                 history::Outcome::Done { answers, .. } => answers.first().map(reply_of),
                 history::Outcome::NotDone | history::Outcome::Unknown => None,
             },
-            is_refused: operation.outcome == history::Outcome::NotDone,
+            is_rejected: operation.outcome == history::Outcome::NotDone,
         });
         if let Err(text) = subject.check(&calls.collect::<Vec<_>>(), &steps(event)) {
             return event.violation(Oracle::Linearizability, text);

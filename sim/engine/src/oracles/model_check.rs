@@ -24,7 +24,7 @@ use iosdb_core::{
     Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId,
     Time, UnixTime,
     backup::Origin,
-    message::{Body, ClientResponse, Refusal, RequestKey},
+    message::{Body, ClientResponse, Rejection, RequestKey},
     rights::Action,
 };
 use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply, archive::BackupRequest};
@@ -197,13 +197,13 @@ impl ModelCheck {
     fn record_admissibility(&mut self, write: Option<WriteKey>, applied_range: (Index, Index)) {
         let Some(key) = write else { return };
         let Write { request, callers, .. } = &self.writes[&key];
-        let admits = |state: &State| match self.model.refusal(state, request) {
+        let admits = |state: &State| match self.model.rejection(state, request) {
             // An unauthorized caller must not learn whether the write fits into the quota. So a member may admit
             // such a caller's write although the store is full.
-            Some(Refusal::Full { .. }) => {
+            Some(Rejection::Full { .. }) => {
                 callers.iter().any(|caller| state.verdict(caller.borrowed(), Action::Request(request)).is_err())
             }
-            refusal => refusal.is_none(),
+            rejection => rejection.is_none(),
         };
         let is_admissible = self.states_during(applied_range).any(admits);
         self.writes.entry(key).and_modify(|write| write.is_admissible |= is_admissible);
@@ -398,16 +398,16 @@ impl ModelCheck {
                 event.tally().marks.record_operations(List::new(request));
                 event.tally().marks.record_reply(payload);
             }
-            ClientResponse::Refused { request, refusal: refusal @ (Refusal::Full { .. } | Refusal::Alarm(_)) } => {
+            ClientResponse::Rejected { request, rejection: rejection @ (Rejection::Full { .. } | Rejection::Alarm(_)) } => {
                 let request = match *request {
                     RequestKey::Write(session, sequence) => self.writes.get(&(session, sequence)).map(|it| &it.request),
                     RequestKey::Tag(tag) => self.reads.get(&(id, connection, tag)),
                 };
                 let Some(request) = request else { return Ok(()) };
-                let agrees = |state: &State| self.model.refusal(state, request).as_ref() == Some(refusal);
+                let agrees = |state: &State| self.model.rejection(state, request).as_ref() == Some(rejection);
                 if !self.states_during(applied_range).any(agrees) {
                     let request = request_text(request);
-                    return Err(format!("refuses `{request}`, although the model does not: {refusal}"));
+                    return Err(format!("refuses `{request}`, although the model does not: {rejection}"));
                 }
             }
             _ => return Ok(()),

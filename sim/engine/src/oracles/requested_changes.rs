@@ -13,7 +13,7 @@ use crate::{
 };
 use iosdb_core::{
     Batch, Change, ChangeProgress, NodeId, Roster,
-    message::{ClientResponse, Refusal, RequestKey},
+    message::{ClientResponse, Rejection, RequestKey},
 };
 
 /// The request tag of the first change. All requests for the same change share one tag.
@@ -37,8 +37,8 @@ impl RequestedChanges {
                 Some(requested) => requested.unrefused_requests += 1,
                 None => self.0.push(RequestedChange { change: change.clone(), unrefused_requests: 1 }),
             },
-            Kind::Replied { connection: OPERATOR, response: ClientResponse::Refused { request, refusal }, .. } => {
-                if let (RequestKey::Tag(tag @ FIRST_TAG..), Refusal::NoChange(_)) = (request, refusal) {
+            Kind::Replied { connection: OPERATOR, response: ClientResponse::Rejected { request, rejection }, .. } => {
+                if let (RequestKey::Tag(tag @ FIRST_TAG..), Rejection::NoChange(_)) = (request, rejection) {
                     self.0[(tag - FIRST_TAG) as usize].unrefused_requests -= 1;
                 }
             }

@@ -23,7 +23,7 @@ use crate::{
 };
 use iosdb_core::{
     Caller, ConnectionId, Fault, Index, Input, NodeId, Note, Output, SessionId,
-    message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    message::{Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
     rights::{Action, Denial, Right},
 };
 use std::collections::BTreeMap;
@@ -147,10 +147,10 @@ impl Rights {
             model.states_during(if matches!(body, Body::Admin(_)) { (*arrived_at, range.1) } else { range });
         let verdict = |state: &State, action| state.verdict(caller.borrowed(), action);
         Some(match (body, response) {
-            (_, ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }) => {
+            (_, ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. }) => {
                 states.any(|state| verdict(state, action) == Err(denial.kind()))
             }
-            (_, ClientResponse::Refused { refusal, .. }) if !matches!(refusal, Refusal::Full { .. }) => return None,
+            (_, ClientResponse::Rejected { rejection, .. }) if !matches!(rejection, Rejection::Full { .. }) => return None,
             (_, ClientResponse::Progress { .. } | ClientResponse::Members { .. }) => return None,
             (Body::Watch { .. }, ClientResponse::Done { .. }) => return None,
             // The reply may be cached from a time when the owner was still authorized.
@@ -184,18 +184,18 @@ impl Rights {
                 return event.violation(Oracle::Rights, text);
             }
             event.count(Oracle::Rights);
-            let ClientResponse::Refused { refusal, .. } = response else { continue };
-            if let Refusal::Denied(denial) = refusal {
+            let ClientResponse::Rejected { rejection, .. } = response else { continue };
+            if let Rejection::Denied(denial) = rejection {
                 event.tally().marks.record_variant(&denial.kind());
             }
-            match (body, refusal) {
-                (Body::Watch { .. }, Refusal::Denied(_)) => {
+            match (body, rejection) {
+                (Body::Watch { .. }, Rejection::Denied(_)) => {
                     sometimes!(event.tally(), WatchLostRight, sent.1 < range.1);
                 }
-                (_, Refusal::Denied(Denial::Credentials)) => {
+                (_, Rejection::Denied(Denial::Credentials)) => {
                     sometimes!(event.tally(), LoginOutdated, caller.borrowed().user().is_some());
                 }
-                (Body::Write { session, .. }, Refusal::Expired) => {
+                (Body::Write { session, .. }, Rejection::Expired) => {
                     let state = (event.model().model.state(), range.1);
                     if !event.model().owners.may_use(Some(*session), caller, state) {
                         event.tally().marks.insert(Mark::ForeignSessionRefused);
@@ -266,7 +266,7 @@ mod tests {
                 ClientResponse::Written { session, sequence, revision, payload },
             ),
         ] {
-            let denial = ClientResponse::Refused { request: answer.key(), refusal: Refusal::Denied(Denial::Forbidden) };
+            let denial = ClientResponse::Rejected { request: answer.key(), rejection: Rejection::Denied(Denial::Forbidden) };
             assert_eq!([1, 2].map(|client| fires(client, &body, &answer)), [false, true], "{answer}");
             assert_eq!([1, 2].map(|client| fires(client, &body, &denial)), [true, false], "{answer}");
         }

@@ -165,7 +165,7 @@ impl Waiters {
     fn on_client_input(&mut self, client_id: u8, input: &ClientInput, now: Time) {
         match input {
             ClientInput::Disconnected { .. }
-            | ClientInput::Received { response: ClientResponse::Refused { .. }, .. } => {
+            | ClientInput::Received { response: ClientResponse::Rejected { .. }, .. } => {
                 self.allow_backoff(client_id, now);
             }
             ClientInput::Connected { .. } => self.disturb(client_id, now),

@@ -212,7 +212,7 @@ impl Observed {
         let text = lines.collect::<Vec<_>>().join(&b" | "[..]);
         let replies = match Reply::decode(reply) {
             Ok(Reply::Outcomes(replies)) => replies,
-            Ok(Reply::Refused(_)) => return Self { text, ..Expected::NotDone.into() },
+            Ok(Reply::Rejected(_)) => return Self { text, ..Expected::NotDone.into() },
             Ok(Reply::Brief(_)) | Err(_) => return Self { text, ..Expected::Unknown.into() },
         };
         let is_ok = replies.iter().all(has_held);

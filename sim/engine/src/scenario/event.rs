@@ -328,7 +328,7 @@ impl EventKind {
             Note::Installed { index, .. } => (EventKind::Installs, None, Some(*index)),
             Note::Verified { .. }
             | Note::Quarantined(_)
-            | Note::RefusedLink { .. }
+            | Note::LinkRejected { .. }
             | Note::Ignored(_)
             | Note::Executed { .. }
             | Note::LeaseRead { .. }

@@ -429,7 +429,7 @@ impl Scenario {
 
     /// Whether an alarm or the quota may cause every put to be refused for the rest of the run.
     #[doc(hidden)]
-    pub fn may_refuse_puts(&self) -> bool {
+    pub fn may_reject_puts(&self) -> bool {
         self.workload.alarms || self.cluster.quota_bytes < u64::MAX
     }
 }

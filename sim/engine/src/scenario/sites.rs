@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_refused_at_their_line() {
+    fn mistakes_are_rejected_at_their_line() {
         for (text, problem) in [
             ("zones east=n0 west=n0", "line 1: n0 is listed twice"),
             ("zones east=n3", "line 1: there is no n3"),

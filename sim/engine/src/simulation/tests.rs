@@ -183,7 +183,7 @@ fn replies_are_checked_against_the_model_in_log_order() {
                 began,
                 ended,
                 reply,
-                is_refused: false,
+                is_rejected: false,
             }
         };
         let calls: Vec<ClientOperation> = (0..calls.len()).map(call).collect();

@@ -8,7 +8,7 @@
 use super::{Entry, State, StoreModel, execution::Execution};
 use iosdb_core::{
     LeaseId,
-    message::{AlarmKind, Refusal},
+    message::{AlarmKind, Rejection},
 };
 use iosdb_store::{List, Operation, Put, PutLease};
 
@@ -42,18 +42,18 @@ impl State {
 
 impl StoreModel {
     /// The refusal that a write must get from a member in this state, if any.
-    pub fn refusal(&self, state: &State, request: &[u8]) -> Option<Refusal> {
+    pub fn rejection(&self, state: &State, request: &[u8]) -> Option<Rejection> {
         let smallest = state.capacities.values().map(|capacity| capacity.quota_bytes).min();
         let (operations, limit) = (List::new(request), smallest.unwrap_or(self.quota_bytes));
         if let Some(Some(Operation::Sizes(_))) = operations.into_iter().next() {
-            return Some(Refusal::Invalid("a size query must be sent as a read".to_owned()));
+            return Some(Rejection::Invalid("a size query must be sent as a read".to_owned()));
         }
         if let Some(alarm) = state.alarms.iter().find(|alarm| is_forbidden(alarm.kind, operations)) {
-            return Some(Refusal::Alarm(alarm.kind));
+            return Some(Rejection::Alarm(alarm.kind));
         }
         let is_above_quota = limit < u64::MAX && state.bytes() > limit;
-        let is_refused = is_above_quota && Execution::new(self, state).growth_bytes(operations) > SLACK_BYTES;
-        is_refused.then_some(Refusal::Full { limit })
+        let is_rejected = is_above_quota && Execution::new(self, state).growth_bytes(operations) > SLACK_BYTES;
+        is_rejected.then_some(Rejection::Full { limit })
     }
 }
 

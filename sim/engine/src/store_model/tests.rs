@@ -5,7 +5,7 @@ use super::*;
 use crate::{choice::Chooser, subject::Random};
 use iosdb_core::{
     Caller, Configuration, ConfigurationDraft,
-    message::Refusal,
+    message::Rejection,
     service::{Access, ApplyContext, Captured, EventCursor, Integrity, Scrubbed, Service},
 };
 use iosdb_store::{Limits, List, Operation, Range, Reply, Watch, encode_list};
@@ -62,9 +62,9 @@ impl Comparison {
             assert_eq!(Reply::decode(&reply), Reply::decode(&expected), "{operations:?}");
         }
         let checked = self.store.check(Access::Write, request);
-        let refusal =
-            checked.and_then(|()| self.store.check_quota(Default::default(), request)).err().map(Refusal::from);
-        assert_eq!(refusal, self.model.refusal(self.model.state(), request), "{operations:?}");
+        let rejection =
+            checked.and_then(|()| self.store.check_quota(Default::default(), request)).err().map(Rejection::from);
+        assert_eq!(rejection, self.model.rejection(self.model.state(), request), "{operations:?}");
         let (index, first_revision) = (Index(self.batches.into()), self.store.revision().next());
         let log_time = Time::ZERO + Nanos::millis(10 * index.0);
         let mut random = Random::new(self.choose, 1, self.batches);
@@ -80,7 +80,7 @@ impl Comparison {
         self.model.set_time_of_day(time, has_stepped.then_some(log_time));
         self.store.advance(&at);
         self.model.begin_batch(log_time, self.history_bytes);
-        if refusal.is_none() {
+        if rejection.is_none() {
             reply.clear();
             self.model.set_author(Author::of(at.caller));
             self.store.apply(&at, request, &mut reply);

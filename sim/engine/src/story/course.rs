@@ -218,7 +218,7 @@ impl Course {
             (TraceEvent::NodeNote { node, note: Note::Quarantined(reason) }, _) => {
                 self.add(at, Some(*node), "quarantine", &format!("{node} is in quarantine: {reason}"), 2);
             }
-            (TraceEvent::StartRefused { node, why }, _) => {
+            (TraceEvent::StartRejected { node, why }, _) => {
                 self.add(at, Some(*node), "no start", &format!("{node} refuses to start: {why}"), 1);
             }
             (TraceEvent::Healed { nodes }, _) => {

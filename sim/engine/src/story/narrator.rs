@@ -408,7 +408,7 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::PrioritiesChanged { delays } => return priority_delays(delays),
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
         TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.story)),
-        TraceEvent::StartRefused { node, why } => format!("{node} refuses to start: {why}."),
+        TraceEvent::StartRejected { node, why } => format!("{node} refuses to start: {why}."),
         TraceEvent::Slowed { node, what, by: Nanos::ZERO } => format!("The slowdown of {node}'s {} ends.", what.word()),
         TraceEvent::Slowed { node, what, by } => {
             format!("A fault slows {node}'s {} by {}.", what.word(), words::duration(by.0))

@@ -29,7 +29,7 @@ pub(crate) struct ClientOperation<'a> {
     /// The reply in that notation, if the client got one.
     pub reply: Option<&'a [u8]>,
     /// Whether the client learned that the request will never take effect.
-    pub is_refused: bool,
+    pub is_rejected: bool,
 }
 
 /// A write that took effect, or else a batch that has advanced log time.
@@ -87,7 +87,7 @@ impl ServiceUnderTest {
 fn check_order(operations: &[ClientOperation], executed: &[usize]) -> Result<(), String> {
     let mut latest_begun: Option<&ClientOperation> = None;
     for operation in executed.iter().map(|position| &operations[*position]) {
-        if operation.is_refused {
+        if operation.is_rejected {
             return Err(format!("{operation} took effect, although its client was told that it never would"));
         }
         if let Some(begun_later) = latest_begun.filter(|other| operation.ended < other.began) {

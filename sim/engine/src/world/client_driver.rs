@@ -43,7 +43,7 @@ use iosdb_core::{
         Client, ClientInput, ClientNote, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
         WhyUnknown,
     },
-    message::{Body, ClientRequest, ReadMode, Refusal},
+    message::{Body, ClientRequest, ReadMode, Rejection},
 };
 use std::{fmt, mem};
 
@@ -624,7 +624,7 @@ impl World {
         let record = &mut records[position];
         self.outcome.counters.count(match &outcome {
             Outcome::Done { .. } => Counter::Answered,
-            Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Invalid(_) | Refusal::TooLarge { .. }) } => {
+            Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Invalid(_) | Rejection::TooLarge { .. }) } => {
                 Counter::Invalid
             }
             Outcome::NotDone { .. } => Counter::NotDone,
@@ -672,8 +672,8 @@ impl World {
         // oracle `rights` has already checked it.
         let is_denied = matches!(
             outcome,
-            Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_)) }
-                | Outcome::Unknown { why: WhyUnknown::Refused(Refusal::Denied(_)) }
+            Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(_)) }
+                | Outcome::Unknown { why: WhyUnknown::Refused(Rejection::Denied(_)) }
         );
         self.after_operation(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
     }

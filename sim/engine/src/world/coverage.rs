@@ -8,7 +8,7 @@ use crate::{
 use iosdb_core::{
     Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, Note, View,
     journal::Fact,
-    message::{ClientResponse, PeerMessage, Refusal, Role, Status},
+    message::{ClientResponse, PeerMessage, Rejection, Role, Status},
 };
 
 impl World {
@@ -173,9 +173,9 @@ impl World {
     /// Called when a node answers a client.
     pub(super) fn mark_answer(&mut self, response: &ClientResponse) {
         self.outcome.marks.record_variant(response);
-        if let ClientResponse::Refused { refusal, .. } = response {
-            self.outcome.marks.record_variant(refusal);
-            sometimes!(self.outcome, RefusedNoLeader, matches!(refusal, Refusal::NotLeader { leader: None }));
+        if let ClientResponse::Rejected { rejection, .. } = response {
+            self.outcome.marks.record_variant(rejection);
+            sometimes!(self.outcome, RefusedNoLeader, matches!(rejection, Rejection::NotLeader { leader: None }));
         }
     }
 }

@@ -364,8 +364,8 @@ impl World {
                 self.fence(id, &fault);
                 false
             }
-            Output::Newcomer { peer, start, refusal } => {
-                self.answer_clone(id, (peer, start), refusal);
+            Output::Newcomer { peer, start, rejection } => {
+                self.answer_clone(id, (peer, start), rejection);
                 true
             }
             Output::Stopped => {
@@ -648,7 +648,7 @@ impl World {
             rollback: self.is_rolled_back(id),
             miscount: self.leads_after_miscount(id),
             old_program: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_LEVEL
-                && self.may_old_program_be_refused(),
+                && self.may_old_program_be_rejected(),
         };
         if injected.old_program {
             self.processes[usize::from(id.0)].has_old_program = Some(false);

@@ -195,7 +195,7 @@ impl World {
                 let reason = node.quarantine().expect("just checked");
                 self.emit(Kind::Quarantined { id, reason, is_rolled_back: self.is_rolled_back(id) });
                 self.outcome.counters.count(Counter::OpensRefused);
-                self.trace(TraceEvent::StartRefused { node: id, why: reason.to_string() });
+                self.trace(TraceEvent::StartRejected { node: id, why: reason.to_string() });
             }
             (Ok(_), Some(recovered)) if !self.may_run(id, &recovered) => {}
             (Ok(node), Some(recovered)) => {
@@ -218,11 +218,11 @@ impl World {
             }
             (Err(error), recovered) => {
                 let is_expected =
-                    recovered.is_none() && (self.budget.may_refuse_to_start(id) || self.is_rolled_back(id));
+                    recovered.is_none() && (self.budget.may_reject_to_start(id) || self.is_rolled_back(id));
                 self.emit(Kind::OpenFailed { id, error: &error, is_expected });
                 self.outcome.counters.count(Counter::OpensRefused);
                 if self.is_traced() {
-                    self.trace(TraceEvent::StartRefused { node: id, why: error.to_string() });
+                    self.trace(TraceEvent::StartRejected { node: id, why: error.to_string() });
                 }
             }
             (Ok(_), None) => unreachable!("opening a node always yields a recovery result"),
@@ -236,7 +236,7 @@ impl World {
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let (is_random, is_healed) = (self.scenario.cluster.upgrades, self.is_healed(id));
         let capacity = self.scenario.cluster.capacities.then(|| self.draw_capacity(id));
-        let (service, may_be_refused) = (self.empty_service(), self.may_old_program_be_refused());
+        let (service, may_be_rejected) = (self.empty_service(), self.may_old_program_be_rejected());
         let old_service = self.subject.as_ref().and_then(|subject| Some(subject.old.as_ref()?.service.clone()));
         let (has_syncs, config) = (self.has_witnesses(id), self.config_of(id));
         let process = &mut self.processes[usize::from(id.0)];
@@ -260,7 +260,7 @@ impl World {
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::Level(level)) => process.level = level,
                 Ok(node)
-                    if may_be_refused && process.level < iosdb_core::SYNTHETIC_LEVEL && node.service().is_corrupt() =>
+                    if may_be_rejected && process.level < iosdb_core::SYNTHETIC_LEVEL && node.service().is_corrupt() =>
                 {
                     process.level = iosdb_core::SYNTHETIC_LEVEL;
                 }

@@ -209,7 +209,7 @@ impl World {
         }
         let key = format!("fresh{client_id}").into_bytes();
         let is_first = self.clients[usize::from(client_id)].final_operations_left == FINAL_OPERATIONS;
-        let verb = if is_first && !self.scenario.may_refuse_puts() {
+        let verb = if is_first && !self.scenario.may_reject_puts() {
             let value = format!("fresh{}", self.clients[usize::from(client_id)].operations_begun).into_bytes();
             Verb::Put(key, value)
         } else {

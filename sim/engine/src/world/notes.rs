@@ -54,7 +54,7 @@ pub(super) fn counter_of(note: &Note) -> Option<Counter> {
         Note::Shed => Counter::Shed,
         Note::Whole => Counter::IncompleteLogsRepaired,
         Note::DiskFull { .. } => Counter::DiskFullErrors,
-        Note::RefusedLink { .. } => Counter::LinksRefused,
+        Note::LinkRejected { .. } => Counter::LinksRefused,
         Note::Ignored(Ignored::Leased) => Counter::PromisesRefusedByLease,
         Note::Ignored(_) => Counter::Ignored,
         Note::PreVoteStarted { .. } => Counter::PreVotes,

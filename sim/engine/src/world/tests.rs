@@ -303,7 +303,7 @@ fn a_log_file_that_is_readable_again_needs_no_second_repair() {
 }
 
 #[test]
-fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
+fn an_old_copy_is_rejected_once_peers_have_seen_a_later_incarnation() {
     use Counter::{CopiesRefused, OldCopiesDetectable, OldCopiesRejected, OpensRefused};
     let (liveness, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");
     let restarts = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];

@@ -112,7 +112,7 @@ impl World {
             TraceEvent::Crashed { node, .. } => recorder.on_stop(*node, "crashed"),
             TraceEvent::Fenced { node, .. } | TraceEvent::Stopped { node } => recorder.on_stop(*node, "stopped"),
             TraceEvent::PowerLost { node, .. } => recorder.read_disk(process(node), config, true),
-            TraceEvent::Started { node, .. } | TraceEvent::StartRefused { node, .. } => {
+            TraceEvent::Started { node, .. } | TraceEvent::StartRejected { node, .. } => {
                 recorder.read_disk(process(node), config, false);
             }
             TraceEvent::Fault { node, .. } if !process(node).is_running() => {

@@ -170,7 +170,7 @@ impl Driver<'_> {
             match &reply {
                 _ if !is_first => {}
                 Ok(_) => driver.world.outcome.counters.count(Counter::AllAnswered),
-                Err(Failure::Refused(..) | Failure::Error(..)) => {
+                Err(Failure::Rejected(..) | Failure::Error(..)) => {
                     driver.world.outcome.counters.count(Counter::AllNotDone)
                 }
                 Err(Failure::Unknown(..)) => {}
@@ -304,7 +304,7 @@ impl Driver<'_> {
         let (outcome, text) = match reply {
             Ok(text) if !is_first => return self.world.trace_claim(client, "etcd", || format!("receives {text}")),
             Ok(text) => (Outcome::Done { revision: None, answers: Vec::new() }, text),
-            Err(Failure::Refused(_, text) | Failure::Error(_, text)) => (Outcome::NotDone, text.clone()),
+            Err(Failure::Rejected(_, text) | Failure::Error(_, text)) => (Outcome::NotDone, text.clone()),
             Err(Failure::Unknown(_, text)) => (Outcome::Unknown, text.clone()),
         };
         if !is_first {
@@ -340,7 +340,7 @@ impl Driver<'_> {
             };
             // Like a load balancer, the client may reconnect after a member has been unavailable.
             let is_unavailable =
-                matches!(reply, Err(Failure::Refused(why, _) | Failure::Unknown(why, _)) if why != Reason::CallEnded);
+                matches!(reply, Err(Failure::Rejected(why, _) | Failure::Unknown(why, _)) if why != Reason::CallEnded);
             should_disconnect |=
                 is_unavailable && (self.world.phase != Phase::Safety || self.world.now().0.is_multiple_of(2));
             self.handle_reply(client, call_index, reply);
@@ -421,7 +421,7 @@ impl Driver<'_> {
             self.world.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
         }
         let is_valid = self.report(EtcdEvent::Replied { context, reply: reply.clone() });
-        if let Err(Failure::Refused(Reason::NoUser | Reason::InvalidToken, _)) = reply {
+        if let Err(Failure::Rejected(Reason::NoUser | Reason::InvalidToken, _)) = reply {
             self.renew_token(client);
         }
         on_reply(self, &context, reply, is_valid);

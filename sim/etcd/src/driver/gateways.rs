@@ -13,7 +13,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     ConnectionId, Input, NodeId, Time,
-    message::{Admin, Body, ClientResponse, Refusal, RequestKey, Role, Storage},
+    message::{Admin, Body, ClientResponse, Rejection, RequestKey, Role, Storage},
     service::{Costs, Rights, Watchable},
 };
 use iosdb_gateway::{Gateway, MemberStatus};
@@ -208,8 +208,8 @@ impl Driver<'_> {
                 }
                 if let Body::Admin(Admin::ChangeMembers { change, .. }) = &request.body {
                     if self.world.phase != Phase::Safety || !self.world.admit_change(change) {
-                        let refusal = Refusal::NoChange("the fault budget does not admit it".into());
-                        let response = ClientResponse::Refused { request: RequestKey::Tag(request.tag), refusal };
+                        let rejection = Rejection::NoChange("the fault budget does not admit it".into());
+                        let response = ClientResponse::Rejected { request: RequestKey::Tag(request.tag), rejection };
                         return self.respond_to_gateway(id, *connection, response);
                     }
                     self.world.emit(Kind::ChangeRequested(change));

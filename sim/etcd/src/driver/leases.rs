@@ -161,7 +161,7 @@ impl Driver<'_> {
     fn plan_retry(&mut self, client: u8, lease: i64, call: Repeatable, failure: Option<Failure>) {
         let workload = self.world.scenario.workload.etcd;
         let retries = if call == Repeatable::Contender { workload.retries_locks } else { workload.retries_leases };
-        if retries && matches!(failure, Some(Failure::Refused(..) | Failure::Unknown(..))) {
+        if retries && matches!(failure, Some(Failure::Rejected(..) | Failure::Unknown(..))) {
             self.world.schedule_step(self.world.now(), EtcdStep::Retry { client, lease, call });
         }
     }

@@ -41,11 +41,11 @@ impl Driver<'_> {
                 &[MemberAddRequest::default()],
                 Question::Invalid(Reason::InvalidUrls),
             ),
-            1 => self.call_expecting_refusal(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
+            1 => self.call_expecting_rejection(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
             2 => {
-                self.call_expecting_refusal(client, "/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id })
+                self.call_expecting_rejection(client, "/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id })
             }
-            3 => self.call_expecting_refusal(
+            3 => self.call_expecting_rejection(
                 client,
                 "/etcdserverpb.Cluster/MemberUpdate",
                 MemberUpdateRequest { id, peer_ur_ls },
@@ -72,7 +72,7 @@ impl Driver<'_> {
         }
     }
 
-    fn call_expecting_refusal(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
+    fn call_expecting_rejection(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
         self.call::<()>(client, Method::unary(path), &[request], Question::Invalid(Reason::UnknownMember));
     }
 

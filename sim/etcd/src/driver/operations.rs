@@ -160,7 +160,7 @@ impl Driver<'_> {
                 let outcome = outcome_of(&self.world.history.operations()[position].request, revision, &response);
                 (Counter::Answered, self.world.change_log.without_other_workloads(outcome), None)
             }
-            Err(Failure::Refused(_, why) | Failure::Error(_, why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
+            Err(Failure::Rejected(_, why) | Failure::Error(_, why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
             Err(Failure::Unknown(_, why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
         };
         self.world.outcome.counters.count(counter);

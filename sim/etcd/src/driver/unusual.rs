@@ -25,10 +25,10 @@ use iosdb_sim::{Random, internals::store_model::KeyGroup};
 const UNKNOWN_VARIANT: i32 = 9;
 
 /// The expected error, if the mutation has made the request invalid.
-type Rejection = Option<Reason>;
+type ExpectedRejection = Option<Reason>;
 
 /// Mutates one part of a valid request. Returns the expected error, if the request is now invalid.
-pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Rejection {
+pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> ExpectedRejection {
     match request {
         Request::RequestRange(range) => mutate_range(range, random),
         Request::RequestTxn(transaction) => mutate_transaction(transaction, random),
@@ -45,12 +45,12 @@ pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Reject
     }
 }
 
-fn clear(key: &mut Bytes) -> Rejection {
+fn clear(key: &mut Bytes) -> ExpectedRejection {
     key.clear();
     Some(Reason::EmptyKey)
 }
 
-fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> Rejection {
+fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> ExpectedRejection {
     match random.below(10) {
         0 => return clear(&mut range.key),
         1 => {
@@ -66,7 +66,7 @@ fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> Rejection {
     None
 }
 
-fn mutate_compare(compare: &mut Compare, random: &mut Random) -> Rejection {
+fn mutate_compare(compare: &mut Compare, random: &mut Random) -> ExpectedRejection {
     match (random.below(6), &mut compare.target_union) {
         (0, _) => return clear(&mut compare.key),
         (1, _) => compare.target = UNKNOWN_VARIANT,
@@ -78,7 +78,7 @@ fn mutate_compare(compare: &mut Compare, random: &mut Random) -> Rejection {
     None
 }
 
-fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Rejection {
+fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> ExpectedRejection {
     let TxnRequest { compare, success, failure } = transaction;
     if !compare.is_empty() && random.one_in(2) {
         let position = random.below(compare.len() as u64) as usize;

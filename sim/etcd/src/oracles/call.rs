@@ -78,7 +78,7 @@ pub type Verdict = Result<(), String>;
 #[derive(Clone, Debug)]
 pub enum Failure {
     /// The cluster cannot serve the call now, or denies the caller. The call was not executed.
-    Refused(Reason, String),
+    Rejected(Reason, String),
     /// The call has timed out or lost its connection, or its stream has ended.
     Unknown(Reason, String),
     /// An error specific to the request. The error is a violation unless the call's check can explain it.
@@ -88,7 +88,7 @@ pub enum Failure {
 impl Failure {
     pub fn of(CallError { code, text }: CallError) -> Self {
         match Reason::of(&text) {
-            reason if reason.is_refusal() => Self::Refused(reason, text),
+            reason if reason.is_rejection() => Self::Rejected(reason, text),
             reason if code == Code::Unavailable => Self::Unknown(reason, text),
             reason => Self::Error(reason, text),
         }
@@ -103,14 +103,14 @@ impl Failure {
     }
 
     pub fn is_denial(&self) -> bool {
-        matches!(self, Self::Refused(reason, _) if reason.is_denial())
+        matches!(self, Self::Rejected(reason, _) if reason.is_denial())
     }
 
     /// Accepts `Refused` and `Unknown`, which can happen to any call.
     pub fn check(&self) -> Verdict {
         match self {
             Self::Error(_, text) => Err(format!("the error {text:?} has no cause")),
-            Self::Refused(..) | Self::Unknown(..) => Ok(()),
+            Self::Rejected(..) | Self::Unknown(..) => Ok(()),
         }
     }
 

@@ -189,7 +189,7 @@ impl EtcdCheck {
             _ if has_installed || has_overflowed => oldest_allowed,
             _ => i64::MAX,
         };
-        let is_too_large = matches!(failure, Failure::Refused(Reason::TooLarge, _));
+        let is_too_large = matches!(failure, Failure::Rejected(Reason::TooLarge, _));
         ensure!(
             !is_too_large || !matches!(request, Request::RequestRange(_)),
             "a range is refused as too large, instead of being read in pages"

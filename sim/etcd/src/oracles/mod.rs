@@ -104,10 +104,10 @@ impl EtcdCheck {
             }
             Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
-            Kind::Replied { id, connection, response: ClientResponse::Refused { refusal, .. } }
+            Kind::Replied { id, connection, response: ClientResponse::Rejected { rejection, .. } }
                 if is_gateway(connection) =>
             {
-                self.on_setback(event, id, Some(refusal));
+                self.on_setback(event, id, Some(rejection));
             }
             Kind::ConnectionClosed { id, connection } if is_gateway(connection) => self.on_setback(event, id, None),
             Kind::Stops(id) => {
@@ -193,8 +193,8 @@ impl EtcdCheck {
         if matches!(reply, Ok(_) | Err(Failure::Error(..))) {
             event.count(context.oracle);
         }
-        if let Err(Failure::Refused(reason, _)) = *reply {
-            let has_only_quota = event.scenario.may_refuse_puts() && !event.scenario.workload.alarms;
+        if let Err(Failure::Rejected(reason, _)) = *reply {
+            let has_only_quota = event.scenario.may_reject_puts() && !event.scenario.workload.alarms;
             sometimes!(event.tally(), EtcdAboveQuota, has_only_quota && reason == Reason::NoSpace);
             sometimes!(event.tally(), EtcdCorruptAlarm, reason == Reason::Corrupt);
             if reason == Reason::Corrupt {
@@ -269,7 +269,7 @@ impl EtcdCheck {
             Question::ListLocks => self.check_lock_list(event, context, decode(reply)),
             Question::WhoAmI => console::check_identity(context, decode(reply)),
             Question::Undo(undo) => self.check_undo(event, context, *undo, decode(reply)),
-            Question::InvalidWatch => check_refused_watch(decode(reply)),
+            Question::InvalidWatch => check_rejected_watch(decode(reply)),
             Question::Invalid(reason) => check_rejected(*reason, decode(reply)),
             Question::Other => decode(reply).or_else(|failure| failure.check()),
         }
@@ -307,7 +307,7 @@ fn check_rejected(reason: Reason, reply: Reply<()>) -> Verdict {
     }
 }
 
-fn check_refused_watch(reply: Reply<WatchResponse>) -> Verdict {
+fn check_rejected_watch(reply: Reply<WatchResponse>) -> Verdict {
     let response = or_check_failure!(reply);
     ensure!(response.created && response.canceled, "an invalid watch gets {}", cited(&response));
     Ok(())

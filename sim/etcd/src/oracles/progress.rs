@@ -7,7 +7,7 @@
 //! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
 
 use super::{Call, Context, EtcdCheck, Failure, Question, Reason, leases::queue_name};
-use iosdb_core::{NodeId, Nanos, Time, client::ClientOptions, message::Refusal, service::Watchable};
+use iosdb_core::{NodeId, Nanos, Time, client::ClientOptions, message::Rejection, service::Watchable};
 use iosdb_gateway::REQUEST_TIMEOUT;
 use iosdb_sim::{
     Oracle,
@@ -76,11 +76,11 @@ impl EtcdCheck {
         event.violation(Oracle::Availability, text)
     }
 
-    /// `refusal` is `None` for a closed connection.
-    pub(super) fn on_setback(&mut self, event: &Event<'_>, id: NodeId, refusal: Option<&Refusal>) {
-        let backoff = match refusal {
-            Some(Refusal::NotReady) => WATCH_BACKOFF_MAX,
-            Some(Refusal::Overloaded { retry_after } | Refusal::RateLimited { retry_after, .. }) => {
+    /// `rejection` is `None` for a closed connection.
+    pub(super) fn on_setback(&mut self, event: &Event<'_>, id: NodeId, rejection: Option<&Rejection>) {
+        let backoff = match rejection {
+            Some(Rejection::NotReady) => WATCH_BACKOFF_MAX,
+            Some(Rejection::Overloaded { retry_after } | Rejection::RateLimited { retry_after, .. }) => {
                 WATCH_BACKOFF_MAX + retry_after.times(2)
             }
             _ => ClientOptions::default().backoff_max,
@@ -137,7 +137,7 @@ impl EtcdCheck {
         let limits = event.scenario.cluster.gateway_limits;
         let shipped = GatewayLimits::default();
         let capacity = |it: GatewayLimits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
-        let (Failure::Refused(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
+        let (Failure::Rejected(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
         match (reason, &call.question) {
             (Reason::CallEnded, Question::KeepAlive(ids)) => call.replies == ids.len(),
             (Reason::CallEnded, Question::Watch) => false,

@@ -71,7 +71,7 @@ impl Reason {
     }
 
     /// Whether a write that fails for this reason never takes effect. Any call may fail in this way.
-    pub fn is_refusal(self) -> bool {
+    pub fn is_rejection(self) -> bool {
         use Reason::*;
         self.is_denial()
             || matches!(self, NoLeader | RetryElsewhere)

@@ -3,7 +3,7 @@
 use super::*;
 use iosdb_core::{
     ConnectionId, Index, Nanos,
-    message::{Refusal, RequestKey},
+    message::{Rejection, RequestKey},
 };
 use iosdb_gateway::messages::{
     etcdserverpb::{self as pb, request_op::Request},
@@ -65,8 +65,8 @@ impl Called {
         self.is_told(EtcdEvent::Replied { context: self.context, reply })
     }
 
-    fn gets_refusal(mut self, refusal: Refusal) -> Self {
-        let response = &ClientResponse::Refused { request: RequestKey::Tag(1), refusal };
+    fn gets_rejection(mut self, rejection: Rejection) -> Self {
+        let response = &ClientResponse::Rejected { request: RequestKey::Tag(1), rejection };
         self.sees(Kind::Replied { id: NodeId(0), connection: ConnectionId(ConnectionId::FIRST_LOCAL), response });
         self
     }
@@ -83,7 +83,7 @@ fn accepts(path: &'static str, question: &Question, reply: impl Message) -> bool
 
 #[test]
 fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
-    let refused = || Called::new("", &Question::ListLeases).gets_refusal(Refusal::Expired);
+    let refused = || Called::new("", &Question::ListLeases).gets_rejection(Rejection::Expired);
     assert_eq!([refused().waits(500), refused().waits(501)], [None, Some(Oracle::Availability)]);
     let mut watching = Called::new("", &Question::Watch);
     watching.is_told(EtcdEvent::WatchRequested { client: 0, request: Default::default() });
@@ -96,7 +96,7 @@ fn a_failure_needs_a_cause() {
     for reason in [Reason::NoLeader, Reason::RetryElsewhere, Reason::TooManyRequests, Reason::TimedOut] {
         let failure = || Err(Failure::Unknown(reason, String::new()));
         assert_eq!(called().gets(failure()), Some(Oracle::Availability));
-        assert_eq!(called().gets_refusal(Refusal::OVERLOADED).gets(failure()), None);
+        assert_eq!(called().gets_rejection(Rejection::OVERLOADED).gets(failure()), None);
     }
     assert_eq!(called().gets(Err(Failure::call_ended())), Some(Oracle::Availability));
     for (is_wrong, expected) in [(true, None), (false, Some(Oracle::Etcd))] {

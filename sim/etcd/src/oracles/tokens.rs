@@ -51,10 +51,10 @@ impl EtcdCheck {
                 }
                 ensure!(may_decide(true), "the call succeeds without the right to it");
             }
-            Some(Failure::Refused(Reason::Denied, _)) => {
+            Some(Failure::Rejected(Reason::Denied, _)) => {
                 ensure!(may_decide(false), "a caller with the right is denied")
             }
-            Some(Failure::Refused(Reason::NoUser | Reason::InvalidToken, text)) => {
+            Some(Failure::Rejected(Reason::NoUser | Reason::InvalidToken, text)) => {
                 let validity = context.token.map(|at| model.model.state().token_validity(callers::user_of(client), at));
                 let is_valid = validity.is_some_and(|it| it.contains(&true) && !it.contains(&false));
                 ensure!(!is_valid, "a valid token is refused: {text}");

@@ -28,7 +28,7 @@ fn an_invariant_is_checked_in_the_initial_state_and_after_each_action_that_affec
 }
 
 #[test]
-fn faulty_models_are_refused() {
+fn faulty_models_are_rejected() {
     for (text, error) in [
         ("lemma a using a: holds(m)", "a uses a, which is neither an invariant nor an earlier lemma"),
         ("lemma a using b: held(m) lemma b: held(m)", "a uses b, which is neither an invariant nor an earlier lemma"),

@@ -61,7 +61,7 @@ impl Member {
 
     /// Sends `copies` of the request together. Also returns the refusal, if none of them succeeded.
     pub fn measure(&mut self, case: Case, copies: usize) -> (Cost, Option<String>) {
-        let (mut cost, refusal) = self.send(case, copies);
+        let (mut cost, rejection) = self.send(case, copies);
         // Buffers and caches fill only once. What a second request keeps, too, may add up in a batch.
         if case.request.effect >= Effect::Destroys || cost.kept_bytes < KEPT_BYTES_MIN {
             cost.kept_bytes = 0;
@@ -70,7 +70,7 @@ impl Member {
             self.send(case, 1);
             cost.kept_bytes = cost.kept_bytes.min(gauge::live_bytes().saturating_sub(live));
         }
-        (cost, refusal)
+        (cost, rejection)
     }
 
     fn send(&mut self, case: Case, copies: usize) -> (Cost, Option<String>) {
@@ -80,7 +80,7 @@ impl Member {
         }
         let wire = case.request.encode(&self.stage.scene, case.shape);
         let prepared = self.senders[case.caller as usize].prepare(self.ports, &wire, copies);
-        let (mut exchange, mut refusal) = (prepared.unwrap_or_else(|error| panic!("{name}: {error}")), None);
+        let (mut exchange, mut rejection) = (prepared.unwrap_or_else(|error| panic!("{name}: {error}")), None);
         self.settle(&name, &mut Exchange::default(), false);
         let cost = gauge::measure(|| {
             let waits = case.request.effect == Effect::Waits;
@@ -90,12 +90,12 @@ impl Member {
                 self.stage.mark().unwrap();
                 self.settle(&name, &mut exchange, false);
             }
-            refusal = exchange.refusal.take().filter(|_| exchange.successes == 0);
+            rejection = exchange.rejection.take().filter(|_| exchange.successes == 0);
             drop(exchange);
             self.settle(&name, &mut Exchange::default(), false);
         });
-        self.is_destroyed = case.request.effect == Effect::Destroys && refusal.is_none();
-        (cost, refusal)
+        self.is_destroyed = case.request.effect == Effect::Destroys && rejection.is_none();
+        (cost, rejection)
     }
 
     /// Takes turns with the member until neither has anything to do. So the client is as slow a reader as can be.

@@ -29,7 +29,7 @@ struct Search {
     step_time_max: Option<u64>,
     findings: BTreeMap<String, String>,
     /// For each request, its last refusal, unless it has ever succeeded.
-    refusals: BTreeMap<(Door, &'static str), Option<String>>,
+    rejections: BTreeMap<(Door, &'static str), Option<String>>,
 }
 
 /// A case with its costs at the last two sizes.
@@ -55,7 +55,7 @@ impl Trial {
 
 impl Search {
     fn new(size: usize, size_max: usize, step_time_max: Option<u64>) -> Self {
-        Self { size, size_max, step_time_max, findings: BTreeMap::new(), refusals: BTreeMap::new() }
+        Self { size, size_max, step_time_max, findings: BTreeMap::new(), rejections: BTreeMap::new() }
     }
 
     fn run(&mut self, is_wanted: impl Fn(&State, &Case) -> bool) {
@@ -87,23 +87,23 @@ impl Search {
         trials.retain_mut(|trial| {
             let (request, name) = (trial.case.request, trial.name(state));
             let mut attempt = || {
-                let (cost, refusal) =
+                let (cost, rejection) =
                     member.get_or_insert_with(|| Member::start(state, size)).measure(trial.case, trial.copies);
-                let is_disabled = request.effect == Effect::Disables && refusal.is_none();
+                let is_disabled = request.effect == Effect::Disables && rejection.is_none();
                 if is_disabled || trial.copies > 1 || self.is_excessive(&cost) {
                     member = None;
                 }
-                (cost, refusal)
+                (cost, rejection)
             };
             // A second attempt, at a new member, rules out noise and the remains of earlier cases.
-            let (cost, refusal) = Some(attempt()).filter(|(cost, _)| !self.is_excessive(cost)).unwrap_or_else(attempt);
+            let (cost, rejection) = Some(attempt()).filter(|(cost, _)| !self.is_excessive(cost)).unwrap_or_else(attempt);
             (trial.before, trial.cost) = (trial.cost, cost);
             let line = format!("{name}: size {size} x {}: {cost} (before: {})", trial.copies, trial.before);
             if size >= self.size_max || self.is_excessive(&cost) {
-                println!("{line}{}", if refusal.is_some() { ", refused" } else { "" });
+                println!("{line}{}", if rejection.is_some() { ", refused" } else { "" });
             }
-            let known = self.refusals.entry((request.door, &request.name)).or_insert(Some(String::new()));
-            *known = known.take().and(refusal).filter(|_| request.effect != Effect::Waits);
+            let known = self.rejections.entry((request.door, &request.name)).or_insert(Some(String::new()));
+            *known = known.take().and(rejection).filter(|_| request.effect != Effect::Waits);
             if self.is_excessive(&cost) {
                 self.findings.insert(name, line);
             }
@@ -165,7 +165,7 @@ fn no_request_allocates_too_much() {
         _ => false,
     });
     // A request that is always refused measures only its refusal.
-    let refused = search.refusals.iter().filter(|(_, refusal)| refusal.is_some());
+    let refused = search.rejections.iter().filter(|(_, rejection)| rejection.is_some());
     let refused: String = refused.map(|((door, name), _)| format!("{door:?}, {name}\n")).collect();
     expect_test::expect_file!["refused.txt"].assert_eq(&refused);
 }
@@ -186,5 +186,5 @@ fn no_step_takes_too_long() {
         let name = format!("{}, {case}", state.name);
         filter.split(',').all(|part| part.split('|').any(|words| name.contains(words.trim())))
     });
-    assert!(!search.refusals.is_empty(), "no case matches COSTLY_ONLY");
+    assert!(!search.rejections.is_empty(), "no case matches COSTLY_ONLY");
 }

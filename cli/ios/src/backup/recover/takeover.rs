@@ -13,7 +13,7 @@ use iosdb_admin::{members::member_names, package};
 use iosdb_config::shell_commands::{move_aside, program, quoted};
 use iosdb_core::{
     Addresses, NodeId,
-    lifecycle::{Metadata, TakeoverRefusal},
+    lifecycle::{Metadata, TakeoverRejection},
     message::Quarantine,
     recover::{RecoveryError, identity_in},
 };
@@ -39,7 +39,7 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     let address = own.and_then(|address| TcpListener::bind(address).ok()?.local_addr().ok());
     let socket = Port::tcp(address.map_or("127.0.0.1:0".to_owned(), |address| address.to_string())).bind("peers");
     let socket = socket.map_err(|error| CommandError::server(ServerError::Listen(error)))?;
-    let refused = |error| refusal(global, data, error);
+    let refused = |error| rejection(global, data, error);
     let takeover = match Takeover::<Store>::begin(&config(global, data, &metadata)?, vec![socket]) {
         // An earlier attempt has committed, and the member has not started since.
         Err(TakeoverError::Recovery(RecoveryError::NotBootstrapped(_))) if !metadata.ancestry.ancestors.is_empty() => {
@@ -49,8 +49,8 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     };
     let checked = takeover.check(loss.accept_loss.then_some(loss.dead(takeover.survivor.members())?));
     match &checked {
-        Err(TakeoverError::Refused(TakeoverRefusal::Alone)) => return already_done(global, data, id, &metadata),
-        Ok(()) | Err(TakeoverError::Refused(TakeoverRefusal::Loss(_))) => {
+        Err(TakeoverError::Rejected(TakeoverRejection::Alone)) => return already_done(global, data, id, &metadata),
+        Ok(()) | Err(TakeoverError::Rejected(TakeoverRejection::Loss(_))) => {
             takeover.describe_loss().iter().for_each(notice)
         }
         Err(_) => {}
@@ -76,7 +76,7 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
 
 fn already_done(global: &Global, data: &Path, id: Option<NodeId>, metadata: &Metadata) -> Result<Exit, CommandError> {
     id.into_iter().for_each(|id| advise_joins(data, id, metadata));
-    let text = format!("nothing to do: {}. Start it as before", TakeoverRefusal::Alone);
+    let text = format!("nothing to do: {}. Start it as before", TakeoverRejection::Alone);
     line(if is_json(global) { json!({ "taken_over": false }).to_string() } else { text }).map(|()| Exit::Ok)
 }
 
@@ -103,11 +103,11 @@ fn dialing_settings(files: [String; 3]) -> Result<TlsSettings, CommandError> {
     })
 }
 
-fn refusal(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
+fn rejection(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
     let command = |step| format!("{} recover {step} {}", quoted(&program()), path_text(data));
     let advice = match error {
         TakeoverError::Server(error) => return CommandError::server(error),
-        TakeoverError::Refused(TakeoverRefusal::Loss(missing)) => {
+        TakeoverError::Rejected(TakeoverRejection::Loss(missing)) => {
             let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
             format!(
                 ". If a missing disk can be brought back, start its member instead. To go on without them:\n  \
@@ -116,13 +116,13 @@ fn refusal(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
                 cluster_options(global)
             )
         }
-        TakeoverError::Refused(TakeoverRefusal::Quarantined(_)) => {
+        TakeoverError::Rejected(TakeoverRejection::Quarantined(_)) => {
             format!(". Only to abandon that cluster, first run: {}", command("resume"))
         }
-        TakeoverError::Refused(TakeoverRefusal::NoAddress(_)) => {
+        TakeoverError::Rejected(TakeoverRejection::NoAddress(_)) => {
             ". Give a configuration file that lists it with --config".to_owned()
         }
-        TakeoverError::Refused(_) => ". Start this member as before, and run `ios doctor`".to_owned(),
+        TakeoverError::Rejected(_) => ". Start this member as before, and run `ios doctor`".to_owned(),
         TakeoverError::Tls(_) | TakeoverError::Recovery(_) => String::new(),
     };
     CommandError::new(Exit::NotDone, format!("nothing was taken over: {error}{advice}"))

@@ -29,7 +29,7 @@ use crate::{
 };
 use bytes::Bytes;
 use client::FIRST_KEY;
-use iosdb_client::{Executed, Part, Refusal, Store, StoreError, WhyNotDone};
+use iosdb_client::{Executed, Part, Rejection, Store, StoreError, WhyNotDone};
 use iosdb_core::{LeaseId, Revision, Nanos, Time};
 use iosdb_gateway::{
     Code,
@@ -262,7 +262,7 @@ impl Import<'_> {
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let Executed { revision, .. } = self.store.execute(Operation::RaiseRevision { revision })?;
         // This revision might be compacted already.
-        ignore_refusal(self.store.compact(revision))
+        ignore_rejection(self.store.compact(revision))
     }
 
     /// Copies, and retries a limited number of times if the copy turns out to be stale.
@@ -386,7 +386,7 @@ impl Import<'_> {
         let batch = Bytes::from(batch);
         loop {
             return match self.store.send(batch.clone()).and_then(|answer| answer.outcomes().map(drop)) {
-                Err(error @ StoreError::NotDone(WhyNotDone::Refused(Refusal::TooLarge { .. }))) => {
+                Err(error @ StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { .. }))) => {
                     Err(too_large(&batch, &error))
                 }
                 Err(StoreError::Refused(ExecutionError::LeaseNotFound(lease))) => {
@@ -445,7 +445,7 @@ impl Import<'_> {
         let ttls = self.source.ttls(&leases)?;
         let grants = ttls.iter().map(|(lease, ttl)| Operation::Grant { lease: *lease, ttl: *ttl }.into());
         // Refusals are ignored: they mean that an interrupted import has already created the lease.
-        self.store.execute_all(grants.collect()).into_iter().try_for_each(ignore_refusal)?;
+        self.store.execute_all(grants.collect()).into_iter().try_for_each(ignore_rejection)?;
         self.leases.extend(ttls);
         self.schedule_refresh();
         Ok(())
@@ -493,7 +493,7 @@ impl Import<'_> {
     }
 }
 
-fn ignore_refusal<T>(result: Result<T, StoreError>) -> Result<(), CopyError> {
+fn ignore_rejection<T>(result: Result<T, StoreError>) -> Result<(), CopyError> {
     match result {
         Ok(_) | Err(StoreError::Refused(_)) => Ok(()),
         Err(error) => Err(error.into()),
@@ -515,14 +515,14 @@ fn revision_of(event: &Event) -> i64 {
 
 /// The error for a batch that the member refuses as too large. The message names the key of the largest key-value
 /// pair.
-fn too_large(batch: &[u8], refusal: &StoreError) -> CopyError {
+fn too_large(batch: &[u8], rejection: &StoreError) -> CopyError {
     let pairs = List::<Operation<'_>>::new(batch).items().map(|operation| match operation {
         Operation::Put(put) => (put.key, put.value.map_or(0, <[u8]>::len)),
         Operation::Delete { keys, .. } => (keys.first(), 0),
         _ => (&[][..], 0),
     });
     let (key, _) = pairs.max_by_key(|(key, value_bytes)| key.len() + value_bytes).unwrap_or_default();
-    let why = format!("{:?} cannot be copied: {refusal}; raise `max_request_bytes`", short_name(key));
+    let why = format!("{:?} cannot be copied: {rejection}; raise `max_request_bytes`", short_name(key));
     CopyError::Fatal(CommandError::new(Exit::NotDone, why))
 }
 

@@ -19,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_client::{Answer, Store, StoreError};
-use iosdb_core::{Revision, client::WhyNotDone, message::Refusal};
+use iosdb_core::{Revision, client::WhyNotDone, message::Rejection};
 use iosdb_store::{
     ExecutionError, Keys, List, ReplyError,
     undo::{Applier, Merge, Planner, Scope, Side},
@@ -140,7 +140,7 @@ fn plan_from_history(store: &Store, mut planner: Planner, mut plan: Spool) -> Re
     while let Some(request) = planner.request() {
         let answer = read(store, &request, &plan)?;
         plan.push(planner.on_reply(answer.revision, &answer.reply).map_err(|error| match error {
-            ReplyError::Refused(ExecutionError::Compacted(oldest)) => CommandError::new(
+            ReplyError::Rejected(ExecutionError::Compacted(oldest)) => CommandError::new(
                 Exit::NotDone,
                 format!("not done: the changes before revision {oldest} are compacted. {USE_BACKUP}"),
             ),
@@ -225,7 +225,7 @@ fn apply(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError>
                 applier.on_reply(revision, &reply)?;
                 applier.revision().into_iter().try_for_each(|revision| writer.on_written(revision))?;
             }
-            Err(StoreError::NotDone(WhyNotDone::Refused(Refusal::TooLarge { .. }))) => applier.on_too_large(),
+            Err(StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { .. }))) => applier.on_too_large(),
             Err(
                 error @ (StoreError::NotDone(WhyNotDone::Deadline { .. })
                 | StoreError::Unreachable(_)

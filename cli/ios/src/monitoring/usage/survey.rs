@@ -15,7 +15,7 @@ use iosdb_client::{
 };
 use iosdb_core::{
     ClusterId, Nanos,
-    message::{Admin, Body, ClientRequest, ClientResponse, Refusal, Topic},
+    message::{Admin, Body, ClientRequest, ClientResponse, Rejection, Topic},
 };
 use iosdb_gateway::messages::iospb::MissingMember;
 use prost::Message;
@@ -47,7 +47,7 @@ impl Surveyor {
                     self.connection = Some((endpoint, connection));
                     return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
                 }
-                Ok((ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }, _)) => {
+                Ok((ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. }, _)) => {
                     return Err(CommandError::new(Exit::NotDone, format!("not done: {denial}")));
                 }
                 Ok((other, _)) => errors.push(&endpoint, MemberError::from_response(other)),

@@ -419,7 +419,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_etcd_ports_are_added_and_another_clusters_config_is_refused() {
+    fn missing_etcd_ports_are_added_and_another_clusters_config_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ios.toml");
         let dev = |nodes: u8| {

@@ -229,7 +229,7 @@ fn partition_between_two_members_is_reported() {
 }
 
 #[test]
-fn refused_member_is_reported_and_stays_up() {
+fn rejected_member_is_reported_and_stays_up() {
     let mut cluster = Cluster::prepare(2, "");
     fs::remove_dir_all(cluster.data(1)).unwrap();
     cluster.start_member(0);

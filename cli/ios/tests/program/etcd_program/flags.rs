@@ -44,9 +44,9 @@ impl Hosts {
         })
     }
 
-    fn await_refusal(&self, member: usize, why: &str) {
-        let is_refusal = |line: &str| line.contains("TLS has refused a connection") && line.contains(why);
-        eventually(why, || self.log(member).lines().any(is_refusal));
+    fn await_rejection(&self, member: usize, why: &str) {
+        let is_rejection = |line: &str| line.contains("TLS has refused a connection") && line.contains(why);
+        eventually(why, || self.log(member).lines().any(is_rejection));
     }
 
     fn answers_peers_in_plaintext(&self, member: usize) -> bool {
@@ -134,7 +134,7 @@ fn generated_certificates_encrypt_and_the_doctor_says_that_they_identify_nobody(
 fn given_certificates_win_over_generated_ones_and_keep_those_out() {
     let hosts = Hosts::new();
     let _members = (hosts.start(0, &[0, 1], "--auto-tls --peer-auto-tls"), hosts.start(1, &[0, 1], AUTO_TLS));
-    hosts.await_refusal(0, "the issuer is not in peer_ca");
+    hosts.await_rejection(0, "the issuer is not in peer_ca");
     assert!(!hosts.path("m0.etcd/fixtures").exists());
 }
 
@@ -142,7 +142,7 @@ fn given_certificates_win_over_generated_ones_and_keep_those_out() {
 fn without_an_authority_a_dialed_member_needs_a_certificate_that_the_system_trusts() {
     let mut hosts = Hosts::new();
     let start = |hosts: &Hosts| [0, 1].map(|member| hosts.start(member, &[0, 1], "--peer-trusted-ca-file="));
-    drop((start(&hosts), hosts.await_refusal(1, "the issuer")));
+    drop((start(&hosts), hosts.await_rejection(1, "the issuer")));
     hosts.variables = &[("SSL_CERT_FILE", "ca")];
     let _members = start(&hosts);
     hosts.write(0);
@@ -154,7 +154,7 @@ fn allowed_hostnames_keep_other_peers_and_clients_out() {
     let hosts = Hosts::new();
     let [first, second, _] = hosts.hosts.map(|host| host.to_string());
     hosts.issue(&[("m0", &[&first, "a.example"], &[]), ("m1", &[&second, "b.example"], &[])]);
-    drop((hosts.start_pair("--peer-cert-allowed-hostname a.example"), hosts.await_refusal(0, "allowed hosts")));
+    drop((hosts.start_pair("--peer-cert-allowed-hostname a.example"), hosts.await_rejection(0, "allowed hosts")));
     let _members = hosts.start_pair(
         "--peer-cert-allowed-hostname a.example,b.example --trusted-ca-file peer-ca \
          --client-cert-allowed-hostname b.example",
@@ -177,8 +177,8 @@ fn a_member_dials_with_a_certificate_of_its_own_whose_host_counts_unless_that_is
     let start = |name: &str, more: &str| {
         hosts.start_pair(&format!("--peer-client-cert-file {name}.crt --peer-client-key-file {name}.key {more}"))
     };
-    drop((start("m0", ""), hosts.await_refusal(0, "clientAuth")));
-    drop((start("elsewhere", ""), hosts.await_refusal(0, "is not valid for")));
+    drop((start("m0", ""), hosts.await_rejection(0, "clientAuth")));
+    drop((start("elsewhere", ""), hosts.await_rejection(0, "is not valid for")));
     drop((start("elsewhere", "--experimental-peer-skip-client-san-verification"), hosts.write(0)));
     drop((start("nameless", ""), hosts.write(0)));
 }

@@ -237,7 +237,7 @@ fn a_certificate_is_a_user_only_with_client_cert_auth() {
 }
 
 #[test]
-fn a_restart_needs_no_initial_cluster_and_a_lost_disk_is_refused() {
+fn a_restart_needs_no_initial_cluster_and_a_lost_disk_is_rejected() {
     let hosts = Hosts::new();
     let first_start = [0, 1, 2].map(|member| hosts.start(member, &[2, 0, 1], ""));
     (0..3).for_each(|member| drop(hosts.call(member, "kv/put", r#"{"key": "YQ=="}"#)));
@@ -297,7 +297,7 @@ fn the_data_of_etcd_is_not_taken_for_an_empty_directory() {
 }
 
 #[test]
-fn a_restored_state_is_refused_with_the_flags_of_a_joiner() {
+fn a_restored_state_is_rejected_with_the_flags_of_a_joiner() {
     let hosts = Hosts::new();
     fs::create_dir_all(hosts.path("d/member"))
         .and_then(|()| fs::write(hosts.path("d/member/restored.backup"), ""))
@@ -307,7 +307,7 @@ fn a_restored_state_is_refused_with_the_flags_of_a_joiner() {
 }
 
 #[test]
-fn checks_of_certificates_are_refused_without_tls() {
+fn checks_of_certificates_are_rejected_without_tls() {
     let of_peers = ["client-cert-auth", "cert-allowed-cn a", "cert-allowed-hostname a", "crl-file a"];
     let of_peers = of_peers.map(|flag| format!("peer-{flag} --listen-peer-urls http://0.0.0.0:2380"));
     let of_clients = ["client-cert-auth", "client-crl-file a", "client-cert-allowed-hostname a"].map(String::from);
@@ -328,8 +328,8 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
     });
     hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
     let update = format!(r#"{{"ID": 1, "peerURLs": ["{}"]}}"#, hosts.peer_url(0));
-    let refusal = ask(hosts.plain(0), "POST /v3/cluster/member/update", "", update.as_bytes()).2;
-    assert!(String::from_utf8_lossy(&refusal).contains("without TLS"));
+    let rejection = ask(hosts.plain(0), "POST /v3/cluster/member/update", "", update.as_bytes()).2;
+    assert!(String::from_utf8_lossy(&rejection).contains("without TLS"));
     drop(before);
     let _members = [0, 1].map(|member| hosts.start(member, &[], ""));
     hosts.call(1, "cluster/member/update", &update);

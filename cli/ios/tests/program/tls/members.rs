@@ -61,13 +61,13 @@ fn dialer_rejects_a_certificate_for_the_wrong_host() {
     run(&cluster, "cp tls/n1/peer.* tls/n0/");
     cluster.start_member(0);
     cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));
-    let refusal = format!("its certificate is not valid for {}, the host of n0", cluster.addresses[0]);
-    eventually("n1 refuses n0", || cluster.log(1).contains(&refusal));
+    let rejection = format!("its certificate is not valid for {}, the host of n0", cluster.addresses[0]);
+    eventually("n1 refuses n0", || cluster.log(1).contains(&rejection));
     eventually("n1 answers, but is in no cluster", || cluster.status(1).is_some_and(|status| status.cluster.is_none()));
 }
 
 #[test]
-fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_refused() {
+fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_rejected() {
     let mut cluster = start_secure(3, "");
     cluster.ios(&["put", "a", "1"]);
     let new = cluster.add_machine();
@@ -85,15 +85,15 @@ fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_
 
     cluster.ios(&["member", "remove", "2"]);
     assert_eq!(cluster.wait(2), Some(0), "n2 learns of its removal");
-    let is_refused =
+    let is_rejected =
         |cluster: &Cluster, id| try_protocol(cluster, cluster.peer_address(id), &peer(2), Some("n2/peer")).is_none();
-    eventually("the removed member is refused", || [0, 1, 3].into_iter().all(|id| is_refused(&cluster, id)));
+    eventually("the removed member is refused", || [0, 1, 3].into_iter().all(|id| is_rejected(&cluster, id)));
 
     // The configuration file still lists n2, but a restart must not readmit n2.
     cluster.kill(0);
     cluster.start_member(0);
     cluster.ios(&["health", "--wait"]);
-    eventually("n0 still refuses n2 after a restart", || is_refused(&cluster, 0));
+    eventually("n0 still refuses n2 after a restart", || is_rejected(&cluster, 0));
 
     cluster.kill(1);
     fs::remove_dir_all(cluster.data(1)).unwrap();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Credentials, Index, Revision, Sequence, Nanos,
     journal::SnapshotMeta,
-    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Topic},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Topic},
     rights::Denial,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
@@ -128,12 +128,12 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
     let (eve, paths) = (token(cluster.etcd_address(leader), "eve"), json_paths());
     assert!(paths.len() >= METHODS.len() - 4, "only the health checks and RangeStream may lack a path");
     let forged = format!("{}.1", "0".repeat(32));
-    for (token, refusal) in [(None, NO_USER), (Some(&*forged), INVALID_TOKEN), (Some(&*eve), FORBIDDEN)] {
+    for (token, rejection) in [(None, NO_USER), (Some(&*forged), INVALID_TOKEN), (Some(&*eve), FORBIDDEN)] {
         let by_grpc = METHODS.iter().map(|path| (name_of(path), *path, grpc(address, path, token)));
         let by_json = paths.iter().map(|(name, path)| (&**name, &**path, json(address, path, token)));
         for (name, path, answer) in by_grpc.chain(by_json) {
-            let is_allowed = path.contains("Health") || refusal == FORBIDDEN && METHODS_FOR_ALL_USERS.contains(&name);
-            let expected = if name == "Authenticate" { "authentication failed" } else { refusal };
+            let is_allowed = path.contains("Health") || rejection == FORBIDDEN && METHODS_FOR_ALL_USERS.contains(&name);
+            let expected = if name == "Authenticate" { "authentication failed" } else { rejection };
             assert!(
                 if is_allowed { !answer.contains("etcdserver") } else { answer.contains(expected) },
                 "{path}: {answer}"
@@ -195,9 +195,9 @@ impl Native {
     }
 }
 
-fn refusal(response: ClientResponse) -> Option<Refusal> {
-    let ClientResponse::Refused { refusal, .. } = response else { return None };
-    Some(if let Refusal::Denied(denial) = refusal { Refusal::Denied(denial.kind()) } else { refusal })
+fn rejection(response: ClientResponse) -> Option<Rejection> {
+    let ClientResponse::Rejected { rejection, .. } = response else { return None };
+    Some(if let Rejection::Denied(denial) = rejection { Rejection::Denied(denial.kind()) } else { rejection })
 }
 
 fn write(session: iosdb_core::SessionId, payload: Bytes) -> Body {
@@ -243,13 +243,13 @@ fn every_native_request_checks_its_caller() {
     for (login, denial) in [(None, Denial::NoUser), (Some(("root", "wrong")), Denial::Credentials)] {
         let mut stranger = open(login);
         for body in privileged.iter().chain(&for_all_users) {
-            assert_eq!(refusal(stranger.ask(body.clone())), Some(Refusal::Denied(denial.clone())), "{body:?}");
+            assert_eq!(rejection(stranger.ask(body.clone())), Some(Rejection::Denied(denial.clone())), "{body:?}");
         }
     }
-    let forbidden = Some(Refusal::Denied(Denial::Forbidden));
-    privileged.iter().for_each(|body| assert_eq!(refusal(eve.ask(body.clone())), forbidden, "{body:?}"));
-    for_all_users.iter().for_each(|body| assert_eq!(refusal(eve.ask(body.clone())), None, "{body:?}"));
-    assert_eq!(refusal(root.ask(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))), forbidden);
+    let forbidden = Some(Rejection::Denied(Denial::Forbidden));
+    privileged.iter().for_each(|body| assert_eq!(rejection(eve.ask(body.clone())), forbidden, "{body:?}"));
+    for_all_users.iter().for_each(|body| assert_eq!(rejection(eve.ask(body.clone())), None, "{body:?}"));
+    assert_eq!(rejection(root.ask(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))), forbidden);
 }
 
 #[test]
@@ -259,11 +259,11 @@ fn only_the_owner_can_use_a_session_and_revoking_a_right_cancels_a_watch() {
     let (mut eve, mut root) = (open(("eve", "marker-eve")), open(("root", "marker-root")));
     let session = root.register();
     let secret = write(session, encode(&[Operation::get(b"secret")]).unwrap());
-    assert_eq!(refusal(root.ask(secret.clone())), None);
+    assert_eq!(rejection(root.ask(secret.clone())), None);
     for body in [secret.clone(), Body::KeepAlive { session }, Body::Close { session }] {
-        assert_eq!(refusal(eve.ask(body)), Some(Refusal::Expired));
+        assert_eq!(rejection(eve.ask(body)), Some(Rejection::Expired));
     }
-    assert_eq!(refusal(root.ask(secret)), None);
+    assert_eq!(rejection(root.ask(secret)), None);
 
     // HTTP requests share a session of the gateway. That session belongs to the member, even if eve's write is the
     // first to use it. So when eve tries to close every earlier session, the gateway's session stays open, and root's
@@ -279,9 +279,9 @@ fn only_the_owner_can_use_a_session_and_revoking_a_right_cancels_a_watch() {
     assert_eq!(ask(cluster.http_address(0), "PUT /keys/other", &basic("root"), b"").0, 200);
 
     as_root(&cluster, &["role", "grant", "r", "read", "k"]);
-    assert_eq!(refusal(eve.ask(watch())), None);
+    assert_eq!(rejection(eve.ask(watch())), None);
     as_root(&cluster, &["role", "revoke", "r", "k"]);
-    assert_eq!(refusal(eve.receive()), Some(Refusal::Denied(Denial::Forbidden)));
+    assert_eq!(rejection(eve.receive()), Some(Rejection::Denied(Denial::Forbidden)));
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
     eve.ask(watch());
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 9, checksum: 0 };
     (1..9).for_each(|number| _ = root.ask(Admin::SnapshotBlock { meta, number }));
-    let why = refusal(root.ask(Admin::Transfer { to: None })).unwrap().to_string();
+    let why = rejection(root.ask(Admin::Transfer { to: None })).unwrap().to_string();
     as_root(&cluster, &["cluster", "set", "window=9"]);
     let count = |parts: &[&str]| {
         cluster.log(leader).lines().filter(|line| parts.iter().all(|part| line.contains(part))).count()

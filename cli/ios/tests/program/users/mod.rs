@@ -12,7 +12,7 @@ use crate::fixture::{
     pages::{script, transcript},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use iosdb_client::{ClientOptions, Credentials, Denial, Refusal, Store, StoreError, WhyNotDone};
+use iosdb_client::{ClientOptions, Credentials, Denial, Rejection, Store, StoreError, WhyNotDone};
 use std::{
     fs,
     io::Write,
@@ -91,7 +91,7 @@ fn a_rust_client_has_the_rights_of_its_user() {
         Store::with_options(cluster.client_addresses(), Duration::from_secs(15), options).unwrap()
     };
     let denial = |result: Result<_, StoreError>| match result {
-        Err(StoreError::NotDone(WhyNotDone::Refused(Refusal::Denied(denial)))) => Some(denial.kind()),
+        Err(StoreError::NotDone(WhyNotDone::Refused(Rejection::Denied(denial)))) => Some(denial.kind()),
         other => other.map(|_| None).unwrap(),
     };
     let ada = store("marker-ada");
@@ -295,8 +295,8 @@ fn undo_and_lock_ls_are_limited_to_the_keys_that_the_user_may_read() {
     let locks = format!("put a/job/{0} '' --lease {0}; put secret/{0} '' --lease {0}", lease.trim());
     as_root(&cluster, &["txn", &format!("put a/k 1; put secret 1; {locks}")]);
     for (line, part) in [(&["lock", "ls"][..], "  ada  "), (&["undo", "2", "--yes"], "1 deleted")] {
-        let (code, refusal) = run("ada", line);
-        assert!(code == 4 && refusal.contains("add --prefix"), "{refusal}");
+        let (code, rejection) = run("ada", line);
+        assert!(code == 4 && rejection.contains("add --prefix"), "{rejection}");
         let (_, answer) = run("ada", &[line, &["--prefix", "a/"]].concat());
         assert!(answer.contains(part) && !answer.contains("secret"), "{answer}");
     }

@@ -125,7 +125,7 @@ impl Injection {
             // This call goes on without its client.
             call.shared.borrow_mut().outputs.push(end);
         };
-        let refusal = match kind {
+        let rejection = match kind {
             Kind::LostReply => return self.run(call, method, false).await.map(|()| give_up("it is executed")),
             Kind::LateWrite => {
                 give_up("it is executed later");
@@ -144,9 +144,9 @@ impl Injection {
             _ if access == Access::Write => error::TOO_MANY_REQUESTS,
             _ => error::LEADER_CHANGED,
         };
-        subject.log(kind, format_args!("it is not executed; the client gets: {}", refusal.text));
+        subject.log(kind, format_args!("it is not executed; the client gets: {}", rejection.text));
         // Without its kind, the member does not take the error for an overload of its own.
-        Err(Error::with_text(refusal.code, refusal.text))
+        Err(Error::with_text(rejection.code, rejection.text))
     }
 
     async fn run(&self, call: &Call, mut method: CallFuture, sends_replies: bool) -> Result<(), Error> {

@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_core::{
     Caller, ConnectionId, Revision, Nanos, Time,
-    message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection, RequestKey},
 };
 use iosdb_store::{List, Operation};
 
@@ -83,9 +83,9 @@ impl Calls {
         let fault = subject.and_then(|subject| Some((injector.decide(now, &subject, possible)?, subject)));
         let Some((fault, subject)) = fault else { return Some(Traffic::Request(request)) };
         if fault.kind == Kind::Refusal {
-            let refusal = if fault.coins[0] { Refusal::NotLeader { leader: None } } else { Refusal::OVERLOADED };
-            subject.log(fault.kind, format_args!("it is not executed; the client gets: {refusal}"));
-            return Some(Traffic::Response(ClientResponse::Refused { request: id.1, refusal }));
+            let rejection = if fault.coins[0] { Rejection::NotLeader { leader: None } } else { Rejection::OVERLOADED };
+            subject.log(fault.kind, format_args!("it is not executed; the client gets: {rejection}"));
+            return Some(Traffic::Response(ClientResponse::Rejected { request: id.1, rejection }));
         }
         let short_timeout = timeout.filter(|timeout| *timeout <= TIMEOUT_MAX);
         let delay = short_timeout.unwrap_or(Nanos::ZERO) + WRITE_DELAY;

@@ -12,7 +12,7 @@ fn redirect_moves_all_operations_to_the_leader() {
     // The client learns that n2 is at e1. Later e2 redirects the client to n2.
     harness.read(1).up(0).down(0).wake().wake().up_as(1, 2).answer_read(1, 1).down(1).read(2).read(3).wake().up(2);
     harness.script.clear();
-    harness.refuse_read(2, 2, leader_is(2)).up(1).read(4).refuse_read(2, 3, leader_is(2));
+    harness.reject_read(2, 2, leader_is(2)).up(1).read(4).reject_read(2, 3, leader_is(2));
     harness.check(expect![[r#"
         > e2 says refused: not the leader; n2 leads
           (Moved { to: EndpointId(1), redirected: true })
@@ -32,11 +32,11 @@ fn redirect_moves_all_operations_to_the_leader() {
 /// Runs a client with one read. Only the endpoint `leader` serves the read. The node at any other endpoint `i` always
 /// refuses the read with `answers[i]`, or stays silent if `answers[i]` is `None`. Returns the number of refusals before
 /// the leader is found.
-fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
+fn rejections_until_leader(answers: &[Option<Rejection>], leader: usize) -> usize {
     let mut harness =
         Harness::with_options(answers.len(), ClientOptions { try_timeout: Nanos::millis(100), ..options() });
     harness.submit(1, Access::Read, Nanos::secs(3600));
-    let (mut connects, mut refusals) = (1, 0);
+    let (mut connects, mut rejections) = (1, 0);
     while harness.client.outstanding() > 0 && connects < 100 {
         let lines: Vec<String> = harness.script.lines().map(String::from).collect();
         harness.script.clear();
@@ -54,9 +54,9 @@ fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
                     _ if endpoint == leader => {
                         harness.answer_read(endpoint, 1);
                     }
-                    (Some(refusal), _) => {
-                        refusals += 1;
-                        harness.refuse_read(endpoint, 1, refusal.clone());
+                    (Some(rejection), _) => {
+                        rejections += 1;
+                        harness.reject_read(endpoint, 1, rejection.clone());
                     }
                 }
             }
@@ -67,29 +67,29 @@ fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
         }
     }
     assert_eq!(harness.client.outstanding(), 0, "the leader is never found in {connects} connection attempts");
-    refusals
+    rejections
 }
 
 #[test]
 fn leader_is_found_despite_wrong_redirects() {
     let no_leader = || Some(NO_LEADER);
     let redirect = |node| Some(leader_is(node));
-    assert_eq!(refusals_until_leader(&[no_leader(), no_leader(), no_leader(), no_leader(), no_leader()], 4), 4);
+    assert_eq!(rejections_until_leader(&[no_leader(), no_leader(), no_leader(), no_leader(), no_leader()], 4), 4);
     // Two nodes that redirect to each other come first in the ring.
-    assert!(refusals_until_leader(&[redirect(1), redirect(0), no_leader(), no_leader(), no_leader()], 4) <= 10);
+    assert!(rejections_until_leader(&[redirect(1), redirect(0), no_leader(), no_leader(), no_leader()], 4) <= 10);
     // Nodes redirect to a node that knows no leader. That node is second in the ring in one case, first in the other.
-    assert!(refusals_until_leader(&[redirect(1), no_leader(), redirect(1), redirect(1), no_leader()], 4) <= 10);
-    assert!(refusals_until_leader(&[no_leader(), redirect(0), redirect(0), redirect(0), no_leader()], 4) <= 10);
+    assert!(rejections_until_leader(&[redirect(1), no_leader(), redirect(1), redirect(1), no_leader()], 4) <= 10);
+    assert!(rejections_until_leader(&[no_leader(), redirect(0), redirect(0), redirect(0), no_leader()], 4) <= 10);
     // One node redirects to a node whose endpoint is unknown. The endpoints that might belong to that node are dead.
-    assert!(refusals_until_leader(&[redirect(9), no_leader(), None, None, no_leader()], 1) <= 3);
-    assert!(refusals_until_leader(&[redirect(2), redirect(2), None, redirect(2), no_leader()], 4) <= 10);
+    assert!(rejections_until_leader(&[redirect(9), no_leader(), None, None, no_leader()], 1) <= 3);
+    assert!(rejections_until_leader(&[redirect(2), redirect(2), None, redirect(2), no_leader()], 4) <= 10);
 }
 
 #[test]
 fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.refuse_write(0, 1, leader_is(1)).up(1).refuse_write(1, 1, leader_is(0)).up(0);
+    harness.reject_write(0, 1, leader_is(1)).up(1).reject_write(1, 1, leader_is(0)).up(0);
     assert_eq!(harness.script.matches("<- write").count(), 1, "{}", harness.script);
     harness.wake();
     assert_eq!(harness.script.matches("<- write").count(), 2, "{}", harness.script);
@@ -103,12 +103,12 @@ fn without_a_leader_attempts_back_off() {
     harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
     let attempts = |harness: &Harness| harness.script.matches("<- read").count();
     let mut measure_wait = || {
-        let (before, refused_at) = (attempts(&harness), harness.now);
-        harness.refuse_read(0, 1, NO_LEADER);
+        let (before, rejected_at) = (attempts(&harness), harness.now);
+        harness.reject_read(0, 1, NO_LEADER);
         while attempts(&harness) == before {
             harness.wake();
         }
-        harness.now.since(refused_at)
+        harness.now.since(rejected_at)
     };
     let waits: Vec<Nanos> = (0..22).map(|_| measure_wait()).collect();
     let ClientOptions { backoff_min, backoff_max, .. } = options();
@@ -116,12 +116,12 @@ fn without_a_leader_attempts_back_off() {
     assert!(waits[21] >= Nanos(backoff_max.0 / 2), "{waits:?}");
     // The first redirect is followed at once, no matter how long the cluster had no leader.
     let before = attempts(&harness);
-    harness.refuse_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
+    harness.reject_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
     while attempts(&harness) == before {
         harness.wake();
     }
     let before = attempts(&harness);
-    harness.refuse_read(0, 1, leader_is(1)).up(2);
+    harness.reject_read(0, 1, leader_is(1)).up(2);
     assert_eq!(attempts(&harness), before + 1, "{}", harness.script);
 }
 
@@ -133,7 +133,7 @@ fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
     let tag = harness.last_tag(0, |request| {
         if let ClientRequest { tag, body: Body::Register, .. } = request { Some(*tag) } else { None }
     });
-    harness.refuse(0, RequestKey::Tag(tag), leader_is(2)).up(2).registered(2, 1);
+    harness.reject(0, RequestKey::Tag(tag), leader_is(2)).up(2).registered(2, 1);
     harness.written(2, 1, 1).read(2).down(2).wake();
     harness.check(expect![[r#"
         > submit o1 Write
@@ -235,13 +235,13 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     let mut harness = Harness::new(2);
     harness.submit(1, Access::Read, Nanos::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
     // The leader n1 is reachable at e1, not at its reported address.
-    harness.refuse_read(0, 1, leader_is(1));
+    harness.reject_read(0, 1, leader_is(1));
     assert_eq!(harness.client.links.current(), EndpointId(3));
     harness.down(3).await_and_accept(1).answer_read(1, 1);
     harness.script.clear();
     // From now on n1's endpoint is known, and the ring skips the reported address.
-    harness.read(2).refuse_read(1, 2, NO_LEADER).await_and_accept(0).wake();
-    harness.refuse_read(0, 2, NO_LEADER).await_and_accept(1);
+    harness.read(2).reject_read(1, 2, NO_LEADER).await_and_accept(0).wake();
+    harness.reject_read(0, 2, NO_LEADER).await_and_accept(1);
     harness.check(expect![[r#"
         > submit o2 Read
           e1 <- read (4): p2
@@ -268,15 +268,15 @@ fn the_client_asks_again_if_the_leaders_address_is_unknown() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
     assert_eq!(harness.members_request_count(0), 1, "asked once the connection exists");
-    harness.refuse_read(0, 1, leader_is(1)).refuse_read(0, 1, leader_is(1));
+    harness.reject_read(0, 1, leader_is(1)).reject_read(0, 1, leader_is(1));
     assert_eq!(harness.members_request_count(0), 2, "not asked again while the answer may be in transit");
-    let mut refusals = 0;
-    while harness.members_request_count(0) == 2 && refusals < 99 {
-        harness.wake().refuse_read(0, 1, leader_is(1));
-        refusals += 1;
+    let mut rejections = 0;
+    while harness.members_request_count(0) == 2 && rejections < 99 {
+        harness.wake().reject_read(0, 1, leader_is(1));
+        rejections += 1;
     }
     assert_eq!(harness.members_request_count(0), 3, "asked again, because no answer came");
-    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, leader_is(1));
+    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().reject_read(0, 1, leader_is(1));
     assert_eq!(harness.client.links.current(), EndpointId(2));
     assert_eq!(harness.members_request_count(0), 3, "the address is known now");
 }
@@ -286,15 +286,15 @@ fn the_client_asks_again_if_the_leaders_address_is_unknown() {
 fn unanswered_members_request_is_repeated_while_no_leader_is_known() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
-    let nobody_leads = Refusal::NotLeader { leader: None };
-    harness.refuse_read(0, 1, leader_is(1));
-    let mut refusals = 0;
-    while harness.members_request_count(0) == 2 && refusals < 99 {
-        harness.wake().refuse_read(0, 1, nobody_leads.clone());
-        refusals += 1;
+    let nobody_leads = Rejection::NotLeader { leader: None };
+    harness.reject_read(0, 1, leader_is(1));
+    let mut rejections = 0;
+    while harness.members_request_count(0) == 2 && rejections < 99 {
+        harness.wake().reject_read(0, 1, nobody_leads.clone());
+        rejections += 1;
     }
     assert_eq!(harness.members_request_count(0), 3, "asked again, because no answer came");
-    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, nobody_leads);
+    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().reject_read(0, 1, nobody_leads);
     assert_ne!(harness.client.links.current(), EndpointId(0));
 }
 
@@ -302,7 +302,7 @@ fn unanswered_members_request_is_repeated_while_no_leader_is_known() {
 fn self_redirect_moves_to_next_endpoint() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.refuse_write(0, 1, leader_is(0));
+    harness.reject_write(0, 1, leader_is(0));
     assert_eq!(harness.client.links.current(), EndpointId(1));
 }
 
@@ -311,10 +311,10 @@ fn overloaded_leader_is_retried_before_other_endpoints() {
     let mut harness = Harness::new(2);
     harness.start_session();
     for _ in 0..3 {
-        harness.refuse_write(0, 1, Refusal::OVERLOADED).wake();
+        harness.reject_write(0, 1, Rejection::OVERLOADED).wake();
     }
     assert_eq!((harness.client.links.current(), harness.script.matches("<- write").count()), (EndpointId(0), 3));
-    harness.refuse_write(0, 1, Refusal::OVERLOADED);
+    harness.reject_write(0, 1, Rejection::OVERLOADED);
     assert_eq!(harness.client.links.current(), EndpointId(1));
 }
 

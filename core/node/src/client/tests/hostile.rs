@@ -273,19 +273,19 @@ impl World {
         }
         let leader_hint = if self.one_in(3) { random_below(&mut self.rng, NODES as u64) as usize } else { self.leader };
         let leader = (!self.one_in(4)).then_some(NodeId(leader_hint as u8));
-        let refusal = if self.one_in(40) {
-            Some(Refusal::NotReady)
+        let rejection = if self.one_in(40) {
+            Some(Rejection::NotReady)
         } else if self.node_at_endpoint[endpoint] != self.leader {
-            Some(Refusal::NotLeader { leader })
+            Some(Rejection::NotLeader { leader })
         } else if self.one_in(20) {
-            Some(Refusal::Overloaded { retry_after: Nanos::millis(random_below(&mut self.rng, 3) * 20) })
+            Some(Rejection::Overloaded { retry_after: Nanos::millis(random_below(&mut self.rng, 3) * 20) })
         } else if self.one_in(40) {
-            Some(Refusal::Invalid("injected by the test".into()))
+            Some(Rejection::Invalid("injected by the test".into()))
         } else {
             None
         };
-        if let Some(refusal) = refusal {
-            self.answer(endpoint, connection_id, ClientResponse::Refused { request: request.key(), refusal });
+        if let Some(rejection) = rejection {
+            self.answer(endpoint, connection_id, ClientResponse::Rejected { request: request.key(), rejection });
         } else if !self.one_in(30) {
             let delay = if self.now < HOSTILE_UNTIL { random_below(&mut self.rng, 40) } else { 2 };
             self.log.push(PendingRequest { at: self.now + Nanos::millis(delay), endpoint, connection_id, request });
@@ -298,8 +298,8 @@ impl World {
         self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {
             if self.one_in(2) {
-                let (request, refusal) = (pending.request.key(), Refusal::Deposed { leader: None });
-                self.answer(pending.endpoint, pending.connection_id, ClientResponse::Refused { request, refusal });
+                let (request, rejection) = (pending.request.key(), Rejection::Deposed { leader: None });
+                self.answer(pending.endpoint, pending.connection_id, ClientResponse::Rejected { request, rejection });
             }
             if self.one_in(2) {
                 pending.at = pending.at + Nanos::millis(random_below(&mut self.rng, 100));
@@ -325,7 +325,7 @@ impl World {
     fn apply(&mut self, request: &ClientRequest) -> ClientResponse {
         let now = self.now;
         self.sessions.retain(|_, session| now.since(session.last_active) < TTL);
-        let refused = |refusal| ClientResponse::Refused { request: request.key(), refusal };
+        let refused = |rejection| ClientResponse::Rejected { request: request.key(), rejection };
         let tag = &request.tag;
         match &request.body {
             Body::Register | Body::AskOffer => {
@@ -335,12 +335,12 @@ impl World {
                 ClientResponse::Registered { tag: *tag, session, ttl: TTL }
             }
             Body::Write { session: id, sequence, acked, payload, .. } => {
-                let Some(session) = self.sessions.get_mut(id) else { return refused(Refusal::Expired) };
+                let Some(session) = self.sessions.get_mut(id) else { return refused(Rejection::Expired) };
                 session.last_active = now;
                 session.acked = session.acked.max(acked.0);
                 session.replies = session.replies.split_off(&(session.acked + 1));
                 if sequence.0 <= session.acked {
-                    return refused(Refusal::Stale);
+                    return refused(Rejection::Stale);
                 }
                 let revision = *session.replies.entry(sequence.0).or_insert_with(|| {
                     self.revision += 1;
@@ -355,7 +355,7 @@ impl World {
                     session.last_active = now;
                     ClientResponse::Done { tag: *tag }
                 }
-                None => refused(Refusal::Expired),
+                None => refused(Rejection::Expired),
             },
             Body::Read { payload, .. } => {
                 ClientResponse::Read { tag: *tag, revision: Revision(self.revision), payload: payload.clone() }

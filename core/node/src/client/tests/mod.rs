@@ -258,19 +258,19 @@ impl Harness {
         self.receive(endpoint, &format!("o{operation} read"), response)
     }
 
-    fn refuse(&mut self, endpoint: usize, request: RequestKey, refusal: Refusal) -> &mut Self {
-        let response = ClientResponse::Refused { request, refusal: refusal.clone() };
-        self.receive(endpoint, &format!("refused: {refusal}"), response)
+    fn reject(&mut self, endpoint: usize, request: RequestKey, rejection: Rejection) -> &mut Self {
+        let response = ClientResponse::Rejected { request, rejection: rejection.clone() };
+        self.receive(endpoint, &format!("refused: {rejection}"), response)
     }
 
     /// Refuses the write with this sequence number in session 1/0.
-    fn refuse_write(&mut self, endpoint: usize, sequence: u64, refusal: Refusal) -> &mut Self {
-        self.refuse(endpoint, RequestKey::Write(id(1), Sequence(sequence)), refusal)
+    fn reject_write(&mut self, endpoint: usize, sequence: u64, rejection: Rejection) -> &mut Self {
+        self.reject(endpoint, RequestKey::Write(id(1), Sequence(sequence)), rejection)
     }
 
-    fn refuse_read(&mut self, endpoint: usize, operation: u64, refusal: Refusal) -> &mut Self {
+    fn reject_read(&mut self, endpoint: usize, operation: u64, rejection: Rejection) -> &mut Self {
         let tag = self.read_tag(endpoint, operation);
-        self.refuse(endpoint, RequestKey::Tag(tag), refusal)
+        self.reject(endpoint, RequestKey::Tag(tag), rejection)
     }
 
     /// Answers the last inquiry, in which the client asked whether a request is still pending.
@@ -404,8 +404,8 @@ fn script_line(output: &ClientOutput) -> String {
     }
 }
 
-const NO_LEADER: Refusal = Refusal::NotLeader { leader: None };
+const NO_LEADER: Rejection = Rejection::NotLeader { leader: None };
 
-fn leader_is(node: u8) -> Refusal {
-    Refusal::NotLeader { leader: Some(NodeId(node)) }
+fn leader_is(node: u8) -> Rejection {
+    Rejection::NotLeader { leader: Some(NodeId(node)) }
 }

@@ -129,9 +129,9 @@ impl Network {
             (_, None) => panic!("a client sends a request to another cluster"),
             (Body::Read { .. }, Some(node)) => match self.leaders[&node] {
                 leader if leader == node => ClientResponse::Read { tag, revision: Revision(1), payload: Bytes::new() },
-                leader => ClientResponse::Refused {
+                leader => ClientResponse::Rejected {
                     request: request.key(),
-                    refusal: Refusal::NotLeader { leader: Some(leader) },
+                    rejection: Rejection::NotLeader { leader: Some(leader) },
                 },
             },
             _ => ClientResponse::Done { tag },

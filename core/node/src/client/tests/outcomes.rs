@@ -6,11 +6,11 @@ use super::*;
 use expect_test::expect;
 
 #[test]
-fn h15_a_write_refused_everywhere_is_not_done() {
+fn h15_a_write_rejected_everywhere_is_not_done() {
     let mut harness = Harness::new(1);
     harness.start_session();
     // The deadline comes while the write waits for its third attempt.
-    harness.refuse_write(0, 1, NO_LEADER).wake().refuse_write(0, 1, Refusal::NotReady).advance_time(Nanos::secs(10));
+    harness.reject_write(0, 1, NO_LEADER).wake().reject_write(0, 1, Rejection::NotReady).advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 says refused: no leader is known
         > wake
@@ -38,10 +38,10 @@ fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
 }
 
 #[test]
-fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
+fn h15_a_rejection_after_a_timeout_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.wake().wake().up(1).wake().refuse_write(1, 1, NO_LEADER).advance_time(Nanos::secs(10));
+    harness.wake().wake().up(1).wake().reject_write(1, 1, NO_LEADER).advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > wake
           (TimedOut { endpoint: EndpointId(0) })
@@ -65,12 +65,12 @@ fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
 }
 
 #[test]
-fn h15_a_late_refusal_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
+fn h15_a_late_rejection_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(2);
     // A second write keeps e0 in use, so the first write's attempt is lost although its connection stays open.
     harness.start_session();
     harness.advance_time(Nanos::millis(500)).write(1).progress(0, false).advance_time(Nanos::millis(500)).up(1).wake();
-    harness.refuse_write(0, 1, NO_LEADER).refuse_write(1, 1, NO_LEADER).advance_time(Nanos::secs(20));
+    harness.reject_write(0, 1, NO_LEADER).reject_write(1, 1, NO_LEADER).advance_time(Nanos::secs(20));
     harness.check(expect![[r#"
         > 500ms pass
           e0 <- inquire session=1/0 sequence=1
@@ -99,11 +99,11 @@ fn h15_a_late_refusal_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
 }
 
 #[test]
-fn h15_a_refusal_from_an_earlier_connection_leaves_the_outcome_unknown() {
+fn h15_a_rejection_from_an_earlier_connection_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.down(0).refuse_write(0, 1, NO_LEADER).wake().up(0).refuse_write(0, 1, NO_LEADER);
-    harness.wake().refuse_write(0, 1, NO_LEADER).advance_time(Nanos::secs(10));
+    harness.down(0).reject_write(0, 1, NO_LEADER).wake().up(0).reject_write(0, 1, NO_LEADER);
+    harness.wake().reject_write(0, 1, NO_LEADER).advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 is down
         > e0 says refused: no leader is known
@@ -124,11 +124,11 @@ fn h15_a_refusal_from_an_earlier_connection_leaves_the_outcome_unknown() {
 }
 
 #[test]
-fn h15_a_write_refused_as_invalid_is_unknown_after_a_lost_attempt_and_otherwise_not_done() {
-    let invalid = || Refusal::Invalid("no such verb".to_string());
+fn h15_a_write_rejected_as_invalid_is_unknown_after_a_lost_attempt_and_otherwise_not_done() {
+    let invalid = || Rejection::Invalid("no such verb".to_string());
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.refuse_write(0, 1, invalid()).write(1).down(0).wake().up(0).wake().refuse_write(0, 2, invalid());
+    harness.reject_write(0, 1, invalid()).write(1).down(0).wake().up(0).wake().reject_write(0, 2, invalid());
     harness.check(expect![[r#"
         > e0 says refused: invalid request: no such verb
           o0 not done: invalid request: no such verb
@@ -147,10 +147,10 @@ fn h15_a_write_refused_as_invalid_is_unknown_after_a_lost_attempt_and_otherwise_
 }
 
 #[test]
-fn h15_a_write_refused_by_a_deposed_leader_is_unknown() {
+fn h15_a_write_rejected_by_a_deposed_leader_is_unknown() {
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.refuse_write(0, 1, Refusal::Deposed { leader: None }).wake().refuse_write(0, 1, NO_LEADER);
+    harness.reject_write(0, 1, Rejection::Deposed { leader: None }).wake().reject_write(0, 1, NO_LEADER);
     harness.advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 says refused: leader stepped down; outcome unknown
@@ -185,10 +185,10 @@ fn a_late_result_is_accepted_from_any_connection_but_only_once() {
 }
 
 #[test]
-fn a_pending_write_refused_as_stale_has_an_unknown_outcome() {
+fn a_pending_write_rejected_as_stale_has_an_unknown_outcome() {
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.refuse_write(0, 1, Refusal::Stale);
+    harness.reject_write(0, 1, Rejection::Stale);
     harness.check(expect![[r#"
         > e0 says refused: this request was answered before
           o0 unknown: an earlier attempt may have taken effect; the last one was refused: this request was answered before
@@ -204,7 +204,7 @@ fn unexpected_answers_are_traced_and_change_nothing() {
         let (revision, payload) = (Revision(1), Bytes::new());
         harness.receive(0, &format!("read ({tag})"), ClientResponse::Read { tag, revision, payload });
         harness.receive(0, &format!("done ({tag})"), ClientResponse::Done { tag });
-        harness.refuse(0, RequestKey::Tag(tag), NO_LEADER);
+        harness.reject(0, RequestKey::Tag(tag), NO_LEADER);
     }
     let ignored = harness.script.matches("Ignored").count();
     assert_eq!((ignored, harness.script.lines().count()), (21, 43), "{}", harness.script);
@@ -220,7 +220,7 @@ fn unexpected_answers_are_traced_and_change_nothing() {
 fn participant_read_retries_as_leader_read_and_stale_read_stays_stale() {
     let mut harness = Harness::new(2);
     harness.read_as(1, ReadMode::Participant).read_as(2, ReadMode::Stale).up(0);
-    harness.refuse_read(0, 1, NO_LEADER).refuse_read(0, 2, Refusal::OVERLOADED).up(1).wake().wake();
+    harness.reject_read(0, 1, NO_LEADER).reject_read(0, 2, Rejection::OVERLOADED).up(1).wake().wake();
     harness.check(expect![[r#"
         > submit o1 participant read
           connect e0
@@ -244,10 +244,10 @@ fn participant_read_retries_as_leader_read_and_stale_read_stays_stale() {
 }
 
 #[test]
-fn a_write_refused_by_a_full_store_ends_immediately_as_not_done() {
+fn a_write_rejected_by_a_full_store_ends_immediately_as_not_done() {
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.refuse_write(0, 1, Refusal::Full { limit: 1000 });
+    harness.reject_write(0, 1, Rejection::Full { limit: 1000 });
     harness.check(expect![[r#"
         > e0 says refused: the store is full: it holds more than 1000 bytes; `ios doctor` says what to do
           o0 not done: the store is full: it holds more than 1000 bytes; `ios doctor` says what to do
@@ -258,7 +258,7 @@ fn a_write_refused_by_a_full_store_ends_immediately_as_not_done() {
 fn a_read_of_a_mode_that_is_not_served_is_not_done() {
     let mut harness = Harness::new(1);
     harness.read_as(1, ReadMode::Participant).up(0);
-    harness.refuse_read(0, 1, Refusal::NotServed { mode: ReadMode::Participant });
+    harness.reject_read(0, 1, Rejection::NotServed { mode: ReadMode::Participant });
     harness.check(expect![[r#"
         > submit o1 participant read
           connect e0

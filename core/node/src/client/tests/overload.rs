@@ -3,7 +3,7 @@
 use super::*;
 use expect_test::expect;
 
-const BUSY: Refusal = Refusal::Overloaded { retry_after: Nanos::millis(400) };
+const BUSY: Rejection = Rejection::Overloaded { retry_after: Nanos::millis(400) };
 
 #[test]
 fn write_is_not_retried_while_node_reports_progress() {
@@ -60,7 +60,7 @@ fn write_is_not_retried_while_connection_is_active() {
 #[test]
 fn write_carries_its_timeout_and_honours_retry_after() {
     let mut harness = Harness::new(3);
-    harness.start_session().refuse_write(0, 1, BUSY).tick();
+    harness.start_session().reject_write(0, 1, BUSY).tick();
     let waited = harness.now.since(Time::ZERO);
     assert!((Nanos::millis(400)..Nanos::millis(820)).contains(&waited), "{waited}");
     let Some((EndpointId(0), ClientRequest { body: Body::Write { timeout, .. }, .. })) = harness.sent.last() else {
@@ -70,10 +70,10 @@ fn write_carries_its_timeout_and_honours_retry_after() {
 }
 
 #[test]
-fn a_refused_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
+fn a_rejected_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
     let mut harness = Harness::new(3);
     harness.start_session().written(0, 1, 1).submit(1, Access::Write, Nanos::millis(700));
-    harness.refuse_write(0, 2, BUSY).check(expect![[r#"
+    harness.reject_write(0, 2, BUSY).check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > submit o1 Write
@@ -97,7 +97,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
         match harness.sent[position].clone() {
             (EndpointId(0), ClientRequest { body: Body::Write { sequence, .. }, .. }) => {
                 writes += 1;
-                harness.refuse_write(0, sequence.0, BUSY);
+                harness.reject_write(0, sequence.0, BUSY);
             }
             (EndpointId(0), ClientRequest { body: Body::KeepAlive { .. }, .. }) => {
                 keep_alives += 1;
@@ -117,10 +117,10 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
 /// has an unknown outcome. So o1 keeps its sequence number, and the session's `acked` mark cannot advance past it. For
 /// that reason o1 is retried as soon as o2 succeeds.
 #[test]
-fn a_refused_write_releases_its_sequence_number_unless_an_attempt_has_an_unknown_outcome() {
+fn a_rejected_write_releases_its_sequence_number_unless_an_attempt_has_an_unknown_outcome() {
     let mut harness = Harness::new(1);
-    harness.start_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
-    harness.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).check(expect![[r#"
+    harness.start_session().write(1).write(2).reject_write(0, 2, Rejection::Deposed { leader: None }).tick();
+    harness.reject_write(0, 1, BUSY).reject_write(0, 2, BUSY).written(0, 1, 3).check(expect![[r#"
             > submit o1 Write
               e0 <- write 1/0 #2 acked 0: p1
             > submit o2 Write

@@ -31,7 +31,7 @@ fn a_slow_endpoint_is_overtaken_and_dropped_after_a_success() {
 #[test]
 fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
     let mut harness = racing(2);
-    harness.read(0).advance_time(Nanos::millis(50)).up(1).up(0).refuse_read(1, 0, NO_LEADER).wake();
+    harness.read(0).advance_time(Nanos::millis(50)).up(1).up(0).reject_read(1, 0, NO_LEADER).wake();
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -83,10 +83,10 @@ fn a_referred_client_moves_only_when_the_leader_has_answered() {
 }
 
 #[test]
-fn a_balancer_gets_a_new_connection_if_its_member_keeps_refusing() {
+fn a_balancer_gets_a_new_connection_if_its_member_keeps_rejecting() {
     let mut harness = racing(1);
-    harness.report_members(&[(0, "a0"), (1, "a0")]).read(0).up(0).refuse_read(0, 0, NO_LEADER);
-    harness.advance_time(Nanos::secs(1)).refuse_read(0, 0, NO_LEADER).await_connect(0);
+    harness.report_members(&[(0, "a0"), (1, "a0")]).read(0).up(0).reject_read(0, 0, NO_LEADER);
+    harness.advance_time(Nanos::secs(1)).reject_read(0, 0, NO_LEADER).await_connect(0);
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -107,8 +107,8 @@ fn a_balancer_gets_a_new_connection_if_its_member_keeps_refusing() {
 fn a_balancer_gets_a_new_connection_if_its_member_serves_only_reads() {
     let mut harness = racing(1);
     harness.report_members(&[(0, "a0"), (1, "a0")]).start_session();
-    harness.refuse_write(0, 1, NO_LEADER).read(1).answer_read(0, 1);
-    harness.advance_time(Nanos::secs(1)).refuse_write(0, 1, NO_LEADER);
+    harness.reject_write(0, 1, NO_LEADER).read(1).answer_read(0, 1);
+    harness.advance_time(Nanos::secs(1)).reject_write(0, 1, NO_LEADER);
     harness.check(expect![[r#"
         > e0 says refused: no leader is known
         > submit o1 Read

@@ -122,11 +122,11 @@ fn pending_registration_is_kept_for_later_writes() {
 }
 
 #[test]
-fn a_write_that_waited_for_a_session_reports_why_registration_was_refused() {
+fn a_write_that_waited_for_a_session_reports_why_registration_was_rejected() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Write, Nanos::millis(20)).up(0);
     let registration = RequestKey::Tag(harness.session_request_tag(0));
-    harness.refuse(0, registration, Refusal::OVERLOADED).advance_time(Nanos::millis(20));
+    harness.reject(0, registration, Rejection::OVERLOADED).advance_time(Nanos::millis(20));
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -142,8 +142,8 @@ fn a_write_that_waited_for_a_session_reports_why_registration_was_refused() {
 fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
     let mut harness = Harness::with_options(1, ClientOptions { in_flight_max: 3, ..options() });
     // When the session expires, o0 and o2 have been sent, o1 was refused and waits for a retry, and o3 is queued.
-    harness.start_session().write(1).write(2).write(3).refuse_write(0, 2, NO_LEADER);
-    harness.refuse_write(0, 3, Refusal::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
+    harness.start_session().write(1).write(2).write(3).reject_write(0, 2, NO_LEADER);
+    harness.reject_write(0, 3, Rejection::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
     harness.check(expect![[r#"
         > submit o1 Write
           e0 <- write 1/0 #2 acked 0: p1
@@ -256,7 +256,7 @@ fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
     let mut harness = Harness::new(1);
     harness.start_session().written(0, 1, 1).wake();
     let keep_alive = RequestKey::Tag(harness.session_request_tag(0));
-    harness.refuse(0, keep_alive, Refusal::Expired);
+    harness.reject(0, keep_alive, Rejection::Expired);
     assert_eq!(harness.client.deadline(), None);
     harness.write(1);
     harness.check(expect![[r#"
@@ -329,7 +329,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
 }
 
 #[test]
-fn operations_beyond_the_count_or_size_limit_are_refused_before_anything_is_sent() {
+fn operations_beyond_the_count_or_size_limit_are_rejected_before_anything_is_sent() {
     let mut harness = Harness::with_options(1, ClientOptions { operations_max: 2, payload_max: 2, ..options() });
     harness.write(1).read(2).read(3).advance_time(Nanos::secs(20)).write(10);
     harness.check(expect![[r#"
@@ -370,7 +370,7 @@ fn f19_the_first_write_of_every_session_is_number_one() {
     let mut harness = Harness::new(1);
     harness.write(0).up(0).registered(0, 1).written(0, 1, 0).written(0, 1, 1);
     // The session is lost, and the next one starts with the same sequence number.
-    harness.write(1).refuse_write(0, 2, Refusal::Expired).write(2).registered(0, 5).written(0, 5, 1);
+    harness.write(1).reject_write(0, 2, Rejection::Expired).write(2).registered(0, 5).written(0, 5, 1);
     harness.check(expect![[r#"
         > submit o0 Write
           connect e0
@@ -427,7 +427,7 @@ fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
 fn an_answer_to_a_registration_that_was_not_sent_is_ignored() {
     let mut harness = Harness::new(2);
     // The second read keeps e0 connected, while the registration waits for e1.
-    harness.read(1).read(2).up(0).refuse_read(0, 1, NO_LEADER).write(3);
+    harness.read(1).read(2).up(0).reject_read(0, 1, NO_LEADER).write(3);
     for tag in 1..=8 {
         harness.receive(0, "registered", ClientResponse::Registered { tag, session: id(1), ttl: TTL });
     }
@@ -461,7 +461,7 @@ fn with_offer() -> (Harness, SessionId) {
 #[test]
 fn writes_continue_in_a_registered_session_if_the_offer_is_turned_down() {
     let (mut harness, session) = with_offer();
-    harness.refuse(0, RequestKey::Write(session, Sequence(1)), Refusal::Expired).registered(0, 2);
+    harness.reject(0, RequestKey::Write(session, Sequence(1)), Rejection::Expired).registered(0, 2);
     harness.check(expect![[r#"
         > e0 says an offer
           (Identified { endpoint: EndpointId(0), node: n0 })
@@ -482,7 +482,7 @@ fn writes_continue_in_a_registered_session_if_the_offer_is_turned_down() {
 fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_turned_down() {
     let (mut harness, session) = with_offer();
     let write = RequestKey::Write(session, Sequence(1));
-    harness.refuse(0, write, Refusal::Deposed { leader: None }).wake().refuse(0, write, Refusal::Expired);
+    harness.reject(0, write, Rejection::Deposed { leader: None }).wake().reject(0, write, Rejection::Expired);
     harness.check(expect![[r#"
         > e0 says an offer
           (Identified { endpoint: EndpointId(0), node: n0 })

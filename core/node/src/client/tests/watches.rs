@@ -35,9 +35,9 @@ impl Harness {
         self.receive(endpoint, &format!("w{watch} from {from} to {next}: {text}"), response)
     }
 
-    fn refuse_watch(&mut self, endpoint: usize, watch: u64, refusal: Refusal) -> &mut Self {
+    fn reject_watch(&mut self, endpoint: usize, watch: u64, rejection: Rejection) -> &mut Self {
         let tag = self.watch_tag(endpoint, watch);
-        self.refuse(endpoint, RequestKey::Tag(tag), refusal)
+        self.reject(endpoint, RequestKey::Tag(tag), rejection)
     }
 }
 
@@ -50,7 +50,7 @@ fn watch_resumes_at_another_member_from_its_revision() {
         (9, 12),
         "d",
     );
-    harness.refuse_watch(1, 1, NO_LEADER).await_and_accept(0);
+    harness.reject_watch(1, 1, NO_LEADER).await_and_accept(0);
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
@@ -81,8 +81,8 @@ fn watch_resumes_at_another_member_from_its_revision() {
 #[test]
 fn a_watch_ends_only_if_no_member_can_serve_it() {
     let mut harness = Harness::new(1);
-    harness.watch(1, 5).up(0).refuse_watch(0, 1, Refusal::OVERLOADED).wake();
-    harness.refuse_watch(0, 1, Refusal::Compacted { oldest: Revision(8) });
+    harness.watch(1, 5).up(0).reject_watch(0, 1, Rejection::OVERLOADED).wake();
+    harness.reject_watch(0, 1, Rejection::Compacted { oldest: Revision(8) });
     harness.watch(2, 1).close();
     harness.check(expect![[r#"
         > watch w1 from 5
@@ -184,7 +184,7 @@ fn a_dead_connection_with_only_watches_is_noticed() {
 fn watches_keep_their_connection_when_operations_move_to_the_leader() {
     let mut harness = Harness::new(2);
     harness.report_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
-    harness.read(1).refuse_read(0, 1, leader_is(1)).up(1).answer_read(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
+    harness.read(1).reject_read(0, 1, leader_is(1)).up(1).answer_read(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0

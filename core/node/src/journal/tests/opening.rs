@@ -419,20 +419,20 @@ fn open_errors_state_cause_and_remedy() {
 }
 
 #[test]
-fn another_node_or_configuration_is_refused() {
-    let refusal = |node, genesis| {
+fn another_node_or_configuration_is_rejected() {
+    let rejection = |node, genesis| {
         let opened = Journal::open(node, genesis, options(32, 4096), &mut Disk::formatted());
         wrapped(&opened.map(|_| ()).unwrap_err())
     };
     expect!["the data directory belongs to n1, not to n2"]
-        .assert_eq(&refusal(NodeId(2), configuration().genesis_hash()));
+        .assert_eq(&rejection(NodeId(2), configuration().genesis_hash()));
     expect![[r#"
         the data directory was formatted with other members or other settings of the
         cluster (hash 0013226cf66f73c5, now 0000000000000001). Give the configuration
         that the directory was formatted with, or copy the file `member/ios/genesis`
         from another member. Remove the directory and format it again only if this
         member has never been in a running cluster"#]]
-    .assert_eq(&refusal(NODE, 1));
+    .assert_eq(&rejection(NODE, 1));
 }
 
 #[test]

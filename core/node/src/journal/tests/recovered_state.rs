@@ -389,7 +389,7 @@ fn the_segment_of_a_clone_is_a_loss() {
 
 /// With the old identity, the member would take its newest segment for a leftover, and overwrite it.
 #[test]
-fn an_identity_from_before_the_newest_used_segment_is_refused() {
+fn an_identity_from_before_the_newest_used_segment_is_rejected() {
     for restarts in [false, true] {
         let options = options(4, 4096);
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
@@ -408,7 +408,7 @@ fn an_identity_from_before_the_newest_used_segment_is_refused() {
 
 /// No record follows the promise, so only the header of the unused segment shows that the identity has changed.
 #[test]
-fn an_identity_from_before_the_creation_of_an_unused_segment_is_refused() {
+fn an_identity_from_before_the_creation_of_an_unused_segment_is_rejected() {
     let options = options(4, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let old_identity = harness.disk.files[&FileId::Identity].clone();

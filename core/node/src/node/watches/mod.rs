@@ -38,7 +38,7 @@ use crate::{
     ids::{ConnectionId, Index, Revision},
     interface::Output,
     limits::{Limit, Limits},
-    message::{ClientResponse, Refusal, RequestKey},
+    message::{ClientResponse, Rejection, RequestKey},
     service::{
         ChangeKind, EventCursor, KeyRange, Service,
         work::{self, Work},
@@ -235,9 +235,9 @@ impl Watches {
         })
     }
 
-    pub fn refuse_all(&mut self, out: &mut Vec<Output>) {
+    pub fn reject_all(&mut self, out: &mut Vec<Output>) {
         for id in Vec::from_iter(self.watches.keys().copied()) {
-            self.refuse(id, Refusal::NotLeader { leader: None }, out);
+            self.reject(id, Rejection::NotLeader { leader: None }, out);
         }
     }
 
@@ -299,10 +299,10 @@ impl Watches {
         request: &Bytes,
         from: Revision,
         credit: u32,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let keys = index::widened(&service.watched_keys(request)?);
         if self.watches.contains_key(&id) {
-            return Err(Refusal::Invalid("this connection has a watch with the same tag".to_string()));
+            return Err(Rejection::Invalid("this connection has a watch with the same tag".to_string()));
         }
         // The request is copied, because a watch may last for a long time and must not keep the whole receive buffer
         // alive.
@@ -331,7 +331,7 @@ impl Watches {
         // `has_room` asks whether one more byte fits, so count all but one byte of the new watch as already used.
         let all_but_one_byte = watch.memory_bytes() - 1;
         if !has_room(self.bytes.of(tenant) + all_but_one_byte, self.bytes.total() + all_but_one_byte, self.bytes_max) {
-            return Err(Refusal::OVERLOADED);
+            return Err(Rejection::OVERLOADED);
         }
         if self.watches.is_empty() {
             self.seen = service.revision();
@@ -347,8 +347,8 @@ impl Watches {
     }
 
     /// Adds to the credit of a watch, and schedules a response even if there are no events.
-    pub fn add_credit(&mut self, id: WatchId, credit: u32) -> Result<(), Refusal> {
-        let watch = self.watches.get_mut(&id).ok_or(Refusal::Expired)?;
+    pub fn add_credit(&mut self, id: WatchId, credit: u32) -> Result<(), Rejection> {
+        let watch = self.watches.get_mut(&id).ok_or(Rejection::Expired)?;
         watch.credit = watch.credit.saturating_add(credit.into());
         watch.is_response_due = true;
         self.enqueue(id);
@@ -549,17 +549,17 @@ impl Watches {
                 &service.summarize(Action::Watch(&watch.request)),
             );
             step.work += service.work() - work_before;
-            return self.refuse(id, Refusal::Denied(denial), out);
+            return self.reject(id, Rejection::Denied(denial), out);
         }
         let oldest = if core::mem::take(&mut watch.is_new) { service.oldest() } else { service.oldest_in_memory() };
         if watch.is_behind && watch.next < oldest {
             step.work += service.work() - work_before;
-            return self.refuse(id, Refusal::Compacted { oldest: service.oldest() }, out);
+            return self.reject(id, Rejection::Compacted { oldest: service.oldest() }, out);
         }
         let tenant = watch.tenant;
         let work = match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out) {
             Ok(sent_bytes) => work::sending(sent_bytes) + service.work() - work_before,
-            Err(refusal) => return self.refuse(id, refusal, out),
+            Err(rejection) => return self.reject(id, rejection, out),
         };
         if !watch.is_behind {
             match &mut watch.lookup {
@@ -574,10 +574,10 @@ impl Watches {
         self.backlog.charge(tenant, work::as_bytes(work));
     }
 
-    fn refuse(&mut self, id: WatchId, refusal: Refusal, out: &mut Vec<Output>) {
+    fn reject(&mut self, id: WatchId, rejection: Rejection, out: &mut Vec<Output>) {
         self.remove(id);
         let request = RequestKey::Tag(id.1);
-        out.push(Output::Reply { connection: id.0, response: ClientResponse::Refused { request, refusal } });
+        out.push(Output::Reply { connection: id.0, response: ClientResponse::Rejected { request, rejection } });
     }
 
     /// Whether the node has executed a batch since the last call.
@@ -602,7 +602,7 @@ impl Watches {
         } else if now.since(*self.not_following_since.get_or_insert(now)) >= election_timeout {
             let watches_to_end = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
             let ids: Vec<WatchId> = watches_to_end.map(|(id, _)| *id).collect();
-            ids.into_iter().for_each(|id| self.refuse(id, Refusal::NotLeader { leader: None }, out));
+            ids.into_iter().for_each(|id| self.reject(id, Rejection::NotLeader { leader: None }, out));
             self.not_following_since = None;
         }
         if self.have_rights_changed && now >= self.next_rights_check {
@@ -641,7 +641,7 @@ impl Watch {
         bytes_max: usize,
         cached: &mut Option<CachedResponse>,
         out: &mut Vec<Output>,
-    ) -> Result<usize, Refusal> {
+    ) -> Result<usize, Rejection> {
         let mut events = Bytes::new();
         if self.can_read() {
             let room = bytes_max.min(self.credit as usize);
@@ -669,7 +669,7 @@ impl Watch {
             self.next = self.next.max(seen.next());
         }
         if events.len() > EVENT_BYTES_MAX {
-            return Err(Refusal::TooLarge { limit: EVENT_BYTES_MAX as u64, actual: events.len() as u64 });
+            return Err(Rejection::TooLarge { limit: EVENT_BYTES_MAX as u64, actual: events.len() as u64 });
         }
         if self.offset > 0 && self.reported < self.next {
             // A response with a fragment of a revision must have `from == next`. So an empty response first advances

@@ -220,7 +220,7 @@ impl World {
                     self.clients.get_mut(&(connection, tag)).unwrap().next = next;
                     self.counts[usize::from(payload.is_empty())] += 1;
                 }
-                ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::Compacted { oldest } } => {
+                ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::Compacted { oldest } } => {
                     let client = self.clients.remove(&(connection, tag)).unwrap();
                     assert!(client.next < oldest && oldest == self.service.oldest());
                     self.counts[2] += 1;
@@ -355,11 +355,11 @@ fn the_watches_of_a_slow_client_take_turns() {
 }
 
 #[test]
-fn watch_over_the_memory_limit_is_refused() {
+fn watch_over_the_memory_limit_is_rejected() {
     let mut world = World { watches: Watches::new(WATCH_OVERHEAD_BYTES * 3 / 2), ..World::new(1) };
     let mut add =
         |tag| world.watches.add(&world.service, (ConnectionId(0), tag), Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1);
-    assert_eq!([add(0), add(1)], [Ok(()), Err(Refusal::OVERLOADED)]);
+    assert_eq!([add(0), add(1)], [Ok(()), Err(Rejection::OVERLOADED)]);
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn watches_time_out_without_leader() {
     };
     assert_eq!([maintain(0, false), maintain(900, true), maintain(1000, false), maintain(1999, false)], [0; 4]);
     assert_eq!(maintain(2000, false), 1);
-    assert!(matches!(&out[0], Output::Reply { response: ClientResponse::Refused { .. }, .. }));
+    assert!(matches!(&out[0], Output::Reply { response: ClientResponse::Rejected { .. }, .. }));
     assert!(world.watches.is_empty());
 }
 
@@ -407,10 +407,10 @@ fn oversized_revision_cancels_watch() {
     world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
     world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
-    let [Output::Reply { response: ClientResponse::Refused { request, refusal }, .. }] = &out[..] else {
+    let [Output::Reply { response: ClientResponse::Rejected { request, rejection }, .. }] = &out[..] else {
         panic!("{} outputs", out.len())
     };
-    assert!(matches!((request, refusal), (RequestKey::Tag(7), Refusal::TooLarge { .. })));
+    assert!(matches!((request, rejection), (RequestKey::Tag(7), Rejection::TooLarge { .. })));
     assert!(world.watches.is_empty());
 }
 

@@ -411,8 +411,8 @@ impl Replica {
         self.member.paxos.install(meta, history);
         self.witness.record_state_hash(index, state_hash);
         let leader = self.member.other_leader();
-        self.requests.refuse_up_to(turn, index, leader);
-        self.forwards.refuse_up_to(turn, index, leader);
+        self.requests.reject_up_to(turn, index, leader);
+        self.forwards.reject_up_to(turn, index, leader);
         self.catch_up.compact_to(&self.member, index);
         self.after_commit(turn);
         self.conclude_promises(turn);

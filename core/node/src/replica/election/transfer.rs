@@ -35,7 +35,7 @@ use super::{Election, can_lead, is_far_ahead_of};
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output, StepDown},
-    message::{ClientResponse, PeerMessage, Refusal, RequestKey},
+    message::{ClientResponse, PeerMessage, Rejection, RequestKey},
     replica::{
         Replica,
         member::{Member, Role},
@@ -66,7 +66,7 @@ impl Election {
     pub(crate) fn abort_requested_transfer(&mut self, turn: &mut Turn) {
         if self.handover.is_some_and(|handover| handover.waiter.is_some()) {
             let why = "the leader had to move to a higher view".to_string();
-            self.end_requested_transfer(turn, Err(Refusal::NoTransfer(why)));
+            self.end_requested_transfer(turn, Err(Rejection::NoTransfer(why)));
         }
     }
 
@@ -77,7 +77,7 @@ impl Election {
         }
     }
 
-    fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
+    fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Rejection>) {
         if let Some(client) = self.handover.take().and_then(|handover| handover.waiter) {
             respond(turn, client, result);
         }
@@ -99,11 +99,11 @@ impl Replica {
     fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
         // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
         // even though the successor has since handed the leadership back.
-        self.election.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
+        self.election.end_requested_transfer(turn, Err(Rejection::Deposed { leader: None }));
         let leader = self.member.role.leader_mut();
         leader.successor = Some(to);
         self.election.handover = Some(Handover { view: leader.view, since: turn.now, waiter });
-        self.requests.backlog.refuse_all(turn, Some(to));
+        self.requests.backlog.reject_all(turn, Some(to));
     }
 
     /// At a leader's heartbeat: starts a transfer to the best successor with a better role, if there is one.
@@ -155,7 +155,7 @@ impl Replica {
     pub fn transfer_requested(&mut self, turn: &mut Turn, client: (ConnectionId, u64), to: Option<NodeId>) {
         match choose_successor(turn, &self.member, &self.replication, to) {
             Ok(to) => self.hand_over(turn, to, Some(client)),
-            Err(refusal) => respond(turn, client, Err(refusal)),
+            Err(rejection) => respond(turn, client, Err(rejection)),
         }
     }
 
@@ -177,11 +177,11 @@ impl Replica {
         let result = match &mut self.member.role {
             Role::Leader(leader) if leader.view == view => {
                 leader.successor = None;
-                Err(Refusal::NoTransfer("requests under way did not finish in time".to_string()))
+                Err(Rejection::NoTransfer("requests under way did not finish in time".to_string()))
             }
-            Role::Leader(_) => Err(Refusal::NoTransfer("the successor did not take over".to_string())),
+            Role::Leader(_) => Err(Rejection::NoTransfer("the successor did not take over".to_string())),
             Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
-            _ => Err(Refusal::Deposed { leader: new_leader }),
+            _ => Err(Rejection::Deposed { leader: new_leader }),
         };
         self.election.end_requested_transfer(turn, result);
     }
@@ -242,10 +242,10 @@ impl Replica {
 }
 
 /// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
-pub(crate) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), result: Result<(), Refusal>) {
+pub(crate) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), result: Result<(), Rejection>) {
     let response = match result {
         Ok(()) => ClientResponse::Done { tag },
-        Err(refusal) => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal },
+        Err(rejection) => ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection },
     };
     turn.out.push(Output::Reply { connection, response });
 }
@@ -277,9 +277,9 @@ fn choose_successor(
     member: &Member,
     replication: &Replication,
     to: Option<NodeId>,
-) -> Result<NodeId, Refusal> {
+) -> Result<NodeId, Rejection> {
     let Role::Leader(leader) = &member.role else { return Err(member.not_leader()) };
-    let refuse = |why: String| Err(Refusal::NoTransfer(why));
+    let refuse = |why: String| Err(Rejection::NoTransfer(why));
     if let Some(next) = leader.successor {
         return refuse(format!("a transfer to {next} is under way"));
     }

@@ -34,7 +34,7 @@
 //! queued twice is executed once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse, shed},
+    admission::{Backlog, BatchCapacity, Queued, Request, Waiter, reject, shed},
     request_queue::{HasExecuted, omit_executed_payload},
 };
 use crate::{
@@ -42,7 +42,7 @@ use crate::{
     batch::{Batch, BatchBuilder, Stamp},
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output},
-    message::{ForwardOptions, ForwardOutcome, PeerMessage, Refusal, RequestKey},
+    message::{ForwardOptions, ForwardOutcome, PeerMessage, Rejection, RequestKey},
     options::{Delegate, Options, Participant},
     replica::{
         Replica,
@@ -58,7 +58,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
-/// How many of the latest outputs [`report_refusal`] searches for a preceding `Forwarded` message, into which it can
+/// How many of the latest outputs [`report_rejection`] searches for a preceding `Forwarded` message, into which it can
 /// merge a refusal.
 const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
@@ -225,25 +225,25 @@ impl Forwards {
 
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
     /// are unknown.
-    pub(crate) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
+    pub(crate) fn reject_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         self.applied = self.applied.max(index);
         for waiter in self.remove(|command| command.index.is_some_and(|proposed| proposed <= index)) {
-            refuse(turn, waiter, Refusal::Deposed { leader });
+            reject(turn, waiter, Rejection::Deposed { leader });
         }
     }
 
     /// Refuses all waiting clients. Commands that have been sent may still be executed.
     #[inline]
-    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
+    pub(crate) fn reject_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
         if self.is_idle() {
             return;
         }
-        self.backlog.refuse_all(turn, leader);
+        self.backlog.reject_all(turn, leader);
         for waiter in self.remove(|_| true) {
-            refuse(turn, waiter, Refusal::Deposed { leader });
+            reject(turn, waiter, Rejection::Deposed { leader });
         }
         if let Some(change) = self.change.take() {
-            respond(turn, change.client, Err(Refusal::Deposed { leader }));
+            respond(turn, change.client, Err(Rejection::Deposed { leader }));
         }
         self.sent.clear();
         self.early_results.clear();
@@ -258,7 +258,7 @@ impl Forwards {
         let should_move = |waiter: &Waiter, is_urgent: bool| waiter.can_change_member() && !(keeps_urgent && is_urgent);
         self.backlog.redirect(turn, leader, |request| should_move(&request.waiter, request.is_urgent));
         for waiter in self.remove(|command| should_move(command.waiter, command.is_urgent)) {
-            refuse(turn, waiter, Refusal::Deposed { leader });
+            reject(turn, waiter, Rejection::Deposed { leader });
         }
     }
 
@@ -317,7 +317,7 @@ impl Forwards {
             return;
         }
         let Some(leader) = member.forwards_to() else {
-            return self.refuse_all(turn, &member.options, member.other_leader());
+            return self.reject_all(turn, &member.options, member.other_leader());
         };
         self.backlog.expire_front(turn);
         while self.wants_to_send(turn.now) {
@@ -377,17 +377,17 @@ impl Forwards {
         };
         self.backlog.expire(turn);
         if let Some(change) = self.change.take_if(|change| now.since(change.at) >= timeout) {
-            respond(turn, change.client, Err(Refusal::Deposed { leader }));
+            respond(turn, change.client, Err(Rejection::Deposed { leader }));
         }
         for waiter in self.remove(|command| is_late(command.since) || should_redirect(&command)) {
-            refuse(turn, waiter, Refusal::Deposed { leader });
+            reject(turn, waiter, Rejection::Deposed { leader });
         }
         while let Some(first) = self.sent.first_entry().filter(|first| is_late(first.get().at)) {
             let (number, sent) = first.remove_entry();
             self.acknowledge(now, number, sent.is_urgent);
             // The leader is not answering. Refuse the queued commands too. Otherwise they would be sent one send window
             // at a time, and each such group would wait for the same timeout.
-            self.backlog.refuse_all(turn, leader);
+            self.backlog.reject_all(turn, leader);
         }
         self.drop_old_results();
     }
@@ -428,16 +428,16 @@ impl Forwards {
         }
         // Three cases remain: the leader refused the commands, another batch was already reported for their index, or
         // this replica executed that index before the report arrived.
-        let refusal = match outcome {
-            ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
-            ForwardOutcome::Invalid { ref why, .. } => Refusal::Invalid((**why).into()),
-            _ => Refusal::Deposed { leader },
+        let rejection = match outcome {
+            ForwardOutcome::Overloaded { retry_after, .. } => Rejection::Overloaded { retry_after },
+            ForwardOutcome::Invalid { ref why, .. } => Rejection::Invalid((**why).into()),
+            _ => Rejection::Deposed { leader },
         };
         for (offset, waiter) in waiters {
             self.finish(&waiter);
             match self.early_result(&outcome, offset, &waiter) {
                 Some(result) => self.reported_results.push((waiter, result)),
-                None => refuse(turn, waiter, refusal.clone()),
+                None => reject(turn, waiter, rejection.clone()),
             }
         }
         self.drop_old_results();
@@ -485,7 +485,7 @@ impl Forwards {
         };
         let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
         let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(is_at_position);
-        mismatched.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
+        mismatched.into_iter().for_each(|(_, waiter)| reject(turn, waiter, Rejection::Deposed { leader }));
         matching
     }
 }
@@ -529,7 +529,7 @@ impl Replica {
             _ => None,
         };
         let Some(latest_nonce) = latest_nonce.filter(|latest| **latest < nonce) else {
-            return reply(turn, ForwardOutcome::Refused { first: 0, count: batch.len() as u32 });
+            return reply(turn, ForwardOutcome::Rejected { first: 0, count: batch.len() as u32 });
         };
         *latest_nonce = nonce;
         turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
@@ -572,17 +572,17 @@ pub(super) fn report_positions<'a>(
 }
 
 /// Reports to a follower that the command at `position` of its message is refused. Adjacent commands share one answer.
-pub(super) fn report_refusal(
+pub(super) fn report_rejection(
     turn: &mut Turn,
     node: NodeId,
     nonce: (Incarnation, u64),
     position: u32,
-    refusal: &Refusal,
+    rejection: &Rejection,
 ) {
-    let outcome = |first, count| match *refusal {
-        Refusal::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
-        Refusal::Invalid(ref why) => ForwardOutcome::Invalid { first, count, why: why.as_str().into() },
-        _ => ForwardOutcome::Refused { first, count },
+    let outcome = |first, count| match *rejection {
+        Rejection::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
+        Rejection::Invalid(ref why) => ForwardOutcome::Invalid { first, count, why: why.as_str().into() },
+        _ => ForwardOutcome::Rejected { first, count },
     };
     let to = NodeSet::only(node);
     if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
@@ -617,13 +617,13 @@ mod tests {
     use crate::node::tests::cluster;
 
     #[test]
-    fn refusals_are_not_merged_across_many_notes() {
+    fn rejections_are_not_merged_across_many_notes() {
         let mut node = cluster().take(0);
         for (notes, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
             node.in_turn(|_, turn| {
-                report_refusal(turn, NodeId(1), (Incarnation(1), 1), 0, &Refusal::OVERLOADED);
+                report_rejection(turn, NodeId(1), (Incarnation(1), 1), 0, &Rejection::OVERLOADED);
                 (0..notes).for_each(|_| turn.ignore(Ignored::Unasked));
-                report_refusal(turn, NodeId(1), (Incarnation(1), 1), 1, &Refusal::OVERLOADED);
+                report_rejection(turn, NodeId(1), (Incarnation(1), 1), 1, &Rejection::OVERLOADED);
                 assert_eq!(turn.out.len(), notes + messages);
             });
         }

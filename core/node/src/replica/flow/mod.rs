@@ -22,14 +22,14 @@ use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
     ids::{ConnectionId, Epoch, Index},
     interface::Note,
-    message::Refusal,
+    message::Rejection,
     service::Lifetimes,
     time::{
         Expiries, Time,
         unix_time::{ClusterTime, UnixTime},
     },
 };
-use admission::{ExecutionTime, Request, Waiter, refuse};
+use admission::{ExecutionTime, Request, Waiter, reject};
 use alloc::collections::vec_deque;
 use expiry_guard::ExpiryGuard;
 use log_clock::LogClock;
@@ -57,8 +57,8 @@ impl Replica {
         let waiter = request.waiter;
         let Role::Leader(leader) = &self.member.role else {
             if let Some(request) = self.forwards.forward(turn, &self.member, request) {
-                let refusal = if self.member.is_running() { self.member.not_leader() } else { Refusal::NotReady };
-                refuse(turn, request.waiter, refusal);
+                let rejection = if self.member.is_running() { self.member.not_leader() } else { Rejection::NotReady };
+                reject(turn, request.waiter, rejection);
             }
             return;
         };
@@ -67,17 +67,17 @@ impl Replica {
         }
         // A forwarded command waits for the end of a handover. Its follower would only send it here again.
         if leader.successor.is_some() && waiter.connection().is_some() {
-            return refuse(turn, waiter, Refusal::NotLeader { leader: leader.successor });
+            return reject(turn, waiter, Rejection::NotLeader { leader: leader.successor });
         }
         if leader.is_disk_stalled {
             // Without a pause, the follower's client would send its large value across the link again and again.
             if waiter.connection().is_none() && request.size() >= LARGE_PAYLOAD_BYTES {
-                return refuse(turn, waiter, Refusal::Overloaded { retry_after: self.member.options.election_timeout });
+                return reject(turn, waiter, Rejection::Overloaded { retry_after: self.member.options.election_timeout });
             }
-            return refuse(turn, waiter, Refusal::NoStorage);
+            return reject(turn, waiter, Rejection::NoStorage);
         }
         if self.catch_up.is_log_full(&self.member) || turn.journal.awaits_snapshot() {
-            return refuse(turn, waiter, Refusal::OVERLOADED);
+            return reject(turn, waiter, Rejection::OVERLOADED);
         }
         self.requests.enqueue(turn, &self.member.options, request);
     }

@@ -21,7 +21,7 @@
 //! Both measures merely save bytes. Even without them, sessions ensure that a write takes effect only once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, Waiter, refuse},
+    admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, Waiter, reject},
     batch_delay::BatchDelay,
     forwarding,
 };
@@ -30,7 +30,7 @@ use crate::{
     batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Stamp},
     ids::{ConnectionId, Index, NodeId, Sequence, SessionId},
     interface::Note,
-    message::{Refusal, RequestKey},
+    message::{Rejection, RequestKey},
     options::{Delegate, Options},
     replica::turn::Turn,
     time::Time,
@@ -176,7 +176,7 @@ impl RequestQueue {
         // The old attempt is refused, unless both attempts came on the same connection. There the client could not tell
         // two answers apart, so one answer serves both attempts.
         if old_waiter.connection().is_none() || old_waiter.connection() != request.waiter.connection() {
-            refuse(turn, old_waiter, Refusal::Deposed { leader: Some(me) });
+            reject(turn, old_waiter, Rejection::Deposed { leader: Some(me) });
         }
         true
     }
@@ -291,27 +291,27 @@ impl RequestQueue {
     }
 
     /// Refuses all waiting clients. A queued command is never executed; a proposed command may still be executed.
-    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
-        self.backlog.refuse_all(turn, leader);
-        self.refuse_up_to(turn, Index(u64::MAX), leader);
+    pub(crate) fn reject_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
+        self.backlog.reject_all(turn, leader);
+        self.reject_up_to(turn, Index(u64::MAX), leader);
         *self = Self { batch_delay: self.batch_delay, ..Self::new(options) };
     }
 
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
     /// are unknown.
-    pub(crate) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
+    pub(crate) fn reject_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         while let Some(proposed) = self.proposed_batches.pop_front_if(|proposed| proposed.index <= index) {
-            self.refuse_proposed(turn, proposed.batch.len(), leader);
+            self.reject_proposed(turn, proposed.batch.len(), leader);
         }
     }
 
     /// Refuses the first `count` proposed commands. A forwarding follower gets no refusal: it knows the index of its
     /// command, and will see which batch is committed there.
-    fn refuse_proposed(&mut self, turn: &mut Turn, count: usize, leader: Option<NodeId>) {
+    fn reject_proposed(&mut self, turn: &mut Turn, count: usize, leader: Option<NodeId>) {
         for waiter in self.waiters.drain(..count) {
             self.backlog.finish(&waiter);
             if waiter.connection().is_some() {
-                refuse(turn, waiter, Refusal::Deposed { leader });
+                reject(turn, waiter, Rejection::Deposed { leader });
             }
         }
     }
@@ -339,7 +339,7 @@ impl RequestQueue {
         let sync = first.durable.unwrap_or(turn.now).since(first.proposed);
         self.batch_delay.record_execution(turn.now, first.batch.len(), sync, turn.now.since(first.proposed));
         if first.batch.digest() != batch.digest() {
-            self.refuse_proposed(turn, first.batch.len(), leader);
+            self.reject_proposed(turn, first.batch.len(), leader);
             return self.waiters.drain(..0);
         }
         if options.is_slow(turn.now.since(first.first_arrival)) {

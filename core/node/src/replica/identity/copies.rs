@@ -26,12 +26,12 @@
 //! accepted. Version 1.0.0-rc.3 sends none after a challenge. A clone that meets only such witnesses does not retire,
 //! but it gets no link, and so cannot vote, for as long as its original responds.
 
-use super::{Witness, links::reason_to_refuse};
+use super::{Witness, links::reason_to_reject};
 use crate::{
     ids::{DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output},
     message::{
-        Hello, LinkRefusal, PeerMessage, Quarantine,
+        Hello, LinkRejection, PeerMessage, Quarantine,
         lineage::{Conflict, RecoveredVotes, Sighting, Start},
     },
     replica::{Replica, member::Member, turn::Turn},
@@ -65,17 +65,17 @@ impl Copies {
     }
 }
 
-impl From<Conflict> for LinkRefusal {
+impl From<Conflict> for LinkRejection {
     fn from(conflict: Conflict) -> Self {
         match conflict {
-            Conflict::Superseded => LinkRefusal::Incarnation,
-            Conflict::OldCopy => LinkRefusal::OldCopy,
+            Conflict::Superseded => LinkRejection::Incarnation,
+            Conflict::OldCopy => LinkRejection::OldCopy,
         }
     }
 }
 
 impl Witness {
-    pub(super) fn judge_self(&self, turn: &Turn, member: &Member, hello: &Hello) -> Option<LinkRefusal> {
+    pub(super) fn judge_self(&self, turn: &Turn, member: &Member, hello: &Hello) -> Option<LinkRejection> {
         let seen = hello.lineage.sighting(member.id, member.links.nonce())?;
         turn.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, seen).map(Into::into)
     }
@@ -181,13 +181,13 @@ impl Witness {
     /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
     pub fn newcomer(&mut self, turn: &mut Turn, member: &Member, hello: &Hello) {
         let (peer, start) = (hello.node, hello.start());
-        let (process, admit) = ((hello.nonce, start), Output::Newcomer { peer, start, refusal: None });
+        let (process, admit) = ((hello.nonce, start), Output::Newcomer { peer, start, rejection: None });
         let Some(incumbent) = member.links.linked_start(peer) else { return turn.out.push(admit) };
         // Only a challenge shows whether the id is still taken.
         if let Some(why) =
-            reason_to_refuse(turn, member, peer, hello).filter(|why| !matches!(why, LinkRefusal::Taken(_)))
+            reason_to_reject(turn, member, peer, hello).filter(|why| !matches!(why, LinkRejection::Taken(_)))
         {
-            return self.refuse_newcomer(turn, member, peer, process, why);
+            return self.reject_newcomer(turn, member, peer, process, why);
         }
         let outranks = !member.links.is_verified(peer) && member.links.voter(peer) == Some(hello.nonce);
         let silence = self.copies.challenges.get(&peer).map_or(Nanos::ZERO, |(_, silence)| *silence);
@@ -213,36 +213,36 @@ impl Witness {
         let Some((process, _)) = self.copies.challenges.remove(&peer).filter(|((_, asked), _)| *asked == start) else {
             return turn.ignore(Ignored::Unasked);
         };
-        let why = if process.0 == nonce { LinkRefusal::Clone } else { LinkRefusal::Taken(member.paxos.epoch()) };
-        self.refuse_newcomer(turn, member, peer, process, why);
+        let why = if process.0 == nonce { LinkRejection::Clone } else { LinkRejection::Taken(member.paxos.epoch()) };
+        self.reject_newcomer(turn, member, peer, process, why);
     }
 
     /// The `Hello` identifies this member as a voter, and its sightings are the proof for which an old copy retires.
-    fn refuse_newcomer(
+    fn reject_newcomer(
         &self,
         turn: &mut Turn,
         member: &Member,
         peer: NodeId,
         (nonce, start): (DiskNonce, Start),
-        why: LinkRefusal,
+        why: LinkRejection,
     ) {
-        turn.note(Note::RefusedLink { peer, why });
+        turn.note(Note::LinkRejected { peer, why });
         let hello = PeerMessage::Hello(self.hello(turn, member, false));
-        let refusal = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
-        for message in [hello, refusal] {
-            turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(message)) });
+        let rejection = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
+        for message in [hello, rejection] {
+            turn.out.push(Output::Newcomer { peer, start, rejection: Some(Box::new(message)) });
         }
     }
 }
 
 impl Replica {
-    pub(super) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRefusal) {
+    pub(super) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRejection) {
         // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
         // disk, in a copy of the whole cluster.
         let may_be_clone =
             self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
         if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
-            return turn.note(Note::RefusedLink { peer: hello.node, why });
+            return turn.note(Note::LinkRejected { peer: hello.node, why });
         }
         let (with_loss, lineage) =
             (RecoveredVotes { last: Index::MAX, ..self.witness.copies.recovered }, &turn.journal.identity().lineage);
@@ -262,7 +262,7 @@ fn own_start(turn: &Turn, member: &Member) -> Start {
     turn.journal.identity().lineage.start(member.incarnation)
 }
 
-pub(super) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
+pub(super) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRejection> {
     let seen = turn.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
     hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
 }
@@ -289,7 +289,7 @@ mod tests {
             let retries = member.options.election_timeout.times(CHALLENGE_TIMEOUTS).0 / member.retry_interval().0;
             for retry in 0..=retries {
                 witness.newcomer(turn, member, &hello);
-                let is_admitted = matches!(turn.out.last(), Some(Output::Newcomer { refusal: None, .. }));
+                let is_admitted = matches!(turn.out.last(), Some(Output::Newcomer { rejection: None, .. }));
                 assert_eq!(is_admitted, retry == retries, "retry {retry}");
                 witness.retry_challenges(turn, member);
             }

@@ -7,7 +7,7 @@ use crate::{
     interface::{Input, Output},
     journal::{JournalOptions, SnapshotMeta},
     message::{
-        Admin, ClientRequest, Hello, LinkRefusal, PeerMessage, PeerStatus, Prefix, Quarantine, VoteRequest,
+        Admin, ClientRequest, Hello, LinkRejection, PeerMessage, PeerStatus, Prefix, Quarantine, VoteRequest,
         lineage::{Sighting, Start},
     },
     options::Options,
@@ -92,7 +92,7 @@ impl Accuser {
         cluster.step(VICTIM, Input::Peer { from: self.id, message });
     }
 
-    fn reject(&self, cluster: &mut Cluster, why: LinkRefusal) {
+    fn reject(&self, cluster: &mut Cluster, why: LinkRejection) {
         let Hello { nonce, incarnation, .. } = *hello_of(cluster, VICTIM);
         self.connect(cluster, |_| ());
         self.send(cluster, PeerMessage::Refused { nonce, incarnation, why });
@@ -134,7 +134,7 @@ fn false_prefix(cluster: &mut Cluster) -> Prefix {
 
 #[test]
 fn only_a_voter_stops_a_member_by_rejecting_its_hello() {
-    use LinkRefusal as Why;
+    use LinkRejection as Why;
     let mut successes: Vec<String> = Vec::new();
     let harmless = [Why::Version, Why::Genesis, Why::Cluster, Why::Stranger, Why::Disk, Why::Taken(Epoch(9))];
     for why in harmless.into_iter().chain([Why::OldCopy, Why::Clone, Why::Incarnation, Why::Outdated(9)]) {
@@ -152,8 +152,8 @@ fn only_a_voter_stops_a_member_by_rejecting_its_hello() {
 #[test]
 fn a_rejection_by_an_unknown_peer_is_not_reported_to_the_operator() {
     let accusers = successful_accusers(|cluster, accuser| {
-        accuser.reject(cluster, LinkRefusal::OldCopy);
-        cluster.node(VICTIM).unwrap().report().refusal.is_some()
+        accuser.reject(cluster, LinkRejection::OldCopy);
+        cluster.node(VICTIM).unwrap().report().rejection.is_some()
     });
     assert!(accusers.contains(&"voter") && !accusers.contains(&"unknown peer"), "{accusers:?}");
 }
@@ -287,8 +287,8 @@ fn a_clone_retires_on_the_verdict_of_a_voter_that_hears_the_original() {
 
     copy.step(VICTIM, Input::Link { peer: VOTER, up: true });
     for output in outputs {
-        if let Output::Newcomer { refusal, .. } = output {
-            let message = *refusal.expect("the clone is not admitted");
+        if let Output::Newcomer { rejection, .. } = output {
+            let message = *rejection.expect("the clone is not admitted");
             copy.step(VICTIM, Input::Peer { from: VOTER, message });
         }
     }

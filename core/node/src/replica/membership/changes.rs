@@ -22,7 +22,7 @@ use crate::{
     configuration::{Change, Configuration},
     ids::{ConnectionId, DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
-    message::{Admin, ForwardedChange, PeerMessage, Refusal},
+    message::{Admin, ForwardedChange, PeerMessage, Rejection},
     replica::{
         Replica,
         election::transfer::{is_far_behind, respond},
@@ -58,10 +58,10 @@ impl Forwards {
         turn: &mut Turn,
         from: NodeId,
         nonce: (Incarnation, u64),
-        refusal: Option<Box<str>>,
+        rejection: Option<Box<str>>,
     ) {
         match self.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
-            Some(sent) => respond(turn, sent.client, refusal.map_or(Ok(()), |why| Err(Refusal::NoChange(why.into())))),
+            Some(sent) => respond(turn, sent.client, rejection.map_or(Ok(()), |why| Err(Rejection::NoChange(why.into())))),
             None => turn.ignore(Ignored::Unasked),
         }
     }
@@ -80,10 +80,10 @@ impl Replica {
         force: bool,
     ) {
         let result = match self.member.forwards_to().filter(|_| self.member.forwards_for(client.0)) {
-            _ if self.member.paxos.is_leader() => self.queue_change(turn, &change, force).map_err(Refusal::NoChange),
+            _ if self.member.paxos.is_leader() => self.queue_change(turn, &change, force).map_err(Rejection::NoChange),
             None => Err(self.member.not_leader()),
             Some(_) if !self.member.votes() => Err(self.member.not_leader()),
-            Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(CHANGE_IN_PROGRESS.to_string())),
+            Some(_) if self.forwards.change.is_some() => Err(Rejection::NoChange(CHANGE_IN_PROGRESS.to_string())),
             Some(to) => {
                 let nonce = (self.member.incarnation, self.forwards.next_number());
                 self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
@@ -109,9 +109,9 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         *latest_nonce = nonce;
-        let refusal = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
+        let rejection = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
         turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
-        turn.send_to(from, PeerMessage::ChangeAnswer { nonce, refusal });
+        turn.send_to(from, PeerMessage::ChangeAnswer { nonce, rejection });
     }
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.

@@ -160,8 +160,8 @@ impl Replica {
     pub(super) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
         self.member.followed_leader = Some(view.node);
         if core::mem::replace(&mut self.forwards.observed_view, view) != view {
-            self.forwards.refuse_all(turn, &self.member.options, self.member.followed_leader);
-            self.reads.refuse_unanswered(turn, self.member.followed_leader);
+            self.forwards.reject_all(turn, &self.member.options, self.member.followed_leader);
+            self.reads.reject_unanswered(turn, self.member.followed_leader);
         }
     }
 
@@ -234,7 +234,7 @@ impl Replica {
         let admits = |id: &NodeId| member.links.status(*id).is_some_and(|(_, at)| at >= member.repeated_since(now));
         let is_unopposed = !member.votes()
             && member.members().contains(member.id)
-            && member.refusal(now).is_none()
+            && member.rejection(now).is_none()
             && member.quorums().has_both_quorums(member.links.verified().iter().filter(admits).collect());
         let since = &mut self.member.epochs.unopposed_since;
         *since = is_unopposed.then(|| since.unwrap_or(now));

@@ -3,7 +3,7 @@
 
 use crate::{
     configuration::program::{Program, Programs, Versions},
-    message::Refusal,
+    message::Rejection,
     replica::{
         Replica,
         flow::admission::Request,
@@ -55,7 +55,7 @@ impl Replica {
     /// Refuses the newly queued commands that fail `check`. A leader waits with that until it has executed the entries
     /// of earlier leaders, and proposes no command before.
     #[inline]
-    pub(crate) fn check_queued(&mut self, turn: &mut Turn, check: impl Fn(&Request, &Programs) -> Result<(), Refusal>) {
+    pub(crate) fn check_queued(&mut self, turn: &mut Turn, check: impl Fn(&Request, &Programs) -> Result<(), Rejection>) {
         if self.member.links.program.is_some()
             && self.member.paxos.has_recovered()
             && self.requests.backlog.has_unchecked()

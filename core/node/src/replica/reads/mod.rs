@@ -31,7 +31,7 @@ use crate::{
     ids::{ConnectionId, Index, NodeId},
     interface::{Note, Output},
     limits::Limit,
-    message::{ClientResponse, Refusal, RequestKey},
+    message::{ClientResponse, Rejection, RequestKey},
     time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
@@ -146,8 +146,8 @@ impl LeaderReads {
     }
 }
 
-pub(super) fn refuse_read(turn: &mut Turn, read: &Read, refusal: Refusal) {
-    let response = ClientResponse::Refused { request: read.key(), refusal };
+pub(super) fn reject_read(turn: &mut Turn, read: &Read, rejection: Rejection) {
+    let response = ClientResponse::Rejected { request: read.key(), rejection };
     turn.out.push(Output::Reply { connection: read.connection, response });
 }
 
@@ -161,7 +161,7 @@ impl Reads {
         (self.lease, self.leader_time) = Default::default();
         self.at_leader.confirm_again();
         self.index_requests.confirm_again();
-        self.refuse_unanswered(turn, None);
+        self.reject_unanswered(turn, None);
     }
 
     /// Discards all read indexes, because the epoch is over.
@@ -173,11 +173,11 @@ impl Reads {
     }
 
     /// Refuses the reads that depend on a leader. Even a confirmed one waits for an index that may never be committed.
-    pub(super) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    pub(super) fn reject_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.at_leader.confirm_again();
-        self.at_leader.unsent.drain(..).for_each(|read| refuse_read(turn, &read, Refusal::NotLeader { leader }));
-        self.refuse_unanswered(turn, leader);
-        self.index_requests.refuse_followers(turn);
+        self.at_leader.unsent.drain(..).for_each(|read| reject_read(turn, &read, Rejection::NotLeader { leader }));
+        self.reject_unanswered(turn, leader);
+        self.index_requests.reject_followers(turn);
     }
 
     /// Drops the reads of a closed connection.
@@ -204,13 +204,13 @@ impl Reads {
     /// Accepts a read request. It is answered or refused later.
     pub fn read(&mut self, turn: &mut Turn, member: &Member, read: Read) {
         if !member.paxos.is_leader() {
-            let refusal = if member.is_running() { member.not_leader() } else { Refusal::NotReady };
+            let rejection = if member.is_running() { member.not_leader() } else { Rejection::NotReady };
             return if let Some(read) = self.read_at_follower(turn, member, read) {
-                refuse_read(turn, &read, refusal)
+                reject_read(turn, &read, rejection)
             };
         }
         if is_read_queue_full(member, &read, self.at_leader.len()) {
-            return refuse_read(turn, &read, Refusal::OVERLOADED);
+            return reject_read(turn, &read, Rejection::OVERLOADED);
         }
         self.leader_time = member.role.leader().clock.read(turn.now);
         match confirm_lease_read(turn, member, &self.lease) {

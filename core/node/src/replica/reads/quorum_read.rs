@@ -32,12 +32,12 @@ use super::{
     Read, Reads, is_read_queue_full,
     pending_reads::{InFlight, PendingReads},
     read_index::reads_late_before,
-    refuse_read,
+    reject_read,
 };
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
-    message::{PeerMessage, ReadMode, Refusal},
+    message::{PeerMessage, ReadMode, Rejection},
     replica::{Replica, member::Member, turn::Turn},
     time::Time,
 };
@@ -66,13 +66,13 @@ impl Reads {
     /// Accepts a quorum read ([`ReadMode::Participant`]). It is answered or refused later.
     pub fn participant_read(&mut self, turn: &mut Turn, member: &Member, read: Read) {
         if !member.options.participant_read {
-            return refuse_read(turn, &read, Refusal::NotServed { mode: ReadMode::Participant });
+            return reject_read(turn, &read, Rejection::NotServed { mode: ReadMode::Participant });
         }
         if !member.is_running() || !member.votes() {
-            return refuse_read(turn, &read, Refusal::NotReady);
+            return reject_read(turn, &read, Rejection::NotReady);
         }
         if is_read_queue_full(member, &read, self.quorum_reads.len()) {
-            return refuse_read(turn, &read, Refusal::OVERLOADED);
+            return reject_read(turn, &read, Rejection::OVERLOADED);
         }
         self.quorum_reads.push(read);
     }

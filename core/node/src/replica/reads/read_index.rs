@@ -45,12 +45,12 @@ use super::{
     confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, note_read_index},
     is_read_queue_full,
     pending_reads::InFlight,
-    refuse_read,
+    reject_read,
 };
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
-    message::{PeerMessage, Prefix, Refusal},
+    message::{PeerMessage, Prefix, Rejection},
     replica::{member::Member, turn::Turn},
     time::Time,
 };
@@ -72,7 +72,7 @@ struct FollowerRequest {
 
 impl ReadIndexRequests {
     /// Tells every waiting follower that this node does not lead.
-    pub(super) fn refuse_followers(&mut self, turn: &mut Turn) {
+    pub(super) fn reject_followers(&mut self, turn: &mut Turn) {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
             turn.send_to(
                 node,
@@ -127,11 +127,11 @@ fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), confirmed: Con
 
 impl Reads {
     /// Refuses the reads that have no index yet, because the node that was asked no longer leads.
-    pub(crate) fn refuse_unanswered(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    pub(crate) fn reject_unanswered(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.at_follower
             .take_unanswered()
             .iter()
-            .for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
+            .for_each(|read| reject_read(turn, read, Rejection::NotLeader { leader }));
     }
 
     /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
@@ -141,7 +141,7 @@ impl Reads {
             return Some(read);
         }
         if is_read_queue_full(member, &read, self.at_follower.len()) {
-            refuse_read(turn, &read, Refusal::OVERLOADED);
+            reject_read(turn, &read, Rejection::OVERLOADED);
         } else {
             self.at_follower.push(read);
         }
@@ -158,7 +158,7 @@ impl Reads {
             return;
         }
         let Some(leader) = member.forwards_to() else {
-            return self.refuse_unanswered(turn, member.other_leader());
+            return self.reject_unanswered(turn, member.other_leader());
         };
         if self.wants_read_index(member) {
             let number = self.at_follower.ask(leader, turn.now);
@@ -188,7 +188,7 @@ impl Reads {
             None => {
                 let leader = member.followed_leader.filter(|leader| *leader != member.id && *leader != from);
                 let reads = self.at_follower.cancel_request();
-                reads.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
+                reads.iter().for_each(|read| reject_read(turn, read, Rejection::NotLeader { leader }));
             }
         }
     }
@@ -205,7 +205,7 @@ impl Reads {
     pub(crate) fn give_up_read_index(&mut self, turn: &mut Turn, member: &Member, time: Time) {
         let late = self.at_follower.take_older_than(time);
         let leader = member.other_leader();
-        late.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
+        late.iter().for_each(|read| reject_read(turn, read, Rejection::NotLeader { leader }));
     }
 
     pub(crate) fn read_index_requested(

@@ -67,7 +67,7 @@ use crate::{
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
     limits::{Limit, Limits},
-    message::Refusal,
+    message::Rejection,
     service::{
         origin::{Origin, RESTORE_GAP, RestoredLeases},
         work::{Debts, Work},
@@ -117,13 +117,13 @@ pub enum CommandResult {
 impl CommandResult {
     /// The refusal to send, if the command was not executed. `Overloaded` means that this copy will never be executed,
     /// so the client may retry.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn rejection(&self) -> Option<Rejection> {
         match self {
             CommandResult::Registered { .. } | CommandResult::Done | CommandResult::Reply { .. } => None,
-            CommandResult::Stale => Some(Refusal::Stale),
-            CommandResult::Expired => Some(Refusal::Expired),
-            CommandResult::Denied(denial) => Some(Refusal::Denied(denial.clone())),
-            CommandResult::OutOfWindow | CommandResult::Overloaded => Some(Refusal::OVERLOADED),
+            CommandResult::Stale => Some(Rejection::Stale),
+            CommandResult::Expired => Some(Rejection::Expired),
+            CommandResult::Denied(denial) => Some(Rejection::Denied(denial.clone())),
+            CommandResult::OutOfWindow | CommandResult::Overloaded => Some(Rejection::OVERLOADED),
         }
     }
 }
@@ -467,7 +467,7 @@ impl<S: Service> Machine<S> {
     }
 
     /// Checks whether a request may be proposed ([`Access::Write`]) or evaluated ([`Access::Read`]).
-    pub fn check(&self, access: Access, request: &[u8]) -> Result<(), Refusal> {
+    pub fn check(&self, access: Access, request: &[u8]) -> Result<(), Rejection> {
         Ok(self.service.check(access, request)?)
     }
 

@@ -265,7 +265,7 @@ fn stamp_of_concurrent_leader_does_not_age_sessions() {
 }
 
 #[test]
-fn a_refused_request_keeps_its_session_alive() {
+fn a_rejected_request_keeps_its_session_alive() {
     let mut log = Log::new(1);
     let (stale, out_of_window) = (log.request(0, 0, 0), log.request(0, 1000, 0));
     log.apply(60, &[stale]);
@@ -317,14 +317,14 @@ fn a_snapshot_part_without_a_known_tag_is_invalid() {
 }
 
 #[test]
-fn full_session_table_refuses_registration_without_eviction() {
+fn full_session_table_rejects_registration_without_eviction() {
     let mut log = Log::new(1);
     let mut batch = BatchBuilder::default();
     (0..Limits::DEFAULT.sessions).for_each(|_| batch.push(&Command::Register));
     let answers = log.apply_batch(&batch.finish(Stamp::without_leader(Time(0))));
     assert_eq!(answers.iter().filter(|answer| **answer == CommandResult::Overloaded).count(), 1);
     assert_eq!((answers.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), Limits::DEFAULT.sessions));
-    assert_eq!(CommandResult::Overloaded.refusal(), Some(Refusal::OVERLOADED));
+    assert_eq!(CommandResult::Overloaded.rejection(), Some(Rejection::OVERLOADED));
     let request = log.request(0, 1, 0);
     assert_eq!(log.apply_one(request), reply(1, true));
     log.apply(100, &[]);

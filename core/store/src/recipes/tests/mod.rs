@@ -10,7 +10,7 @@ use expect_test::{Expect, expect};
 use iosdb_core::{
     Index, LeaseId, Nanos,
     client::{WhyNotDone, WhyUnknown},
-    message::Refusal,
+    message::Rejection,
     service::{ApplyContext, Service, Timed, Watchable},
 };
 
@@ -137,8 +137,8 @@ impl Harness {
         self.input(client, "gets: not done", RecipeInput::Outcome { request, outcome: Outcome::NotDone { why } })
     }
 
-    fn refuse(&mut self, client: usize) -> &mut Self {
-        self.not_done(client, WhyNotDone::Refused(Refusal::Full { limit: 1000 }))
+    fn reject(&mut self, client: usize) -> &mut Self {
+        self.not_done(client, WhyNotDone::Refused(Rejection::Full { limit: 1000 }))
     }
 
     /// A client receives the events of its watch.
@@ -623,7 +623,7 @@ fn delayed_retry_does_not_restore_old_leader_value() {
 fn leader_keeps_previous_value_when_proclaim_is_refused() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
-    harness.proclaim(0, "two").refuse(0).proclaim(0, "three").answer_all(0).check(expect![[r#"
+    harness.proclaim(0, "two").reject(0).proclaim(0, "three").answer_all(0).check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets: not done
@@ -643,7 +643,7 @@ fn refused_value_is_not_written_by_delayed_attempt() {
         harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
         harness.proclaim(0, "two");
         let delayed_request = harness.clients[0].requests[0].2.clone();
-        harness.lose_answer(0, is_executed).wake(0).refuse(0).check(expect![[r#"
+        harness.lose_answer(0, is_executed).wake(0).reject(0).check(expect![[r#"
             > a proclaims two
               Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets no answer

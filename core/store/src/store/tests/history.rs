@@ -112,7 +112,7 @@ fn a_continuation_can_see_part_of_a_transaction_and_a_write_cannot_use_one_after
     let mut reply = Vec::new();
     let at = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
     harness.store.apply(&at, &encode(&[continuation(2, 0), put(b"d", b"")]).unwrap(), &mut reply);
-    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(ExecutionError::Compacted(Revision(4)))));
+    assert_eq!(Reply::decode(&reply), Ok(Reply::Rejected(ExecutionError::Compacted(Revision(4)))));
 }
 
 #[test]

@@ -40,7 +40,7 @@ impl Harness {
         let mut reply = b"earlier".to_vec();
         self.store.apply(&at, request, &mut reply);
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
-        if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
+        if matches!(Reply::decode(&reply).unwrap(), Reply::Rejected(_)) {
             // While a snapshot is being taken, the store may differ from `before`: the refused request may have saved
             // entries for the snapshot before the request was rolled back.
             assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
@@ -71,7 +71,7 @@ impl Harness {
 pub(super) fn show(reply: &[u8]) -> String {
     match Reply::decode(reply).unwrap() {
         Reply::Outcomes(outcomes) => outcomes.iter().map(show_outcome).collect::<Vec<_>>().join("; "),
-        Reply::Refused(error) => format!("refused: {error}"),
+        Reply::Rejected(error) => format!("refused: {error}"),
         Reply::Brief(brief) => format!("{brief}"),
     }
 }
@@ -448,7 +448,7 @@ fn lease_expires_in_log_time_and_deletes_its_keys() {
 }
 
 #[test]
-fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
+fn small_requests_that_touch_too_many_bytes_or_keys_are_rejected() {
     let mut harness = Harness::default();
     let value = vec![b'v'; 300_000];
     let keys: Vec<[u8; 1]> = (0..8).map(|key| [key]).collect();
@@ -510,8 +510,8 @@ fn total_size_of_continuation_keys_is_limited() {
     let mut harness = Harness::default();
     harness.run(&[put(b"a", b""), put(&[b'b'; 1 << 20], b"")]);
     let first = Operation::Range(Range { limit: 1, ..Range::new(Keys::ALL) });
-    let is_refused = |count| harness.run(&alloc::vec![first; count]).len() < 100;
-    assert_eq!([20, 21].map(is_refused), [false, true]);
+    let is_rejected = |count| harness.run(&alloc::vec![first; count]).len() < 100;
+    assert_eq!([20, 21].map(is_rejected), [false, true]);
 }
 
 #[test]
@@ -552,22 +552,22 @@ fn requests_are_checked_before_they_are_proposed() {
             .store
             .check(access, &encode_list(operations))
             .and_then(|()| harness.store.check_quota(Default::default(), &encode_list(operations)))
-            .map_err(|error| format!("{:?}", iosdb_core::message::Refusal::from(error)))
+            .map_err(|error| format!("{:?}", iosdb_core::message::Rejection::from(error)))
     };
-    let refusal = |limit, actual| Err(format!("TooLarge {{ limit: {limit}, actual: {actual} }}"));
+    let rejection = |limit, actual| Err(format!("TooLarge {{ limit: {limit}, actual: {actual} }}"));
     assert_eq!(check(&harness, Access::Write, &[put(b"key", b"1234")]), Ok(()));
-    assert_eq!(check(&harness, Access::Write, &[put(b"keys", b"1234")]), refusal(3, 4));
-    assert_eq!(check(&harness, Access::Write, &[put(b"key", b"12345")]), refusal(4, 5));
-    assert_eq!(check(&harness, Access::Write, &[GET; 8]), refusal(60, 64));
+    assert_eq!(check(&harness, Access::Write, &[put(b"keys", b"1234")]), rejection(3, 4));
+    assert_eq!(check(&harness, Access::Write, &[put(b"key", b"12345")]), rejection(4, 5));
+    assert_eq!(check(&harness, Access::Write, &[GET; 8]), rejection(60, 64));
     assert_eq!(check(&harness, Access::Read, &[GET, DELETE]), Err("Invalid(\"a read cannot write\")".to_string()));
     let then = encode_list(&[put(b"keys", b"")]);
     let nested = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
-    assert_eq!(check(&harness, Access::Write, &[nested]), refusal(3, 4));
+    assert_eq!(check(&harness, Access::Write, &[nested]), rejection(3, 4));
     assert_eq!(check(&harness, Access::Read, &[nested]), Err("Invalid(\"a read cannot write\")".to_string()));
     for transaction in
         [Transaction::default().otherwise(put(b"keys", b"")), Transaction::default().when(Compare::absent(b"keys"))]
     {
-        assert_eq!(check(&harness, Access::Write, &[transaction.operation()]), refusal(3, 4));
+        assert_eq!(check(&harness, Access::Write, &[transaction.operation()]), rejection(3, 4));
     }
 }
 

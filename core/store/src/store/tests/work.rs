@@ -24,8 +24,8 @@ fn long_keys_and_values_count_against_the_limit_of_a_write() {
     let compare = Operation::If { compares: List::new(&compares), then: List::new(b""), otherwise: List::new(b"") };
     let sort = Range { limit: 1, order: Order { by: SortBy::Value, descending: false }, ..Range::new(Keys::ALL) };
     for operation in [DELETE_ALL, compare, Operation::Range(sort)] {
-        let is_refused = |length| show(&filled(length, 150_000).run(&[Operation::AllowLarge, operation])) == TOO_LARGE;
-        assert_eq!([1, 4000].map(is_refused), [false, true], "{operation:?}");
+        let is_rejected = |length| show(&filled(length, 150_000).run(&[Operation::AllowLarge, operation])) == TOO_LARGE;
+        assert_eq!([1, 4000].map(is_rejected), [false, true], "{operation:?}");
     }
 }
 

@@ -71,7 +71,7 @@ pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {
         _ => return None,
     };
     let has_failed =
-        matches!(Reply::decode(reply), Ok(Reply::Refused(_))) || matches!(AuthReply::from_reply(reply), Some(Err(_)));
+        matches!(Reply::decode(reply), Ok(Reply::Rejected(_))) || matches!(AuthReply::from_reply(reply), Some(Err(_)));
     (!has_failed).then_some(text)
 }
 

@@ -439,7 +439,7 @@ impl Harness {
     fn failure(&mut self, operations: &[Operation<'_>]) -> Option<ExecutionError> {
         let reply = self.send(&user("ada"), &encode_list(operations)).unwrap();
         self.store.audit().unwrap();
-        if let Ok(Reply::Refused(error)) = Reply::decode(&reply) { Some(error) } else { None }
+        if let Ok(Reply::Rejected(error)) = Reply::decode(&reply) { Some(error) } else { None }
     }
 
     /// Replaces the store with one that is restored from its snapshot.
@@ -455,7 +455,7 @@ impl Harness {
 }
 
 #[test]
-fn a_quota_refuses_only_growth_below_its_prefix() {
+fn a_quota_rejects_only_growth_below_its_prefix() {
     let mut it = Harness::new();
     it.permit("ada", b"a", b"z", Allow::ReadWrite);
     let put = |key, value| {
@@ -507,8 +507,8 @@ fn quota_check_reads_no_keys_for_an_unauthorized_caller() {
     it.send(&user("root"), &encode_list(&[Operation::put(b"secret", b"")])).unwrap();
     it.store.limits.quota_bytes = 1;
     assert_eq!(it.store.check(Access::Write, &put), Ok(()));
-    let is_refused = |caller: Caller| it.store.check_quota(caller.borrowed(), &put).is_err();
-    assert_eq!([user("root"), user("ada"), Caller::ANONYMOUS].map(is_refused), [true, false, false]);
+    let is_rejected = |caller: Caller| it.store.check_quota(caller.borrowed(), &put).is_err();
+    assert_eq!([user("root"), user("ada"), Caller::ANONYMOUS].map(is_rejected), [true, false, false]);
 }
 
 #[test]
@@ -567,7 +567,7 @@ fn sorting_long_values_counts_against_the_work_limit() {
 }
 
 #[test]
-fn the_summary_of_a_refused_request_is_one_short_line_without_a_secret() {
+fn the_summary_of_a_rejected_request_is_one_short_line_without_a_secret() {
     let summary = |operation| Store::default().summarize(Action::Request(&encode_list(&[operation])));
     let add_user = |name| Operation::Auth(AuthRequest::AddUser { name, password: Some("secret") });
     assert_eq!(summary(Operation::put(b"k\n", b"secret")), r#"put "k\n""#);

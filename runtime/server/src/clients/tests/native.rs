@@ -6,7 +6,7 @@
 use super::*;
 use iosdb_core::{
     Sequence, SessionId,
-    message::{Admin, PeerMessage, ReadMode, Refusal, RequestKey},
+    message::{Admin, PeerMessage, ReadMode, Rejection, RequestKey},
     wire::checksum,
 };
 
@@ -108,7 +108,7 @@ fn surplus_connections_are_refused_until_there_is_room() {
     );
     third.write_all(&[frame(&read), frame(&write)].concat()).unwrap();
     fixture.turns(3);
-    let refused = |request| ClientResponse::Refused { request, refusal: Refusal::OVERLOADED };
+    let refused = |request| ClientResponse::Rejected { request, rejection: Rejection::OVERLOADED };
     assert_eq!(responses(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
     assert!(fixture.inputs.is_empty(), "nothing reaches the node: {:?}", fixture.inputs);
 
@@ -122,7 +122,7 @@ fn surplus_connections_are_refused_until_there_is_room() {
     fixture.now = fixture.now + Nanos::secs(60);
     fixture.turns(3);
     assert!(!is_closed(&mut third), "there is room for the third connection now");
-    assert_eq!((fixture.connection_count(), fixture.clients.usage().refusals.connections), (1, 1));
+    assert_eq!((fixture.connection_count(), fixture.clients.usage().rejections.connections), (1, 1));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::clients::strangers::{BYTES_PER_TURN, READ_BYTES};
 use iosdb_core::{
-    message::{ReadMode, Refusal, RequestKey},
+    message::{ReadMode, Rejection, RequestKey},
     rights::Denial,
 };
 
@@ -37,6 +37,6 @@ fn a_long_native_request_is_denied_and_skipped() {
         !fixture.inputs.is_empty()
     });
     assert!(matches!(&fixture.inputs[0], Input::Client { request, .. } if request.body == Body::Hello));
-    let refusal = Refusal::Denied(Denial::NoUser);
-    assert_eq!(responses(&mut socket), [ClientResponse::Refused { request: RequestKey::Tag(1), refusal }]);
+    let rejection = Rejection::Denied(Denial::NoUser);
+    assert_eq!(responses(&mut socket), [ClientResponse::Rejected { request: RequestKey::Tag(1), rejection }]);
 }

@@ -81,7 +81,7 @@ const BACKOFF_MIN: Nanos = Nanos::millis(20);
 const BACKOFF_MAX: Nanos = Nanos::millis(1000);
 /// Number of TLS failures that are logged before the log is rate-limited. One would not be enough, because the failures
 /// might come from different peers.
-const REFUSAL_LOG_BURST: u32 = 10;
+const REJECTION_LOG_BURST: u32 = 10;
 
 pub(crate) struct Peers {
     me: NodeId,
@@ -121,8 +121,8 @@ pub(crate) struct Peers {
     reachability: Reachability,
     unidentified_close_log: LogLimiter,
     /// Counts the connections that TLS has refused or ended.
-    refusals: Counter,
-    refusal_log: LogLimiter,
+    rejections: Counter,
+    rejection_log: LogLimiter,
     setup_failure_log: LogLimiter,
 }
 
@@ -212,8 +212,8 @@ impl Peers {
             traffic: Traffic::new(metrics),
             reachability: Reachability::default(),
             unidentified_close_log: LogLimiter::default(),
-            refusals: metrics.counter("ios_tls_peer_failures_total", tls_help),
-            refusal_log: LogLimiter::with_burst(REFUSAL_LOG_BURST),
+            rejections: metrics.counter("ios_tls_peer_failures_total", tls_help),
+            rejection_log: LogLimiter::with_burst(REJECTION_LOG_BURST),
             setup_failure_log: LogLimiter::default(),
         };
         peers.note_schemes_and_names(&options.addresses);
@@ -333,12 +333,12 @@ impl Peers {
         let (unix_seconds, remote) = (unix_seconds(), socket.remote);
         let is_valid = if tls.needs_check(unix_seconds) { tls.check_again(unix_seconds) } else { Ok(()) };
         let is_admitted = || self.admission.check(peer, remote.ip(), |host| tls.is_valid_for(host));
-        is_valid.and_then(|()| is_admitted()).inspect_err(|why| self.log_refusal(now, remote, why))
+        is_valid.and_then(|()| is_admitted()).inspect_err(|why| self.log_rejection(now, remote, why))
     }
 
-    fn log_refusal(&mut self, now: Time, address: SocketAddr, why: &str) {
-        self.refusals.inc();
-        if let Some(suppressed) = self.refusal_log.record(now) {
+    fn log_rejection(&mut self, now: Time, address: SocketAddr, why: &str) {
+        self.rejections.inc();
+        if let Some(suppressed) = self.rejection_log.record(now) {
             tracing::warn!(%address, why, suppressed, "TLS has refused a connection between members");
         }
     }
@@ -695,7 +695,7 @@ impl Peers {
             if let Some(address) = &socket.dialed {
                 self.introductions.tls_failure = Some(format!("{address}: {why}"));
             }
-            self.log_refusal(now, remote, &why.to_string());
+            self.log_rejection(now, remote, &why.to_string());
         }
         if read.is_err() {
             self.note_other_scheme(number);
@@ -830,7 +830,7 @@ impl Peers {
         &mut self,
         now: Time,
         (peer, start): (NodeId, Start),
-        refusal: Option<&PeerMessage>,
+        rejection: Option<&PeerMessage>,
         inputs: &mut VecDeque<Input>,
     ) {
         let held = self.sockets.iter_mut().find_map(|(number, socket)| {
@@ -838,11 +838,11 @@ impl Peers {
             matches!(socket.state, LinkState::Unidentified { .. }).then_some((number, socket, hello))
         });
         let Some((number, socket, hello)) = held else { return };
-        if let Some(refusal) = refusal {
-            socket.stream.push_control(Encoder::default().encode(refusal).expect("a refusal fits into a frame"));
+        if let Some(rejection) = rejection {
+            socket.stream.push_control(Encoder::default().encode(rejection).expect("a refusal fits into a frame"));
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
-            if let PeerMessage::Refused { why, .. } = refusal
-                && let Some(suppressed) = self.refusal_log.record(now)
+            if let PeerMessage::Refused { why, .. } = rejection
+                && let Some(suppressed) = self.rejection_log.record(now)
             {
                 let address = socket.remote;
                 tracing::warn!(%peer, %address, %why, suppressed, "refused a second process of a connected member");

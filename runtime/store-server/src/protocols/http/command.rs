@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use iosdb_core::{
     client::{Outcome, WhyNotDone},
-    message::Refusal,
+    message::Rejection,
     rights::Denial,
     service::Access,
 };
@@ -96,17 +96,17 @@ pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response 
             ReplyFormat::Value => keys::value(reply),
             ReplyFormat::Written => keys::written(*revision, reply),
         },
-        Outcome::NotDone { why: why @ WhyNotDone::Refused(Refusal::Denied(Denial::NoUser | Denial::Credentials)) } => {
+        Outcome::NotDone { why: why @ WhyNotDone::Refused(Rejection::Denied(Denial::NoUser | Denial::Credentials)) } => {
             // Challenge with `Bearer`. After a `Basic` challenge, a browser would cache the password and attach it to
             // all requests to this member, whichever web page makes them.
             Response::text(401, format!("not done: {why}")).with_header("WWW-Authenticate", "Bearer")
         }
         Outcome::NotDone { why } => {
             let status = match why {
-                WhyNotDone::Refused(Refusal::Invalid(_)) => 400,
-                WhyNotDone::Refused(Refusal::Denied(_)) => 403,
-                WhyNotDone::Deadline { last: Some(Refusal::RateLimited { .. }) } => 429,
-                WhyNotDone::Refused(Refusal::TooLarge { .. }) => 413,
+                WhyNotDone::Refused(Rejection::Invalid(_)) => 400,
+                WhyNotDone::Refused(Rejection::Denied(_)) => 403,
+                WhyNotDone::Deadline { last: Some(Rejection::RateLimited { .. }) } => 429,
+                WhyNotDone::Refused(Rejection::TooLarge { .. }) => 413,
                 _ => 503,
             };
             Response::text(status, format!("not done: {why}"))
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_commands_are_refused() {
+    fn invalid_commands_are_rejected() {
         assert_eq!(read_path("GET", "/request"), Err(400));
         assert_eq!(read_path("GET", "/request/update/A"), Err(400));
         assert_eq!(read_path("GET", "/request/get/%f"), Err(400));

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn preconditions_are_enforced_or_refused() {
+    fn preconditions_are_enforced_or_rejected() {
         let create = Transaction::compare_and_set(b"a", None, b"\r\n");
         assert_eq!(read("PUT", "/keys/a", "If-None-Match: *"), encoded(create.operation()));
         for (method, condition) in [

@@ -79,8 +79,8 @@ pub(super) fn route(
     }
     let parent = ["/livez", "/readyz", "/ui"].into_iter().find(|parent| probes::is_subpath(path, parent));
     let page = if path == "/" && scope != Scope::Monitoring { "/ui" } else { parent.unwrap_or(path) };
-    if let ("/ui" | "/openapi.json" | "/overview", Err(refusal)) = (page, check_scope(scope)) {
-        return Route::Respond(refusal);
+    if let ("/ui" | "/openapi.json" | "/overview", Err(rejection)) = (page, check_scope(scope)) {
+        return Route::Respond(rejection);
     }
     Route::Respond(match page {
         "/metrics" | "/livez" | "/readyz" | "/health" | "/version" | "/ui" | "/openapi.json" | "/overview"

@@ -40,7 +40,7 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
 }
 
 #[test]
-fn a_refused_client_that_stays_connected_causes_no_work() {
+fn a_rejected_client_that_stays_connected_causes_no_work() {
     let mut fixture = fixture_with_connections(CONNECTIONS);
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
@@ -312,7 +312,7 @@ fn metrics_show_the_status_of_the_node() {
 }
 
 #[test]
-fn a_probe_with_a_long_query_is_refused() {
+fn a_probe_with_a_long_query_is_rejected() {
     let mut fixture = fixture_with_connections(8);
     for query in ["&".repeat(16), "a".repeat(1025)] {
         assert_eq!(fixture.get(&format!("/readyz?{query}")).0, 414);

@@ -4,7 +4,7 @@ use super::{fixture_with, fixture_with_connections};
 use bytes::Bytes;
 use iosdb_core::{
     Input, Nanos,
-    message::{Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, Rejection, RequestKey},
 };
 use iosdb_server::{
     ClientLimits,
@@ -75,7 +75,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
 
     let mut fourth = fixture.connect();
     fourth.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
-    let refused = [ClientResponse::Refused { request: RequestKey::Tag(5), refusal: Refusal::OVERLOADED }];
+    let refused = [ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED }];
     fixture.turn_until(|_| responses(&mut fourth) == refused);
     assert_eq!((fixture.get("/keys/a").0, &fixture.ask(RANGE)[9..12]), (503, "429"));
     assert_eq!(
@@ -83,7 +83,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
         (200, 200),
         "probes are answered even when the connection limit is reached"
     );
-    assert_eq!((fixture.refusals().connections, fixture.inputs.len()), (5, 0));
+    assert_eq!((fixture.rejections().connections, fixture.inputs.len()), (5, 0));
 
     // The HTTP/1.1 connection is evicted. The native connection is older but stays, because it may be waiting for a
     // watch event.
@@ -92,7 +92,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     fixture.turn_until(|_| is_closed(&mut http1));
     fixture.identify(&mut fifth);
     assert!(!is_closed(&mut native) && !is_closed(&mut http2));
-    assert_eq!(fixture.refusals().connections, 5);
+    assert_eq!(fixture.rejections().connections, 5);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn one_memory_budget_covers_all_protocols() {
         fixture.turn_until(|_| is_closed(large));
         assert!(!is_closed(small));
         assert!(!fixture.memory().exceeds(100), "{:?}", fixture.memory());
-        assert_eq!(fixture.refusals().out_of_memory, 1);
+        assert_eq!(fixture.rejections().out_of_memory, 1);
     }
 }
 
@@ -145,7 +145,7 @@ fn metrics_address_serves_no_keys() {
 
 /// A member is "opening" while its node is still reading its state from disk.
 #[test]
-fn member_that_is_opening_answers_probes_and_refuses_requests() {
+fn member_that_is_opening_answers_probes_and_rejects_requests() {
     let mut fixture = fixture_with_connections(10);
     let paths = ["/livez", "/readyz", "/health", "/metrics", "/request/get/A", "/v3/kv/range"];
     let (pages, native, http2) = fixture.serve_while_opening(|address| {
@@ -160,8 +160,8 @@ fn member_that_is_opening_answers_probes_and_refuses_requests() {
     });
     assert_eq!(pages.each_ref().map(|page| &page[9..12]), ["200", "503", "503", "503", "503", "405"]);
     assert!(pages[1].contains("not ready: opening") && pages[4].contains("not done: opening"), "{pages:?}");
-    let refusal = ClientResponse::Refused { request: RequestKey::Tag(3), refusal: Refusal::NotReady };
-    assert_eq!(native, frame(&refusal), "the connection closes after the refusal");
+    let rejection = ClientResponse::Rejected { request: RequestKey::Tag(3), rejection: Rejection::NotReady };
+    assert_eq!(native, frame(&rejection), "the connection closes after the refusal");
     assert_eq!(http2, b"", "without a SETTINGS frame, a gRPC client chooses another member");
 }
 
@@ -174,7 +174,7 @@ fn metrics_address_has_a_small_share_of_the_connections() {
     assert_eq!(fixture.get("/livez").0, 200);
     assert_eq!(&fixture.ask("POST /metrics HTTP/1.0\r\nContent-Length: 9999\r\n\r\n")[9..12], "413");
     fixture.address = client_address;
-    assert_eq!((fixture.get("/keys/").0, fixture.refusals().connections), (400, 0));
+    assert_eq!((fixture.get("/keys/").0, fixture.rejections().connections), (400, 0));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
     fixture.turn();
     assert!(!is_closed(&mut socket));
     assert!(!fixture.memory().exceeds(100), "{:?}", fixture.memory());
-    assert_eq!(fixture.refusals().out_of_memory, 0);
+    assert_eq!(fixture.rejections().out_of_memory, 0);
     assert!(fixture.has_call(), "the other call stays");
     assert!(fixture.get("/metrics").1.contains("ios_limit_refusals_total{limit=\"clients_memory\"} 1\n"));
 }

@@ -14,7 +14,7 @@ pub enum Cost {
     /// Proposals wait for a retransmission.
     Retransmissions,
     /// Requests are refused or wait, and clients retry.
-    Refusals,
+    Rejections,
     /// A new client waits until an abandoned session expires.
     SessionExpiry,
     /// More round trips between a watching client and its member.
@@ -62,13 +62,13 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("watch_response_bytes", 1..=512, Cost::Nothing),
     limit("scanned_changes", 1..=8, Cost::Nothing),
     limit("authors", 1..=4, Cost::Nothing),
-    limit("queue_bytes", 1..=512, Cost::Refusals),
-    limit("ready_read_bytes", 1..=256, Cost::Refusals),
-    limit("slow_client_bytes", 1..=64, Cost::Refusals),
-    limit("batch_reply_bytes", 1..=32, Cost::Refusals),
-    limit("cached_reply_bytes", 1..=256, Cost::Refusals),
-    limit("client_in_flight", 1..=4, Cost::Refusals),
-    limit("client_operations", 2..=8, Cost::Refusals),
+    limit("queue_bytes", 1..=512, Cost::Rejections),
+    limit("ready_read_bytes", 1..=256, Cost::Rejections),
+    limit("slow_client_bytes", 1..=64, Cost::Rejections),
+    limit("batch_reply_bytes", 1..=32, Cost::Rejections),
+    limit("cached_reply_bytes", 1..=256, Cost::Rejections),
+    limit("client_in_flight", 1..=4, Cost::Rejections),
+    limit("client_operations", 2..=8, Cost::Rejections),
     // The generator adds an offset, so that there is room for the sessions that clients and gateways keep alive, but
     // not for those that they have abandoned.
     limit("sessions", 1..=1, Cost::SessionExpiry),
@@ -94,8 +94,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("gateway_inbox_bytes_max", 128..=192, Cost::RefusedCalls),
     limit("gateway_reply_bytes_max", 64..=1024, Cost::ShortReplies),
     limit("gateway_work_per_turn", 1..=16_384, Cost::Nothing),
-    limit("debt_work", 1..=1024, Cost::Refusals),
-    limit("ended_sessions", 1..=2, Cost::Refusals),
+    limit("debt_work", 1..=1024, Cost::Rejections),
+    limit("ended_sessions", 1..=2, Cost::Rejections),
     limit("large_snapshot_bytes", 1..=2048, Cost::Nothing),
 ];
 

@@ -38,7 +38,7 @@ use iosdb_core::{
     LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, Note, Options, SYNTHETIC_LEVEL, Nanos, Time, View,
     journal::DISK_FULL_RETRY_INTERVAL,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, LinkRefusal, PeerMessage, ReadMode, Refusal, RequestKey, Role,
+        Admin, Body, ClientRequest, ClientResponse, LinkRejection, PeerMessage, ReadMode, Rejection, RequestKey, Role,
         Status,
     },
     service::Costs,
@@ -154,7 +154,7 @@ struct MemberActivity {
     /// Whether the member has served a request since the cluster was last checked.
     has_served: bool,
     /// For each [`RequestKind`]: the refusals since the member last served such a request.
-    refusals: [Option<RefusalStreak>; 2],
+    rejections: [Option<RejectionStreak>; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -171,7 +171,7 @@ struct PendingRequest {
 
 /// Consecutive refusals with no long pause between them.
 #[derive(Clone, Copy, Debug)]
-struct RefusalStreak {
+struct RejectionStreak {
     first: Time,
     last: Time,
 }
@@ -365,7 +365,7 @@ impl Availability {
     #[inline]
     fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
         if matches!(message, PeerMessage::SnapshotChunk { .. }) {
-            self.members[usize::from(id.0)].refusals = [None; 2];
+            self.members[usize::from(id.0)].rejections = [None; 2];
         }
     }
 
@@ -449,8 +449,8 @@ impl Availability {
     #[inline]
     fn observe_level(&mut self, event: &Event<'_>, id: NodeId, message: &PeerMessage) {
         let level = event.member(id).level;
-        let is_refused = matches!(message, PeerMessage::Refused { why: LinkRefusal::Version, .. });
-        if level < SYNTHETIC_LEVEL && (is_refused || message.level() > level) {
+        let is_rejected = matches!(message, PeerMessage::Refused { why: LinkRejection::Version, .. });
+        if level < SYNTHETIC_LEVEL && (is_rejected || message.level() > level) {
             self.disturb(id, event.now);
         }
     }
@@ -796,23 +796,23 @@ impl Availability {
             // One answer serves all attempts of a write on a connection.
             activity.waiting.retain(|pending| !is_answered(pending));
         }
-        let refusals = &mut activity.refusals[kind as usize];
+        let rejections = &mut activity.rejections[kind as usize];
         // A member that says that it is behind turns clients away, so that counts as an outage too.
         let is_behind = || event.cluster.node(id).is_some_and(|node| node.unavailability().is_some());
         match response {
-            ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(other) }, .. }
+            ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(other) }, .. }
                 if *other != id && leader != Some(id) && !is_behind() =>
             {
-                *refusals = None;
+                *rejections = None;
             }
-            ClientResponse::Refused { refusal, .. } if is_outage(refusal) => {
-                let streak = refusals.get_or_insert(RefusalStreak { first: now, last: now });
+            ClientResponse::Rejected { rejection, .. } if is_outage(rejection) => {
+                let streak = rejections.get_or_insert(RejectionStreak { first: now, last: now });
                 // Neither a long pause without requests nor a busy leader is an outage, so the streak starts again.
                 let has_paused = now.since(streak.last) > self.tolerance.step;
                 let leader_node = leader.and_then(|leader| event.cluster.node(leader));
                 let has_served = self.command_served_at > streak.first;
                 let is_leader_busy = kind == RequestKind::Command
-                    && matches!(refusal, Refusal::Overloaded { .. })
+                    && matches!(rejection, Rejection::Overloaded { .. })
                     && leader_node.is_some_and(|node| {
                         has_served && node.queued_bytes() > 0 || is_leader_taking_snapshot && is_log_full(node)
                     });
@@ -821,11 +821,11 @@ impl Availability {
                 }
                 streak.last = now;
                 let first = streak.first;
-                self.check_refusals(event, id, kind, refusal, first)?;
+                self.check_rejections(event, id, kind, rejection, first)?;
             }
-            ClientResponse::Refused { .. } => {}
+            ClientResponse::Rejected { .. } => {}
             _ => {
-                (*refusals, activity.has_served) = (None, true);
+                (*rejections, activity.has_served) = (None, true);
                 if kind == RequestKind::Command {
                     self.command_served_at = now;
                 }
@@ -835,12 +835,12 @@ impl Availability {
     }
 
     /// Checks that a disturbance explains why the member has refused every request of this kind since the time `first`.
-    fn check_refusals(
+    fn check_rejections(
         &mut self,
         event: &Event<'_>,
         id: NodeId,
         kind: RequestKind,
-        refusal: &Refusal,
+        rejection: &Rejection,
         first: Time,
     ) -> Verdict {
         let (now, bound) = (event.now, self.election_bound(event.scenario));
@@ -849,7 +849,7 @@ impl Availability {
         }
         let healthy = self.healthy_set(now - bound);
         if healthy.contains(id) && self.last_leader.0.is_some_and(|leader| healthy.contains(leader)) {
-            let text = format!("{healthy} was healthy, but {id} has refused every {kind:?} for {bound}: {refusal}");
+            let text = format!("{healthy} was healthy, but {id} has refused every {kind:?} for {bound}: {rejection}");
             return event.violation(Oracle::Availability, text);
         }
         Ok(())
@@ -882,15 +882,15 @@ fn is_renewal(event: &Event<'_>, id: NodeId, request: &ClientRequest) -> bool {
 }
 
 /// Whether a refusal means that the cluster is unavailable.
-fn is_outage(refusal: &Refusal) -> bool {
+fn is_outage(rejection: &Rejection) -> bool {
     matches!(
-        refusal,
-        Refusal::NotLeader { .. }
-            | Refusal::NotReady
-            | Refusal::NoData
-            | Refusal::Overloaded { .. }
-            | Refusal::Deposed { .. }
-            | Refusal::NoStorage
+        rejection,
+        Rejection::NotLeader { .. }
+            | Rejection::NotReady
+            | Rejection::NoData
+            | Rejection::Overloaded { .. }
+            | Rejection::Deposed { .. }
+            | Rejection::NoStorage
     )
 }
 

@@ -40,10 +40,10 @@ fn never_answer(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Ver
     oracle.check_unanswered_requests(event, event.now)
 }
 
-fn keep_refusing(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
+fn keep_rejecting(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
     follow(oracle, event, 3)?;
     let (id, connection) = (LEADER, OPERATOR);
-    let response = &ClientResponse::Refused { request: RequestKey::Tag(9), refusal: Refusal::NotReady };
+    let response = &ClientResponse::Rejected { request: RequestKey::Tag(9), rejection: Rejection::NotReady };
     (0..100).map(|tenths| Time::ZERO + Nanos::millis(100 * tenths)).try_for_each(|now| {
         oracle.observe(&Event { now, kind: Kind::Requested { id, connection, request: &REQUEST }, ..*event })?;
         oracle.observe(&Event { now, kind: Kind::Replied { id, connection, response }, ..*event })
@@ -55,7 +55,7 @@ fn healthy_set_must_elect_a_leader_and_respond() {
     let rules: [(&str, Provocation); 4] = [
         ("nobody has led", |oracle, event| follow(oracle, event, 0)),
         ("has not followed its leader", |oracle, event| follow(oracle, event, 2)),
-        ("but n0 has refused every Command", keep_refusing),
+        ("but n0 has refused every Command", keep_rejecting),
         ("healthy, but n0 has not answered", |oracle, event| {
             follow(oracle, event, 3)?;
             never_answer(oracle, event, LEADER)

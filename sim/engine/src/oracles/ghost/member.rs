@@ -125,7 +125,7 @@ impl Volatile {
     /// Records the refusal of a read. If the client has retried the read, the latest copy is removed, because an
     /// earlier copy may still be answered. If the copies have different modes, it is unknown which one was refused, and
     /// nothing is removed.
-    pub fn refuse_read(&mut self, connection: ConnectionId, tag: u64) {
+    pub fn reject_read(&mut self, connection: ConnectionId, tag: u64) {
         let copies = self.pending_reads(connection, tag);
         if let Some(last) = copies.last().filter(|last| copies.iter().all(|read| read.mode == last.mode)) {
             self.reads.remove(&(connection, tag, last.at));

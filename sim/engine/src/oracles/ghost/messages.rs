@@ -349,8 +349,8 @@ impl Ghost {
     ) -> Result<(), Finding> {
         match response {
             ClientResponse::Read { tag, .. } => self.check_read(node, connection, *tag),
-            ClientResponse::Refused { request: RequestKey::Tag(tag), .. } => {
-                self.member(node).volatile.refuse_read(connection, *tag);
+            ClientResponse::Rejected { request: RequestKey::Tag(tag), .. } => {
+                self.member(node).volatile.reject_read(connection, *tag);
                 self.member(node).volatile.closing_sessions.remove(&(connection, *tag));
                 Ok(())
             }

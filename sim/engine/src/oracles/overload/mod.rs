@@ -168,7 +168,7 @@ impl Overload {
             && is_reliable(&scenario.client_network)
             && (scenario.disk.slow, scenario.order) == (0, Order::Independent)
             && scenario.overrides.is_empty()
-            && !scenario.may_refuse_puts()
+            && !scenario.may_reject_puts()
             && !scenario.disk.has_unlimited_damage
             && has_generous_limits(scenario);
         Self { applies, ..Self::default() }

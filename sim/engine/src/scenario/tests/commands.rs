@@ -1,6 +1,6 @@
 //! Tests of the interactive client's commands in scenarios.
 
-use super::refused;
+use super::rejected;
 use crate::{
     Oracle, Scenario,
     shrink::{SHRINK_BUDGET_EVENTS, shrink},
@@ -91,7 +91,7 @@ fn a_failure_with_a_lease_shrinks_to_the_lines_that_it_needs() {
 }
 
 #[test]
-fn mistakes_in_commands_are_refused_with_advice() {
+fn mistakes_in_commands_are_rejected_with_advice() {
     for (line, problem) in [
         ("wacth k", "unknown command \"wacth\"; did you mean \"watch\"?"),
         ("put k expect ok", "put takes 2 words, [key] [value], not 1; for an empty word, write \"\""),
@@ -107,7 +107,7 @@ fn mistakes_in_commands_are_refused_with_advice() {
         ("watch a b", "expected watch [PREFIX] or watch --key KEY, and perhaps --from REVISION"),
         ("get {a expect \"\\x7d\"", "quote the word that begins with a bracket"),
     ] {
-        refused(&format!("c0 {line}"), &format!("line 2: {problem}"));
+        rejected(&format!("c0 {line}"), &format!("line 2: {problem}"));
     }
     let too_early = run(&parse("c0 put k a --lease $a\nc0 lease grant 1s as $a")).violation.unwrap();
     assert!(too_early.text.contains("has not been granted"), "{too_early}");

@@ -20,7 +20,7 @@ use copy_oracle::CopyCheck;
 use iosdb_core::{
     Index, NodeId, Nanos, Time,
     client::ClientOutput,
-    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
+    message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Rejection, RequestKey},
 };
 
 /// The lowest tag of a backup request. A tag is a number that matches a response to its request.
@@ -196,7 +196,7 @@ impl Driver<'_> {
                 self.state_mut().copy.blocks_received += 1;
             }
             // The member could not read the block this time, so it is requested again.
-            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
+            ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. } => {}
             _ => return,
         }
         let Some((from, snapshot @ DurableSnapshot { meta, .. })) =

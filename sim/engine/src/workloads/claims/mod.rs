@@ -32,7 +32,7 @@ use iosdb_core::{
     client::{
         ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
     },
-    message::Refusal,
+    message::Rejection,
 };
 use iosdb_store::{
     ExecutionError, List, Operation, Reply, Transaction, encode_list,
@@ -371,7 +371,7 @@ impl Driver<'_> {
         };
         self.world.outcome.marks.record_variant(&input);
         let is_store_reply = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
-        let is_refused = matches!(&input, RecipeInput::Outcome { outcome, .. } if is_final_refusal(outcome));
+        let is_rejected = matches!(&input, RecipeInput::Outcome { outcome, .. } if is_final_rejection(outcome));
         let now = self.world.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
             Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
@@ -400,7 +400,7 @@ impl Driver<'_> {
             }
             RecipeOutput::Report(report) => {
                 if let Report::Ended(end) = &report {
-                    self.report(ClaimEvent::Ended { client: client_id, end, is_refused });
+                    self.report(ClaimEvent::Ended { client: client_id, end, is_rejected });
                     self.world.emit(Kind::RecipeEnded { client: client_id, end });
                 }
                 self.handle_report(client_id, id, clock, report);
@@ -476,7 +476,7 @@ impl Driver<'_> {
                 )
             }
             Some(1 | 2) if is_proclamation(&payload) => {
-                let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Full { limit: 0 }) };
+                let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Full { limit: 0 }) };
                 self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
@@ -673,10 +673,10 @@ impl Driver<'_> {
     }
 }
 
-fn is_final_refusal(outcome: &Outcome) -> bool {
+fn is_final_rejection(outcome: &Outcome) -> bool {
     match outcome {
-        Outcome::Done { reply, .. } => matches!(Reply::decode(reply), Ok(Reply::Refused(ExecutionError::TooLarge))),
-        _ => matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_) | Refusal::Alarm(_)) }),
+        Outcome::Done { reply, .. } => matches!(Reply::decode(reply), Ok(Reply::Rejected(ExecutionError::TooLarge))),
+        _ => matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(_) | Rejection::Alarm(_)) }),
     }
 }
 

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision, Nanos,
     client::{ClientInput, ClientOutput, WatchEnd, WatchId},
-    message::Refusal,
+    message::Rejection,
 };
 use oracle::{WatchCheck, WatchEvent};
 use planned::PlannedWatch;
@@ -256,20 +256,20 @@ impl Driver<'_> {
             return;
         }
         match why {
-            WatchEnd::Refused(Refusal::Compacted { oldest }) => {
+            WatchEnd::Rejected(Rejection::Compacted { oldest }) => {
                 self.world.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
                 let at = self.world.now() + CONSUME_DELAY_MAX;
                 self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
             }
-            WatchEnd::Refused(Refusal::Denied(_)) => {
+            WatchEnd::Rejected(Rejection::Denied(_)) => {
                 let step = WatchStep::Begin { number: watch.0 as u8, from: next };
                 if self.world.phase == Phase::Safety {
                     let at = self.world.now() + Nanos(self.world.scenario.run.0 / 20);
                     self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
                 }
             }
-            WatchEnd::Closed | WatchEnd::Refused(_) => {}
+            WatchEnd::Closed | WatchEnd::Rejected(_) => {}
         }
     }
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision,
     client::{WatchEnd, WatchId},
-    message::Refusal,
+    message::Rejection,
 };
 use iosdb_store::{List, Watch};
 use std::collections::BTreeMap;
@@ -117,11 +117,11 @@ impl WatchCheck {
         // the cluster has started.
         let oldest_available = event.model().model.state().oldest.max(Revision(1));
         match why {
-            WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= oldest_available => Ok(()),
-            WatchEnd::Refused(Refusal::Denied(_)) if may_be_denied => Ok(()),
+            WatchEnd::Rejected(Rejection::Compacted { oldest }) if *oldest > next && *oldest <= oldest_available => Ok(()),
+            WatchEnd::Rejected(Rejection::Denied(_)) if may_be_denied => Ok(()),
             WatchEnd::Closed => Ok(()),
-            WatchEnd::Refused(refusal) => {
-                event.violation(Oracle::Watch, format!("the watch of c{client_id} from {next} is refused: {refusal}"))
+            WatchEnd::Rejected(rejection) => {
+                event.violation(Oracle::Watch, format!("the watch of c{client_id} from {next} is refused: {rejection}"))
             }
         }
     }
@@ -226,10 +226,10 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_is_refused_only_for_compacted_events() {
+    fn a_watch_is_rejected_only_for_compacted_events() {
         for (oldest, expected) in [(3, None), (2, Some(Oracle::Watch)), (4, Some(Oracle::Watch))] {
             let (fixture, mut watches, watch) = with_watch();
-            let why = &WatchEnd::Refused(Refusal::Compacted { oldest: Revision(oldest) });
+            let why = &WatchEnd::Rejected(Rejection::Compacted { oldest: Revision(oldest) });
             let ended = WatchEvent::Ended { client: 0, watch, why, may_be_denied: false };
             assert_eq!(violated(watches.observe(&fixture.event(Kind::Workload), ended)), expected);
         }

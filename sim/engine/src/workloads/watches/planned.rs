@@ -13,13 +13,13 @@ pub(super) struct PlannedWatch {
     pub line: usize,
     /// The lines that `ios watch` prints, without their revisions.
     events: Vec<Vec<u8>>,
-    refusal: Option<String>,
+    rejection: Option<String>,
 }
 
 impl PlannedWatch {
     /// What the watch has received so far.
     pub fn observed(&self) -> Observed {
-        match &self.refusal {
+        match &self.rejection {
             Some(why) => Observed { text: format!("error: {why}").into(), ..Expected::NotDone.into() },
             None => Observed { text: self.events.join(&b" | "[..]), ..Expected::value(self.events.len()).into() },
         }
@@ -29,7 +29,7 @@ impl PlannedWatch {
 impl Driver<'_> {
     /// Returns the request of the line's watch.
     pub(super) fn begin_planned_watch(&mut self, line: usize, client: u8, id: WatchId) -> Bytes {
-        self.state_mut().planned.insert((client, id), PlannedWatch { line, events: Vec::new(), refusal: None });
+        self.state_mut().planned.insert((client, id), PlannedWatch { line, events: Vec::new(), rejection: None });
         self.world.scenario.plan[line].action.watch().expect("the line has a watch").clone()
     }
 
@@ -51,9 +51,9 @@ impl Driver<'_> {
     /// Returns false if the watch is one of the workload.
     pub(super) fn on_planned_watch_ended(&mut self, client: u8, id: WatchId, why: &WatchEnd) -> bool {
         let Some(watch) = self.state_mut().planned.get_mut(&(client, id)) else { return false };
-        if let WatchEnd::Refused(refusal) = why {
-            watch.refusal = Some(refusal.to_string());
-            self.world.trace(TraceEvent::Remark(format!("The watch of c{client} ends: {refusal}.")));
+        if let WatchEnd::Rejected(rejection) = why {
+            watch.rejection = Some(rejection.to_string());
+            self.world.trace(TraceEvent::Remark(format!("The watch of c{client} ends: {rejection}.")));
         }
         true
     }

@@ -469,7 +469,7 @@ impl FaultBudget {
 
     /// Whether a node is allowed to refuse to start. That is the case if its disk is empty, if its disk is a rejected
     /// old copy, or if more identity slots are damaged than rule 3 allows.
-    pub fn may_refuse_to_start(&self, id: NodeId) -> bool {
+    pub fn may_reject_to_start(&self, id: NodeId) -> bool {
         let DiskState { is_wiped, is_rejected, damaged_identity_slots, .. } = &self.disks[usize::from(id.0)];
         *is_wiped || *is_rejected || damaged_identity_slots.len() > 1
     }

@@ -117,7 +117,7 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     assert!(budget.may_wipe(N0, true));
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
     budget.record_wipe(N0);
-    assert!(budget.may_refuse_to_start(N0) && !budget.may_refuse_to_start(NodeId(1)));
+    assert!(budget.may_reject_to_start(N0) && !budget.may_reject_to_start(NodeId(1)));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "stable members must stay clean");
 }
 

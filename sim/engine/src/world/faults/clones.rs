@@ -130,20 +130,20 @@ impl World {
         &mut self,
         peer: NodeId,
         (id, start): (NodeId, Start),
-        refusal: Option<Box<PeerMessage>>,
+        rejection: Option<Box<PeerMessage>>,
     ) {
         let (now, slot) = (self.now(), &mut self.processes[usize::from(id.0)].live_clone);
         let Some(mut clone) = slot.take_if(|clone| clone.hello.as_ref().is_some_and(|it| it.start() == start)) else {
             return;
         };
-        let Some(refusal) = refusal else {
+        let Some(rejection) = rejection else {
             self.emit(Kind::CloneGreets { id, peer, started_at: clone.started_at, is_admitted: true });
             return self.describe_clone(id, format!("dies just as {peer} admits it"));
         };
         // Each verdict arrives on a new connection, and begins with a `Hello`.
-        let is_new_connection = matches!(*refusal, PeerMessage::Hello(_));
+        let is_new_connection = matches!(*rejection, PeerMessage::Hello(_));
         if is_new_connection && clone.step(now, Input::Link { peer, up: true })
-            || clone.step(now, Input::Peer { from: peer, message: *refusal })
+            || clone.step(now, Input::Peer { from: peer, message: *rejection })
         {
             self.emit(Kind::CloneStops { id, peer, is_voter: self.is_voter_for(&clone, peer) });
             self.outcome.marks.insert(Mark::CloneStopped);

@@ -145,7 +145,7 @@ impl World {
             let target = action.target().and_then(|target| self.member_meant(&action, target, it));
             self.trace(TraceEvent::PlanAction { line, action: action.clone(), target });
         }
-        let (leader, refusals) = (self.resolve(Target::Leader, None), self.budget_refusals());
+        let (leader, rejections) = (self.resolve(Target::Leader, None), self.budget_rejections());
         if self.script.is_active {
             self.await_effect(line);
         }
@@ -153,7 +153,7 @@ impl World {
         if idle.is_none() && self.perform_action(line, action, it) {
             self.outcome.fired[line] = true;
         } else {
-            let why = idle.unwrap_or_else(|| self.why_no_effect(line, it, self.budget_refusals() > refusals));
+            let why = idle.unwrap_or_else(|| self.why_no_effect(line, it, self.budget_rejections() > rejections));
             self.outcome.skipped.insert(line, why);
             self.trace(TraceEvent::NoEffect { line, why });
         }
@@ -162,19 +162,19 @@ impl World {
         }
     }
 
-    fn budget_refusals(&self) -> u64 {
+    fn budget_rejections(&self) -> u64 {
         [Counter::RotRefused, Counter::LiesRefused, Counter::CopiesRefused]
             .map(|it| self.outcome.counters.get(it))
             .iter()
             .sum()
     }
 
-    fn why_no_effect(&self, line: usize, it: Option<NodeId>, is_refused: bool) -> &'static str {
+    fn why_no_effect(&self, line: usize, it: Option<NodeId>, is_rejected: bool) -> &'static str {
         let action = &self.scenario.plan[line].action;
         let target = action.target().map(|target| Some(&self.processes[usize::from(self.resolve(target, it)?.0)]));
         match (action, target) {
             _ if self.scenario.is_lifecycle => "the state of the machines does not allow it at that time",
-            _ if is_refused && !self.scenario.cluster.is_unsafe => TOO_MUCH,
+            _ if is_rejected && !self.scenario.cluster.is_unsafe => TOO_MUCH,
             _ if action.names_role() && self.resolve(Target::Leader, None).is_none() => "no member leads at that time",
             (Action::Client { .. } | Action::Lock { .. }, _) if self.subject.is_some() => {
                 "the service is not the store"

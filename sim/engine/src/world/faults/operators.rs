@@ -13,7 +13,7 @@ use bytes::Bytes;
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
     Index, Input, NodeId, Sequence, SessionId, Nanos,
-    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Rejection, RequestKey},
 };
 use iosdb_store::Operation;
 
@@ -83,9 +83,9 @@ impl World {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
             }
             ClientResponse::Done { tag: TRANSFER_TAG } => Mark::TransferDone,
-            ClientResponse::Refused { request: RequestKey::Tag(TRANSFER_TAG), refusal } => match refusal {
-                Refusal::NoTransfer(_) => Mark::TransferRefused,
-                Refusal::Deposed { .. } => Mark::TransferLost,
+            ClientResponse::Rejected { request: RequestKey::Tag(TRANSFER_TAG), rejection } => match rejection {
+                Rejection::NoTransfer(_) => Mark::TransferRefused,
+                Rejection::Deposed { .. } => Mark::TransferLost,
                 _ => return,
             },
             ClientResponse::Snapshot { .. } | ClientResponse::SnapshotBlock { .. } => {

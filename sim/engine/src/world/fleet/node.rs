@@ -72,7 +72,7 @@ impl World {
                 world.submit(at, world.incarnation_of(at), op, action);
             }),
             Output::Reply { connection, response } => self.take_response(at, connection, &response),
-            Output::Newcomer { peer, start, refusal } => self.answer_newcomer(at, (peer, start), refusal),
+            Output::Newcomer { peer, start, rejection } => self.answer_newcomer(at, (peer, start), rejection),
             Output::Note(note) => {
                 let event = |(kind, view, index)| ProtocolEvent { view, index, ..event_at(at, kind) };
                 self.around(EventKind::of_note(&note).map(event), |world| world.take_note(at, note));
@@ -160,7 +160,7 @@ impl World {
                 self.check_write(at, key, revision);
             }
             ClientResponse::Read { tag, .. } => self.check_read(at, Time(tag)),
-            ClientResponse::Refused { .. } => return self.outcome.counters.count(Counter::AllNotDone),
+            ClientResponse::Rejected { .. } => return self.outcome.counters.count(Counter::AllNotDone),
             _ => return,
         }
         self.outcome.counters.count(Counter::AllAnswered);

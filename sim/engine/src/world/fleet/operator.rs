@@ -20,7 +20,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, ConnectionId, Edit, NodeId, NodeSet, Reservation, Roster, RosterDisk, Nanos, Time, View,
-    message::{Admin, LinkRefusal, Quarantine, Report, Role},
+    message::{Admin, LinkRejection, Quarantine, Report, Role},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -127,8 +127,8 @@ impl World {
             let listed = reports.get(&at).filter(fits).and_then(|it| roster.voters.get(&it.status.node));
             let votes = listed.is_some_and(|disk| disk.nonce == self.disk_at(at));
             is_done &= votes && self.driver(at).observed.served_at > since;
-            let is_refused = reports.get(&at).is_some_and(|it| it.refusal.is_some_and(|(by, _)| by == roster.node));
-            if votes && !is_refused {
+            let is_rejected = reports.get(&at).is_some_and(|it| it.rejection.is_some_and(|(by, _)| by == roster.node));
+            if votes && !is_rejected {
                 continue;
             }
             // Both ways to a vote are in use: by a reservation, and in place of a lost disk.
@@ -222,13 +222,13 @@ impl World {
 
     fn begin_again(&mut self, operator: &mut Operator, reports: &Reports) {
         let is_emptied = |id: &NodeId| {
-            let is_refused =
-                |it: &Report| it.quarantine.is_none() && matches!(it.refusal, Some((_, LinkRefusal::Disk)));
-            reports.values().any(|it| it.status.node == *id && is_refused(it))
+            let is_rejected =
+                |it: &Report| it.quarantine.is_none() && matches!(it.rejection, Some((_, LinkRejection::Disk)));
+            reports.values().any(|it| it.status.node == *id && is_rejected(it))
         };
-        let will_begin = reports.values().any(|Report { status, refusal, .. }| {
+        let will_begin = reports.values().any(|Report { status, rejection, .. }| {
             status.cluster.is_some()
-                && refusal.is_none()
+                && rejection.is_none()
                 && status.role == Role::Bootstrapping
                 && status.reachable.len() * 2 > status.members.len()
                 && status.members.iter().all(|id| status.reachable.contains(id) || is_emptied(id))
@@ -247,7 +247,7 @@ impl World {
 
 /// A running member does not believe a peer that has restarted, because that may be a clone.
 fn is_superseded(report: &Report) -> bool {
-    report.quarantine.is_none() && matches!(report.refusal, Some((_, LinkRefusal::Incarnation | LinkRefusal::OldCopy)))
+    report.quarantine.is_none() && matches!(report.rejection, Some((_, LinkRejection::Incarnation | LinkRejection::OldCopy)))
 }
 
 fn id_at(roster: &Roster, at: NodeId) -> Option<NodeId> {

@@ -203,7 +203,7 @@ impl World {
 
     pub(super) fn check_silence(&mut self, at: NodeId, outputs: &[Output]) {
         let is_silent = outputs.iter().all(|output| match output {
-            Output::Reply { response, .. } => matches!(response, ClientResponse::Refused { .. }),
+            Output::Reply { response, .. } => matches!(response, ClientResponse::Rejected { .. }),
             other => !matches!(other, Output::Send { .. } | Output::Newcomer { .. }),
         });
         self.demand(Oracle::Lifecycle, is_silent, || format!("{at} sends or serves in quarantine"));

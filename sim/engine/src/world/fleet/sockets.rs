@@ -247,13 +247,13 @@ impl World {
         &mut self,
         at: NodeId,
         (peer, start): (NodeId, Start),
-        refusal: Option<Box<PeerMessage>>,
+        rejection: Option<Box<PeerMessage>>,
     ) {
         let is_held = |number: &usize| {
             self.fleet.sockets[*number].hello.as_ref().is_some_and(|it| (it.node, it.start()) == (peer, start))
         };
-        match (self.sockets_of(at).into_iter().rfind(is_held), refusal) {
-            (Some(socket), Some(refusal)) => self.send_frame(socket, Frame::Message(*refusal)),
+        match (self.sockets_of(at).into_iter().rfind(is_held), rejection) {
+            (Some(socket), Some(rejection)) => self.send_frame(socket, Frame::Message(*rejection)),
             (Some(socket), None) => self.make_link(socket, peer),
             (None, _) => {}
         }

@@ -121,7 +121,7 @@ impl World {
         };
         let (now, mut delay) = (self.unix_time(), STEP_TIME);
         match self.driver(at).start.startup.next_step(&contents, now) {
-            Err(refusal) => return self.refuse_start(at, format!("its directory {refusal}")),
+            Err(rejection) => return self.reject_start(at, format!("its directory {rejection}")),
             Ok(Step::Start) => return self.open_node(at),
             Ok(Step::Bootstrap(metadata) | Step::Restore(metadata)) => self.install_first_disk(at, metadata),
             Ok(Step::Join(metadata)) => self.try_to_join(at, metadata),
@@ -145,8 +145,8 @@ impl World {
         self.after(delay, at, FleetStep::Startup);
     }
 
-    fn refuse_start(&mut self, at: NodeId, why: String) {
-        self.trace(TraceEvent::StartRefused { node: at, why });
+    fn reject_start(&mut self, at: NodeId, why: String) {
+        self.trace(TraceEvent::StartRejected { node: at, why });
         self.end_process(at, false);
     }
 
@@ -235,10 +235,10 @@ impl World {
     }
 
     fn decide_takeover(&mut self, at: NodeId, survivor: Box<Survivor<AnyService>>, answers: &[Introduction]) {
-        if let Err(refusal) = survivor.check(answers, survivor.missing) {
+        if let Err(rejection) = survivor.check(answers, survivor.missing) {
             self.outcome.marks.insert(Mark::TakeoverRefused);
             self.driver(at).observed = Default::default();
-            return self.tell(at, "no takeover", || format!("refuses to take over: {refusal}"));
+            return self.tell(at, "no takeover", || format!("refuses to take over: {rejection}"));
         }
         self.check_seal(at);
         let disk = &mut self.processes[usize::from(at.0)].disk;
@@ -274,7 +274,7 @@ impl World {
         let options = Options { addresses, replace_after, ..self.scenario.cluster.options.clone() };
         let config = NodeConfig { node: id, configuration: genesis_of(&metadata), options };
         match Node::open(config, AnyService::default(), seed, process.clock.read(now), &mut process.disk) {
-            Err(error) if is_sealed => self.refuse_start(at, error.to_string()),
+            Err(error) if is_sealed => self.reject_start(at, error.to_string()),
             Err(error) => self.report_violation(Oracle::Health, format!("{at} does not open: {error}")),
             Ok(_) if is_sealed => self.report_violation(Oracle::Lifecycle, format!("{at} opens a sealed disk")),
             Ok(node) => {

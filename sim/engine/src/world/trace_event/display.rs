@@ -102,7 +102,7 @@ impl TraceEvent {
     fn write_member(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Started { node, incarnation } => write!(f, "{node} starts (start number {incarnation})"),
-            TraceEvent::StartRefused { node, why } => write!(f, "{node} refuses to start: {why}"),
+            TraceEvent::StartRejected { node, why } => write!(f, "{node} refuses to start: {why}"),
             TraceEvent::Crashed { node, lost_power: true } => write!(f, "{node} loses power"),
             TraceEvent::Crashed { node, lost_power: false } => write!(f, "{node} crashes, its machine does not"),
             TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {

@@ -124,7 +124,7 @@ pub enum TraceEvent {
         incarnation: IncarnationNumber,
     },
     /// A member refuses to start because of the contents of its disk.
-    StartRefused {
+    StartRejected {
         node: NodeId,
         why: String,
     },

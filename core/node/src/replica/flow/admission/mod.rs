@@ -35,7 +35,7 @@ use crate::{
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
     limits::Limit,
-    message::{ClientResponse, Refusal, RequestKey},
+    message::{ClientResponse, Rejection, RequestKey},
     options::Options,
     replica::turn::Turn,
     time::{Nanos, Time},
@@ -616,7 +616,7 @@ impl Backlog {
     }
 
     /// Refuses all commands, because this node does not lead or forward any more.
-    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    pub(crate) fn reject_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.redirect(turn, leader, |_| true);
     }
 
@@ -624,7 +624,7 @@ impl Backlog {
     pub(super) fn redirect(&mut self, turn: &mut Turn, leader: Option<NodeId>, is_selected: impl Fn(&Request) -> bool) {
         self.remove(
             |queued| is_selected(&queued.request),
-            |queued| refuse(turn, queued.request.waiter, Refusal::NotLeader { leader }),
+            |queued| reject(turn, queued.request.waiter, Rejection::NotLeader { leader }),
         );
     }
 
@@ -633,13 +633,13 @@ impl Backlog {
     }
 
     /// Refuses the commands that have arrived since the last call, and fail `check`.
-    pub(crate) fn check_new(&mut self, turn: &mut Turn, check: impl Fn(&Request) -> Result<(), Refusal>) {
+    pub(crate) fn check_new(&mut self, turn: &mut Turn, check: impl Fn(&Request) -> Result<(), Rejection>) {
         let checked = core::mem::replace(&mut self.last_checked, self.last_number);
         let new = self.urgent.iter().chain(self.ordinary.iter()).filter(|queued| queued.number > checked);
-        let refusals: BTreeMap<_, _> = new.filter_map(|it| Some((it.number, check(&it.request).err()?))).collect();
+        let rejections: BTreeMap<_, _> = new.filter_map(|it| Some((it.number, check(&it.request).err()?))).collect();
         self.remove(
-            |queued| refusals.contains_key(&queued.number),
-            |queued| refuse(turn, queued.request.waiter, refusals[&queued.number].clone()),
+            |queued| rejections.contains_key(&queued.number),
+            |queued| reject(turn, queued.request.waiter, rejections[&queued.number].clone()),
         );
     }
 
@@ -722,18 +722,18 @@ fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
 /// Refuses a command because this node is overloaded.
 #[cold]
 pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Nanos) {
-    refuse(turn, waiter, Refusal::Overloaded { retry_after });
+    reject(turn, waiter, Rejection::Overloaded { retry_after });
     turn.note(Note::Shed);
 }
 
 /// Sends a refusal to the command's client, or to the follower that forwarded the command.
-pub(super) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
+pub(super) fn reject(turn: &mut Turn, waiter: Waiter, rejection: Rejection) {
     match waiter {
         Waiter::Client { connection, request, .. } => {
-            turn.out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
+            turn.out.push(Output::Reply { connection, response: ClientResponse::Rejected { request, rejection } });
         }
         Waiter::Forwarder { node, nonce, position, .. } => {
-            forwarding::report_refusal(turn, node, nonce, position, &refusal)
+            forwarding::report_rejection(turn, node, nonce, position, &rejection)
         }
     }
 }

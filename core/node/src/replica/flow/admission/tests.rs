@@ -69,7 +69,7 @@ impl Fixture {
         act(&mut self.backlog, &mut turn, &self.options);
         let retry_after = |output| match output {
             Output::Reply {
-                response: ClientResponse::Refused { refusal: Refusal::Overloaded { retry_after }, .. },
+                response: ClientResponse::Rejected { rejection: Rejection::Overloaded { retry_after }, .. },
                 ..
             } => Some(retry_after),
             _ => None,
@@ -145,7 +145,7 @@ fn small_payload_is_copied_only_if_it_has_to_wait() {
 }
 
 #[test]
-fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
+fn command_is_rejected_if_the_delay_exceeds_half_its_timeout() {
     for (millis, request, retry_after) in [
         (125, with_deadline(126, write(2, KIB)), None),
         (300, with_deadline(900, write(2, KIB)), None),
@@ -162,28 +162,28 @@ fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
 /// Two large writes may take an election timeout on a healthy path.
 #[test]
 fn only_a_path_slower_than_two_election_timeouts_gets_a_longer_queue() {
-    for (latency, is_refused) in [(1000, true), (1001, false)] {
+    for (latency, is_rejected) in [(1000, true), (1001, false)] {
         let mut test = Fixture::new([write(1, KIB)]);
         test.send(0, 1);
         test.backlog.acknowledge(at(latency), 1);
         test.admit(latency, write(2, KIB));
-        assert_eq!(test.admit(latency + 2001, write(3, KIB)).is_some(), is_refused, "{latency} ms");
+        assert_eq!(test.admit(latency + 2001, write(3, KIB)).is_some(), is_rejected, "{latency} ms");
     }
 }
 
 #[test]
-fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
+fn full_queue_rejects_and_urgent_commands_have_their_own_limit() {
     let mut test = Fixture::new([]);
     test.options.queue_max = 2;
-    let refusals = [1, 2, 3].map(|sequence| test.admit(0, write(sequence, 50)));
-    assert_eq!(refusals, [None, None, Some(Nanos::ZERO)]);
-    assert_eq!([4, 5, 6].map(|sequence| test.admit(0, urgent(write(sequence, 50)))), refusals);
-    for (mebibytes, is_queued_urgent, is_urgent, is_refused) in
+    let rejections = [1, 2, 3].map(|sequence| test.admit(0, write(sequence, 50)));
+    assert_eq!(rejections, [None, None, Some(Nanos::ZERO)]);
+    assert_eq!([4, 5, 6].map(|sequence| test.admit(0, urgent(write(sequence, 50)))), rejections);
+    for (mebibytes, is_queued_urgent, is_urgent, is_rejected) in
         [(63, false, false, false), (64, false, false, true), (72, false, true, false), (64, true, true, true)]
     {
         let queued = Request { is_urgent: is_queued_urgent, ..write(1, mebibytes << 20) };
         let mut test = Fixture::new([of_other_connection(queued)]);
-        assert_eq!(test.admit(0, Request { is_urgent, ..write(2, 50) }).is_some(), is_refused, "{mebibytes} MiB");
+        assert_eq!(test.admit(0, Request { is_urgent, ..write(2, 50) }).is_some(), is_rejected, "{mebibytes} MiB");
     }
 }
 

@@ -45,7 +45,7 @@ use crate::{
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
     journal::Identity,
-    message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus, Quarantine, lineage::Start},
+    message::{BootstrapInfo, Hello, Launch, LinkRejection, PeerMessage, PeerStatus, Quarantine, lineage::Start},
     options::NodeConfig,
     paxos::AfterSync,
     replica::{
@@ -83,7 +83,7 @@ pub(crate) struct Links {
     /// Members for which an empty disk has called in place of the listed one.
     emptied_members: NodeSet,
     /// The latest refusal of this process by a peer.
-    refusal: Option<(NodeId, LinkRefusal, Time)>,
+    rejection: Option<(NodeId, LinkRejection, Time)>,
     /// Whether this disk votes for its member in the present epoch.
     votes: bool,
     /// Members whose voting disk is connected and has sent an accepted `Hello`.
@@ -154,7 +154,7 @@ impl Links {
             is_bootstrap_complete: identity.bootstrapped.is_some() && identity.promised > View::ZERO,
             bootstrapped_members: NodeSet::EMPTY,
             emptied_members: NodeSet::EMPTY,
-            refusal: None,
+            rejection: None,
             votes: true,
             verified: NodeSet::EMPTY,
             learners: NodeSet::EMPTY,
@@ -408,42 +408,42 @@ impl Links {
     ///
     /// `level_min` is the level of the cluster, and `epoch` the current epoch. Another disk may take over a member's
     /// link only if the voting disk has been disconnected since `absent_since` or earlier.
-    fn link_refusal(
+    fn link_rejection(
         &self,
         from: NodeId,
         hello: &Hello,
         (level_min, epoch, absent_since): (u32, Epoch, Time),
-    ) -> Option<LinkRefusal> {
+    ) -> Option<LinkRejection> {
         let peer = self.peer(from);
         if hello.levels.0 > self.level || hello.levels.1 < level_min {
-            Some(LinkRefusal::Version)
+            Some(LinkRejection::Version)
         } else if hello.genesis != self.genesis {
-            Some(LinkRefusal::Genesis)
+            Some(LinkRejection::Genesis)
         } else if hello.node != from || !self.members.contains(from) && hello.bootstrapped.is_none() {
-            Some(LinkRefusal::Stranger)
+            Some(LinkRejection::Stranger)
         } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
-            Some(LinkRefusal::Cluster)
+            Some(LinkRejection::Cluster)
         } else if hello.bootstrapped.is_some() && hello.program.as_ref().is_some_and(|it| it.version < self.version) {
-            Some(LinkRefusal::Outdated(self.version))
+            Some(LinkRejection::Outdated(self.version))
         } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < known.incarnation) {
-            Some(LinkRefusal::Incarnation)
+            Some(LinkRejection::Incarnation)
         } else if self.is_learner(from, hello) {
             let is_taken = self.verified.contains(from)
                 || peer.went_down_at.is_some_and(|went_down_at| went_down_at > absent_since);
-            is_taken.then_some(LinkRefusal::Taken(epoch))
+            is_taken.then_some(LinkRejection::Taken(epoch))
         } else if self.bootstrap.is_some() && peer.voter != Some(hello.nonce) {
-            Some(LinkRefusal::Disk)
+            Some(LinkRejection::Disk)
         } else {
             None
         }
     }
 }
 
-pub(super) fn reason_to_refuse(turn: &Turn, member: &Member, from: NodeId, hello: &Hello) -> Option<LinkRefusal> {
+pub(super) fn reason_to_reject(turn: &Turn, member: &Member, from: NodeId, hello: &Hello) -> Option<LinkRejection> {
     // The journal has the level of a change as soon as this member accepts that change.
     let level_min = turn.journal.level().max(member.log().history().level());
     let requirements = (level_min, member.paxos.epoch(), turn.now - member.options.heartbeat);
-    member.links.link_refusal(from, hello, requirements).or_else(|| judge_sender(turn, hello))
+    member.links.link_rejection(from, hello, requirements).or_else(|| judge_sender(turn, hello))
 }
 
 impl Member {
@@ -453,8 +453,8 @@ impl Member {
     }
 
     /// A member that currently refuses this one.
-    pub(crate) fn refusal(&self, now: Time) -> Option<(NodeId, LinkRefusal)> {
-        let (by, why, at) = self.links.refusal?;
+    pub(crate) fn rejection(&self, now: Time) -> Option<(NodeId, LinkRejection)> {
+        let (by, why, at) = self.links.rejection?;
         let is_admitted_since = self.links.status(by).is_some_and(|(_, reported_at)| reported_at > at);
         (at >= self.repeated_since(now) && !is_admitted_since).then_some((by, why))
     }
@@ -546,17 +546,17 @@ impl Replica {
     }
 
     pub(crate) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        if let Some(why) = reason_to_refuse(turn, &self.member, from, &hello) {
-            if why == LinkRefusal::Disk {
+        if let Some(why) = reason_to_reject(turn, &self.member, from, &hello) {
+            if why == LinkRejection::Disk {
                 self.member.links.emptied_members.insert(from);
                 self.complete_bootstrap(turn, false);
             }
-            if matches!(why, LinkRefusal::OldCopy | LinkRefusal::Incarnation)
+            if matches!(why, LinkRejection::OldCopy | LinkRejection::Incarnation)
                 && self.member.links.voter(from) == Some(hello.nonce)
             {
                 self.witness.rejected_copies.insert(from);
             }
-            turn.note(Note::RefusedLink { peer: from, why });
+            turn.note(Note::LinkRejected { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
         }
@@ -570,7 +570,7 @@ impl Replica {
         {
             // The cluster was bootstrapped with another disk under this node's id.
             self.member.links.unverify(from);
-            return self.member.links.refusal = Some((from, LinkRefusal::Disk, turn.now));
+            return self.member.links.rejection = Some((from, LinkRejection::Disk, turn.now));
         }
         if self.detect_fork(turn, from, Some(hello.nonce), hello.prefix) {
             return;
@@ -663,13 +663,13 @@ impl Replica {
         }
     }
 
-    pub(crate) fn link_refusal_received(
+    pub(crate) fn link_rejection_received(
         &mut self,
         turn: &mut Turn,
         by: NodeId,
         nonce: DiskNonce,
         incarnation: Incarnation,
-        why: LinkRefusal,
+        why: LinkRejection,
     ) {
         if (nonce, incarnation) != (self.member.links.nonce, self.member.incarnation) {
             return turn.ignore(Ignored::OtherIncarnation);
@@ -682,15 +682,15 @@ impl Replica {
         let is_from_voter = self.member.is_accepted_voter(by);
         let lacks_version = |version| self.member.links.program.as_ref().is_some_and(|own| own.version < version);
         match why {
-            LinkRefusal::Clone if is_from_voter => self.retire(Quarantine::OldCopy),
-            LinkRefusal::Outdated(version) if is_from_voter && lacks_version(version) => {
+            LinkRejection::Clone if is_from_voter => self.retire(Quarantine::OldCopy),
+            LinkRejection::Outdated(version) if is_from_voter && lacks_version(version) => {
                 self.stop_with_fault(Fault::Outdated { version })
             }
-            LinkRefusal::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { by }),
+            LinkRejection::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { by }),
             // A refusal proves nothing, and the peer counts no vote of this process. `Hello` is repeated.
             _ => {
-                self.member.links.refusal = Some((by, why, turn.now));
-                turn.note(Note::RefusedLink { peer: by, why });
+                self.member.links.rejection = Some((by, why, turn.now));
+                turn.note(Note::LinkRejected { peer: by, why });
             }
         }
     }

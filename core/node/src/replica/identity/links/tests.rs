@@ -55,37 +55,37 @@ fn links() -> Links {
 
 /// Why n0 refuses `hello`, if it does. The lowest accepted level is 2. Another disk may take the link only if the
 /// voter's link has been down since time 10 or earlier.
-fn refusal(links: &Links, hello: &Hello) -> Option<LinkRefusal> {
-    links.link_refusal(N1, hello, (2, Epoch::ZERO, Time(10)))
+fn rejection(links: &Links, hello: &Hello) -> Option<LinkRejection> {
+    links.link_rejection(N1, hello, (2, Epoch::ZERO, Time(10)))
 }
 
 #[test]
-fn hello_is_refused_with_its_reason() {
+fn hello_is_rejected_with_its_reason() {
     let mut links = links();
     links.record_hello(N1, &hello(VOTER, 5), Time::ZERO);
     for (hello, why) in [
         (Hello { levels: (2, 2), ..hello(VOTER, 5) }, None),
-        (Hello { levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRefusal::Version)),
-        (Hello { levels: (1, 1), ..hello(VOTER, 5) }, Some(LinkRefusal::Version)),
-        (Hello { genesis: 1, ..hello(VOTER, 5) }, Some(LinkRefusal::Genesis)),
-        (Hello { node: NodeId(2), ..hello(VOTER, 5) }, Some(LinkRefusal::Stranger)),
-        (Hello { bootstrapped: Some((ClusterId(8), vec![])), ..hello(VOTER, 5) }, Some(LinkRefusal::Cluster)),
-        (hello(VOTER, 4), Some(LinkRefusal::Incarnation)),
-        (hello(3, 1), Some(LinkRefusal::Taken(Epoch::ZERO))),
-        (Hello { bootstrapped: None, ..hello(3, 1) }, Some(LinkRefusal::Disk)),
+        (Hello { levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
+        (Hello { levels: (1, 1), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
+        (Hello { genesis: 1, ..hello(VOTER, 5) }, Some(LinkRejection::Genesis)),
+        (Hello { node: NodeId(2), ..hello(VOTER, 5) }, Some(LinkRejection::Stranger)),
+        (Hello { bootstrapped: Some((ClusterId(8), vec![])), ..hello(VOTER, 5) }, Some(LinkRejection::Cluster)),
+        (hello(VOTER, 4), Some(LinkRejection::Incarnation)),
+        (hello(3, 1), Some(LinkRejection::Taken(Epoch::ZERO))),
+        (Hello { bootstrapped: None, ..hello(3, 1) }, Some(LinkRejection::Disk)),
     ] {
-        assert_eq!(refusal(&links, &hello), why, "{hello:?}");
+        assert_eq!(rejection(&links, &hello), why, "{hello:?}");
     }
     assert_eq!([2, 3].map(|level| links.is_older_than(N1, level)), [false, true]);
 }
 
 #[test]
 fn new_disk_takes_the_link_only_after_the_voter_was_absent() {
-    for (went_down_at, why) in [(10, None), (11, Some(LinkRefusal::Taken(Epoch::ZERO)))] {
+    for (went_down_at, why) in [(10, None), (11, Some(LinkRejection::Taken(Epoch::ZERO)))] {
         let mut links = links();
         links.record_hello(N1, &hello(VOTER, 1), Time::ZERO);
         links.unlink(N1, Time(went_down_at));
-        assert_eq!(refusal(&links, &hello(3, 1)), why);
+        assert_eq!(rejection(&links, &hello(3, 1)), why);
     }
 }
 

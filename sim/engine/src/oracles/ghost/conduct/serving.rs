@@ -4,7 +4,7 @@ use super::{EpochRange, Epochs, Finding, Process};
 use crate::oracle::Oracle::{Once, Read};
 use iosdb_core::{
     ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, Note, Output,
-    message::{Body, ClientRequest, ClientResponse, ForwardOutcome, PeerMessage, ReadMode, Refusal, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, ForwardOutcome, PeerMessage, ReadMode, Rejection, RequestKey},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,10 +102,10 @@ impl Serving {
                     format!("answers a read at {}, which no round since its arrival allows", self.applied)
                 })?;
             }
-            Output::Reply { response: ClientResponse::Refused { request, ref refusal }, .. } => {
-                let says_not_done = match refusal {
-                    Refusal::Overloaded { .. } => !self.proposed.contains(&request),
-                    other => matches!(other, Refusal::NotLeader { .. } | Refusal::NotReady),
+            Output::Reply { response: ClientResponse::Rejected { request, ref rejection }, .. } => {
+                let says_not_done = match rejection {
+                    Rejection::Overloaded { .. } => !self.proposed.contains(&request),
+                    other => matches!(other, Rejection::NotLeader { .. } | Rejection::NotReady),
                 };
                 if says_not_done && matches!(request, RequestKey::Write(..)) {
                     process.require(self.take_attempt(request), Once, || "calls a forwarded write not done".into())?;

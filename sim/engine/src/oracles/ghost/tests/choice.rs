@@ -338,10 +338,10 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
 
 /// A client retries a read; the retry is refused and the original read is answered.
 #[test]
-fn refused_retry_keeps_the_original_read_pending() {
+fn rejected_retry_keeps_the_original_read_pending() {
     let (view, connection) = (view(1, N0), ConnectionId(3));
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
-    let refused = ClientResponse::Refused { request: RequestKey::Tag(5), refusal: Refusal::OVERLOADED };
+    let refused = ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED };
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for (answer_count, valid) in [(1, true), (2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);

@@ -327,10 +327,10 @@ fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so()
 
     let write = || Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload: "w".into() };
     let sent = || Run::follower().gets_request(write()).sends(forward(OLD));
-    let refusal =
-        || ClientResponse::Refused { request: RequestKey::Write(session, sequence), refusal: Refusal::OVERLOADED };
+    let rejection =
+        || ClientResponse::Rejected { request: RequestKey::Write(session, sequence), rejection: Rejection::OVERLOADED };
     let outcome = ForwardOutcome::Overloaded { first: 0, count: 1, retry_after: Nanos::ZERO };
-    sent().gets(PeerMessage::Forwarded { nonce, outcome }).replies(refusal()).passes();
-    sent().replies(refusal()).fails("not done");
+    sent().gets(PeerMessage::Forwarded { nonce, outcome }).replies(rejection()).passes();
+    sent().replies(rejection()).fails("not done");
     sent().sends(forward(OLD)).fails("forwards a write twice");
 }

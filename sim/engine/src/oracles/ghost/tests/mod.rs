@@ -12,7 +12,7 @@ use iosdb_core::{
     Batch, BatchBuilder, Command, ConfigurationDraft, ConnectionId, Digest, DiskNonce, Incarnation, Learned,
     QuorumSpec, Nanos, Stamp, StepDown,
     journal::{Identity, RecoveredEntry},
-    message::{Hello, Promise, PromiseEntry, ReadMode, Refusal, RequestKey, Unknown},
+    message::{Hello, Promise, PromiseEntry, ReadMode, Rejection, RequestKey, Unknown},
 };
 
 const N0: NodeId = NodeId(0);

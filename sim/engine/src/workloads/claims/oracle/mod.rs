@@ -42,8 +42,8 @@ const SKEW_PPM_MAX: i32 = 500;
 pub enum ClaimEvent<'a> {
     /// `holding.until` is in simulated time.
     Held { client: u8, holding: &'a Holding },
-    /// `is_refused`: the recipe has just met a denial, an alarm or a limit. `rights` and `model` check those.
-    Ended { client: u8, end: &'a End, is_refused: bool },
+    /// `is_rejected`: the recipe has just met a denial, an alarm or a limit. `rights` and `model` check those.
+    Ended { client: u8, end: &'a End, is_rejected: bool },
     /// The client knows that it holds nothing, or has died.
     Dropped(u8),
     /// The store has answered the revocation of the claim's lease.
@@ -150,7 +150,7 @@ impl ClaimLog {
             ClaimEvent::Held { client, holding } => self.check_holder(event, client, holding)?,
             ClaimEvent::Dropped(client) => _ = self.holders.remove(&client),
             ClaimEvent::Released { client, fence } => self.check_released(event, client, fence)?,
-            ClaimEvent::Ended { client, end: End::Failed(why), is_refused: false } => {
+            ClaimEvent::Ended { client, end: End::Failed(why), is_rejected: false } => {
                 return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {why}"));
             }
             ClaimEvent::ObserverBegan(client) => self.begin_observing(client),

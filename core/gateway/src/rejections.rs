@@ -1,7 +1,7 @@
 //! The limits that can cause a refusal, and their names in errors and metrics.
 
 /// The metric that counts refusals by their [`Limit`].
-pub const REFUSALS_METRIC: &str = "ios_limit_refusals_total";
+pub const REJECTIONS_METRIC: &str = "ios_limit_refusals_total";
 
 /// An operator-visible limit that can make a call or a watch fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub enum Limit {
 }
 
 /// The number of refusals at each limit, in the order of [`Limit::ALL`].
-pub type Refusals = [u64; Limit::ALL.len()];
+pub type Rejections = [u64; Limit::ALL.len()];
 
 impl Limit {
     /// All limits, in declaration order.
@@ -40,7 +40,7 @@ impl Limit {
         Self::User,
     ];
 
-    /// The label in [`REFUSALS_METRIC`]. A limit that is controlled by a single setting has that setting's name.
+    /// The label in [`REJECTIONS_METRIC`]. A limit that is controlled by a single setting has that setting's name.
     pub fn name(self) -> &'static str {
         match self {
             Self::CallsMax => "calls_max",
