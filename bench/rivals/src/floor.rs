@@ -23,7 +23,7 @@ use std::{
 /// The size of a request in bytes: 16 for the key, 64 for the value, and 8 for the request number.
 pub const REQUEST_SIZE: usize = 88;
 /// The size of an answer in bytes. An answer repeats the start of its request.
-pub const ANSWER_SIZE: usize = 16;
+pub const RESPONSE_SIZE: usize = 16;
 /// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update the file's
 /// length. Writing wraps around at the end.
 const LOG_SIZE: u64 = 64 << 20;
@@ -83,7 +83,7 @@ pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<
         while followers.iter().all(|follower| follower.unacked_batches > 0) {
             wait_for_any_ack(&mut followers)?;
         }
-        clients.answer(&batch[4..])?;
+        clients.respond(&batch[4..])?;
     }
 }
 
@@ -172,12 +172,12 @@ impl Clients {
     }
 
     /// Answers all requests of the batch, with one write for each connection.
-    fn answer(&mut self, mut batch: &[u8]) -> Result<(), BoxError> {
+    fn respond(&mut self, mut batch: &[u8]) -> Result<(), BoxError> {
         for (client, length) in &self.senders {
             let (requests, rest) = batch.split_at(*length);
             batch = rest;
             self.answers.clear();
-            requests.chunks(REQUEST_SIZE).for_each(|request| self.answers.extend(&request[..ANSWER_SIZE]));
+            requests.chunks(REQUEST_SIZE).for_each(|request| self.answers.extend(&request[..RESPONSE_SIZE]));
             let stream = self.streams[*client].as_mut().expect("the sender of a request is still connected");
             // Errors are ignored: a closed connection is detected at its next epoll event.
             let _ = stream.write_all(&self.answers);

@@ -109,7 +109,7 @@ struct MeterState {
     starts_at: Instant,
     ends_at: Instant,
     latencies: Histogram<u64>,
-    answer_count: u64,
+    response_count: u64,
 }
 
 impl Meter {
@@ -119,7 +119,7 @@ impl Meter {
             starts_at,
             ends_at: starts_at + length,
             latencies: latency_histogram(),
-            answer_count: 0,
+            response_count: 0,
         })))
     }
 
@@ -130,13 +130,13 @@ impl Meter {
     }
 
     /// Records an answer.
-    pub fn record_answer(&self, started_at: Instant, now: Instant) {
+    pub fn record_response(&self, started_at: Instant, now: Instant) {
         let mut state = self.state();
         let window = state.starts_at..state.ends_at;
         if window.contains(&started_at) {
             state.latencies.saturating_record((now - started_at).as_nanos() as u64);
         }
-        state.answer_count += u64::from(window.contains(&now));
+        state.response_count += u64::from(window.contains(&now));
     }
 
     fn state(&self) -> MutexGuard<'_, MeterState> {
@@ -187,16 +187,16 @@ where
     };
     timeout(DRAIN_TIMEOUT, join_all).await.map_err(|_| "timed out waiting for the last answers")??;
     let state = meter.state();
-    if state.answer_count == 0 {
+    if state.response_count == 0 {
         return Err("no request was answered".into());
     }
-    let answer_count = state.answer_count as f64;
+    let response_count = state.response_count as f64;
     Ok(Metrics {
-        per_second: answer_count / length.as_secs_f64(),
+        per_second: response_count / length.as_secs_f64(),
         p50_us: state.latencies.value_at_quantile(0.5) as f64 / 1000.0,
         p99_us: state.latencies.value_at_quantile(0.99) as f64 / 1000.0,
-        servers_cpu_us: (after[0] - before[0]) as f64 / answer_count,
-        client_cpu_us: (after[1] - before[1]) as f64 / answer_count,
+        servers_cpu_us: (after[0] - before[0]) as f64 / response_count,
+        client_cpu_us: (after[1] - before[1]) as f64 / response_count,
     })
 }
 
@@ -216,17 +216,17 @@ mod tests {
     }
 
     #[test]
-    fn latency_uses_the_request_time_and_throughput_the_answer_time() {
+    fn latency_uses_the_request_time_and_throughput_the_response_time() {
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
         let meter = Meter::new(0..1, at(100), Duration::from_millis(100));
         assert_eq!(meter.next_key(at(500)), Some(0), "fill keys are handed out even after the run ends");
         assert!(meter.next_key(at(199)).is_some() && meter.next_key(at(200)).is_none());
         for (started_at, now) in [(50, 90), (50, 110), (150, 160), (190, 210)] {
-            meter.record_answer(at(started_at), at(now));
+            meter.record_response(at(started_at), at(now));
         }
         let state = meter.state();
-        assert_eq!((state.latencies.len(), state.answer_count), (2, 2));
+        assert_eq!((state.latencies.len(), state.response_count), (2, 2));
         assert_eq!(state.latencies.value_at_quantile(0.5) / 100_000, 100);
     }
 

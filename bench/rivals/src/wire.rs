@@ -25,7 +25,7 @@ pub trait Protocol: Send + Sync {
     fn push_request(&mut self, key: u64, out: &mut Vec<u8>);
 
     /// The length of the first answer in `bytes`, or `None` if it is incomplete.
-    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError>;
+    fn response_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError>;
 
     /// Bytes to send at the end, if any. The store then closes the connection.
     fn close_request(&self) -> Vec<u8> {
@@ -66,10 +66,10 @@ pub async fn run_connection(
         }
         let now = Instant::now();
         let mut consumed = 0;
-        while let Some(length) = protocol.answer_len(&input[consumed..])? {
+        while let Some(length) = protocol.response_len(&input[consumed..])? {
             consumed += length;
             idle_clients += 1;
-            meter.record_answer(start_times.pop_front().ok_or("more answers than requests")?, now);
+            meter.record_response(start_times.pop_front().ok_or("more answers than requests")?, now);
         }
         input.drain(..consumed);
     }
@@ -106,7 +106,7 @@ impl Protocol for Redis {
         }
     }
 
-    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
+    fn response_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         let expected: &[u8] = if self.0 == RequestKind::Get { b"$64\r\n" } else { b"+OK\r\n" };
         let value_len = if self.0 == RequestKind::Get { VALUE.len() + 2 } else { 0 };
         if !bytes.starts_with(&expected[..expected.len().min(bytes.len())]) {
@@ -126,8 +126,8 @@ impl Protocol for Floor {
         out.extend(key.to_le_bytes());
     }
 
-    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
-        Ok((bytes.len() >= crate::floor::ANSWER_SIZE).then_some(crate::floor::ANSWER_SIZE))
+    fn response_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
+        Ok((bytes.len() >= crate::floor::RESPONSE_SIZE).then_some(crate::floor::RESPONSE_SIZE))
     }
 }
 
@@ -198,7 +198,7 @@ impl Protocol for ZooKeeper {
         }
     }
 
-    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
+    fn response_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         match Self::frame_len(bytes)? {
             Some(first) if self.0 == RequestKind::Get => {
                 Ok(Self::frame_len(&bytes[first..])?.map(|second| first + second))

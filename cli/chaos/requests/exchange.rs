@@ -84,14 +84,14 @@ impl Exchange {
     }
 
     /// Whether each request has got the beginning of an answer, or has lost its connection.
-    pub fn is_answered(&self) -> bool {
+    pub fn has_response(&self) -> bool {
         self.links.iter().all(|link| link.unanswered == 0)
     }
 
-    pub fn await_answers(&mut self) -> io::Result<()> {
+    pub fn await_responses(&mut self) -> io::Result<()> {
         let mut clock = Clock::default();
         let start = clock.now();
-        while !self.is_answered() {
+        while !self.has_response() {
             let waited = clock.now().since(start);
             if waited > TIMEOUT {
                 return Err(ErrorKind::TimedOut.into());
@@ -143,9 +143,9 @@ impl Exchange {
             Protocol::Grpc(client, calls) => {
                 client.receive(bytes);
                 client.advance().map_err(io::Error::other)?;
-                calls.retain_mut(|(call, is_answered)| {
+                calls.retain_mut(|(call, has_response)| {
                     while let Poll::Ready(result) = call.poll_encoded() {
-                        if !std::mem::replace(is_answered, true) {
+                        if !std::mem::replace(has_response, true) {
                             count(result.as_ref().err().map(ToString::to_string));
                         }
                         let Ok(Some(message)) = result else { return false };

@@ -145,7 +145,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Body::Hello),
         ("", Body::Members),
         ("", Body::Register),
-        ("", Body::AskOffer),
+        ("", Body::RequestOffer),
         ("", Body::KeepAlive { session }),
         ("", Body::Close { session }),
         ("stale", read(ReadMode::Stale)),

@@ -217,7 +217,7 @@ impl Stage {
     fn hold_as(&mut self, shape: Shape, door: Door, name: &str, copies: usize) -> io::Result<()> {
         let request = REQUESTS.iter().find(|it| it.door == door && it.name == name).expect("the tables have it");
         let mut exchange = self.sender.prepare(self.member, &request.encode(&self.scene, shape), copies)?;
-        exchange.await_answers()?;
+        exchange.await_responses()?;
         self.held.push(exchange);
         Ok(())
     }

@@ -132,7 +132,7 @@ impl Sender {
         let messages = vec![AuthenticateRequest { name: name.into(), password: PASSWORD.into() }.encode_to_vec()];
         let mut login =
             stranger.prepare(member, &Wire::Grpc { path: "/etcdserverpb.Auth/Authenticate", messages }, 1)?;
-        login.await_answers()?;
+        login.await_responses()?;
         login.rejection.map_or(Ok(()), |why| Err(io::Error::other(why)))?;
         Ok(Self { login: Some((name, AuthenticateResponse::decode(login.message)?.token)) })
     }
@@ -199,14 +199,14 @@ impl Sender {
         exchange.connect(member.client, Protocol::Native(Box::default()), Bytes::new(), 0)?;
         let Some((name, _)) = self.login else { return Ok(()) };
         exchange.queue(tagged([Body::Login(Box::new(credentials(name))), Body::Members]), 1)?;
-        exchange.await_answers()
+        exchange.await_responses()
     }
 }
 
 /// Registers sessions. A caller who is refused one makes it up.
 fn sessions(exchange: &mut Exchange, count: usize) -> io::Result<Vec<SessionId>> {
     exchange.queue(tagged(vec![Body::Register; count]), count)?;
-    exchange.await_answers()?;
+    exchange.await_responses()?;
     let session = |response: &ClientResponse| match response {
         ClientResponse::Registered { session, .. } => *session,
         _ => SessionId { index: Index(1), position: 1 },

@@ -5,7 +5,7 @@ use crate::{
     files::remove_directory,
     outcome::{FaultOutcome, RunError, ensure, violation},
     process_faults::kill_member,
-    test_cluster::{ANSWER_TIMEOUT, TestCluster, took_effect},
+    test_cluster::{RESPONSE_TIMEOUT, TestCluster, took_effect},
     watchers::abridge,
 };
 use iosdb_client::{Change, Operation, Value};
@@ -36,7 +36,7 @@ pub fn restore_backup(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     let backup = parse(&cluster.ios("backup ios.backup -o json")?)?;
     let revision = Revision(backup["revision"].as_u64().unwrap_or(0));
     ensure(revision >= before, format!("a backup that began after revision {before} is older: {backup}"))?;
-    cluster.await_answers()?;
+    cluster.await_responses()?;
     cluster.finish_load(false)?;
     let changes = check_archive(cluster)?;
     let proof = restore(cluster, "ios.backup", &changes, revision)?;
@@ -70,7 +70,7 @@ fn restore(
     }
     cluster.ios("health --wait")?;
     ensure(current_revision(cluster)? > old_revision, "the revision has not grown at a restore")?;
-    let (expected, store) = (lasting_state(changes, revision), cluster.access.store(ANSWER_TIMEOUT)?);
+    let (expected, store) = (lasting_state(changes, revision), cluster.access.store(RESPONSE_TIMEOUT)?);
     // The keys with a lease have to expire first.
     cluster.retry(|_| {
         let mut found = BTreeMap::from_iter(store.range("").entries().map_err(violation)?);
@@ -99,7 +99,7 @@ fn lasting_state(changes: &[Change], revision: Revision) -> BTreeMap<Vec<u8>, Va
 fn start_anew(cluster: &mut TestCluster) -> Result<(), RunError> {
     // The restore may have brought back an old password.
     cluster.deployment().change_password()?;
-    cluster.access.store(ANSWER_TIMEOUT)?.range("").delete().map_err(violation)?;
+    cluster.access.store(RESPONSE_TIMEOUT)?.range("").delete().map_err(violation)?;
     start_load(cluster)
 }
 
@@ -112,7 +112,7 @@ pub fn start_load(cluster: &mut TestCluster) -> Result<(), RunError> {
 }
 
 fn current_revision(cluster: &TestCluster) -> Result<Revision, RunError> {
-    let read = cluster.access.store(ANSWER_TIMEOUT)?.execute(Operation::get(b"any"));
+    let read = cluster.access.store(RESPONSE_TIMEOUT)?.execute(Operation::get(b"any"));
     Ok(read.map_err(violation)?.revision)
 }
 

@@ -214,7 +214,7 @@ impl LockOrLeaseClient {
                 keys: keys.to_vec(),
                 ttl,
                 refresh_sent_at: grant_sent_at,
-                refresh_answered_at: None,
+                refresh_replied_at: None,
                 revoked_at: None,
                 found_expired_at: None,
             };
@@ -230,7 +230,7 @@ impl LockOrLeaseClient {
     /// Refreshes a lease a few times. Then lets it expire, or revokes it.
     fn refresh(&mut self, lease: LeaseId, lease_use: &mut LeaseUse) -> Result<(), StoreError> {
         let interval = Nanos(lease_use.ttl.0 / 3);
-        let mut refresh_answered_at = Some(self.clock.now());
+        let mut refresh_replied_at = Some(self.clock.now());
         for _ in 0..self.rng.random_range(0..6) {
             if !self.sleep_between(interval, interval) {
                 break;
@@ -238,19 +238,19 @@ impl LockOrLeaseClient {
             let refresh_sent_at = self.clock.now();
             match self.store.refresh(lease) {
                 Ok(true) => {
-                    (lease_use.refresh_sent_at, refresh_answered_at) =
-                        (refresh_sent_at, refresh_answered_at.map(|_| self.clock.now()))
+                    (lease_use.refresh_sent_at, refresh_replied_at) =
+                        (refresh_sent_at, refresh_replied_at.map(|_| self.clock.now()))
                 }
                 Ok(false) => {
                     lease_use.found_expired_at = Some(self.clock.now());
                     break;
                 }
                 // The refresh may still take effect at any time.
-                Err(StoreError::Unknown(_)) => refresh_answered_at = None,
+                Err(StoreError::Unknown(_)) => refresh_replied_at = None,
                 other_error => _ = ignore_transient(other_error)?,
             }
         }
-        lease_use.refresh_answered_at = refresh_answered_at;
+        lease_use.refresh_replied_at = refresh_replied_at;
         if self.rng.random_bool(0.3) {
             lease_use.revoked_at = Some(self.clock.now());
             ignore_transient(self.store.revoke(lease))?;

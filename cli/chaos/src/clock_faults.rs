@@ -10,7 +10,7 @@ use crate::{
     procedures::{await_no_findings, findings},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
-use iosdb_client::driver::ask;
+use iosdb_client::driver::send_request;
 use iosdb_core::{
     NodeId, Nanos, Time,
     message::{Admin, ClientRequest, Role},
@@ -89,7 +89,7 @@ pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         ensure(is_reported, format!("nothing reports that the clock of n{id} is wrong by {error} s"))
     })?;
     cluster.wait_between(Nanos::secs(1), Nanos::secs(4))?;
-    cluster.await_answers()?;
+    cluster.await_responses()?;
     set_offset(&file, 0)?;
     cluster.await_recovery()?;
     await_no_findings(cluster)?;
@@ -145,7 +145,7 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
         Some(leader) => {
             let request = ClientRequest::new(0, Admin::Transfer { to: Some(NodeId(id)) });
             // The answer is ignored: the next poll shows whether the transfer succeeded.
-            let _ = ask(cluster.members.get(leader).target(), &request, TRANSFER_TIMEOUT);
+            let _ = send_request(cluster.members.get(leader).target(), &request, TRANSFER_TIMEOUT);
             false
         }
         None => false,

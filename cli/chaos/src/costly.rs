@@ -151,7 +151,7 @@ fn start(cluster: &mut LocalCluster, groups: &[Cgroup]) -> Result<(), CommandErr
 
 fn status(root: &Sender, member: Ports) -> Option<Status> {
     let mut exchange = root.prepare(member, &Wire::Message(Admin::Status.into()), 1).ok()?;
-    exchange.await_answers().ok()?;
+    exchange.await_responses().ok()?;
     if let ClientResponse::Status { status, .. } = exchange.responses.pop()? { Some(*status) } else { None }
 }
 
@@ -233,7 +233,7 @@ impl<'a> Attacker<'a> {
         let (start, waits) = (now(), case.request.effect == Effect::Waits);
         let mut moved_at = start;
         while now().since(start) < PATIENCE {
-            let is_done = if waits { now().since(moved_at) > TICK.times(20) } else { exchange.is_answered() };
+            let is_done = if waits { now().since(moved_at) > TICK.times(20) } else { exchange.has_response() };
             if exchange.turn() {
                 moved_at = now();
             } else if is_done {

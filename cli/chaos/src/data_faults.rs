@@ -11,7 +11,7 @@ use crate::{
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, no_effect, took_effect},
 };
 use iosdb::{exit::Exit, problems};
-use iosdb_client::driver::ask_report;
+use iosdb_client::driver::query_report;
 use iosdb_core::Nanos;
 use iosdb_server::{
     Directory,
@@ -259,7 +259,7 @@ fn expect_rejection(cluster: &mut TestCluster, id: u8, expected: &[&str]) -> Res
     cluster.start(id)?;
     let mut reason = String::new();
     cluster.require(REACTION_TIMEOUT, &format!("n{id} is kept out: {expected:?}"), |cluster| {
-        let Ok(report) = ask_report(cluster.members.get(id).target(), Nanos::millis(500)) else { return false };
+        let Ok(report) = query_report(cluster.members.get(id).target(), Nanos::millis(500)) else { return false };
         reason = QUARANTINED.describe(&report).or_else(|| REFUSED.describe(&report)).unwrap_or_default();
         expected.iter().any(|text| reason.contains(text))
     })?;

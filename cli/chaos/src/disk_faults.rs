@@ -6,7 +6,7 @@
 use crate::{
     files::{copy_directory, directory_size},
     outcome::{FaultOutcome, RunError, system_error},
-    test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
+    test_cluster::{RESPONSE_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::exit::Exit;
 use iosdb_core::Nanos;
@@ -141,7 +141,7 @@ impl Strace {
         let mut strace = Self { child, trace };
         // The member is under load, so strace soon sees system calls. If strace cannot attach, it exits.
         let has_exited_or_injected =
-            cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_exited() || strace.injections() > 0)?;
+            cluster.wait_until(RESPONSE_TIMEOUT, |_| strace.has_exited() || strace.injections() > 0)?;
         if strace.injections() > 0 || !has_exited_or_injected {
             return Ok(Ok(strace));
         }

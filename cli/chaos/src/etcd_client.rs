@@ -3,7 +3,7 @@
 use crate::access::Access;
 use bytes::Bytes;
 use iosdb::EtcdClient;
-use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
+use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, Verb, store::change_count};
 use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::{
     client::CallError,
@@ -163,28 +163,28 @@ fn request(verb: &Verb, serializable: bool) -> Request {
 
 /// Translates a response. If the response does not fit the verb, the answer is an error, which the checker rejects.
 /// `revision` has already been converted by [`to_change_count`].
-fn answer(verb: &Verb, revision: u64, response: &Response) -> Answer {
+fn answer(verb: &Verb, revision: u64, response: &Response) -> CommandReply {
     let modified = |range: &RangeResponse| range.kvs.first().map(|pair| to_change_count(pair.mod_revision));
-    let mismatch = || Answer::Error(format!("the response does not fit the request: {response:?}"));
+    let mismatch = || CommandReply::Error(format!("the response does not fit the request: {response:?}"));
     match (verb, response) {
         (Verb::Get { .. }, Response::ResponseRange(range)) => match range.kvs.first() {
-            Some(pair) => Answer::Value { value: Data(pair.value.clone()), metadata: Some(metadata(pair)) },
-            None => Answer::Missing,
+            Some(pair) => CommandReply::Value { value: Data(pair.value.clone()), metadata: Some(metadata(pair)) },
+            None => CommandReply::Missing,
         },
         (Verb::Exists { .. }, Response::ResponseRange(range)) => {
-            Answer::Exists { there: range.count > 0, modified: modified(range) }
+            CommandReply::Exists { there: range.count > 0, modified: modified(range) }
         }
-        (Verb::Count, Response::ResponseRange(range)) => Answer::Count(range.count.cast_unsigned()),
+        (Verb::Count, Response::ResponseRange(range)) => CommandReply::Count(range.count.cast_unsigned()),
         (Verb::List { .. }, Response::ResponseRange(range)) => {
             let pair = |pair: &KeyValue| (Data(pair.key.clone()), Data(pair.value.clone()), Some(metadata(pair)));
-            Answer::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
+            CommandReply::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
         }
-        (Verb::Put { .. }, Response::ResponsePut(_)) => Answer::Written { modified: Some(revision) },
-        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => Answer::Deleted { found: delete.deleted > 0 },
+        (Verb::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
+        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
         (Verb::Cas { .. }, Response::ResponseTxn(transaction)) => {
             match (transaction.succeeded, transaction.responses.first().and_then(|first| first.response.as_ref())) {
-                (true, Some(Response::ResponsePut(_))) => Answer::Swapped { modified: Some(revision) },
-                (false, Some(Response::ResponseRange(range))) => Answer::NotSwapped { modified: modified(range) },
+                (true, Some(Response::ResponsePut(_))) => CommandReply::Swapped { modified: Some(revision) },
+                (false, Some(Response::ResponseRange(range))) => CommandReply::NotSwapped { modified: modified(range) },
                 _ => mismatch(),
             }
         }

@@ -325,10 +325,10 @@ impl Worker {
         let needs_quorum = mode != ReadMode::Stale || request.iter().any(Verb::writes);
         let has_short_timeout = write_once_key.is_none() && self.rng.random_bool(0.2);
         let timeout = if has_short_timeout { SHORT_TIMEOUT } else { TIMEOUT };
-        let counter = match self.ask(request, mode, timeout)? {
+        let counter = match self.send_request(request, mode, timeout)? {
             history::Outcome::Done { .. } => {
                 if needs_quorum {
-                    self.shared.gaps().record_answer(self.clock.now());
+                    self.shared.gaps().record_response(self.clock.now());
                 }
                 self.write_once_keys.extend(write_once_key);
                 if matches!(self.client, Client::Etcd(_)) {
@@ -372,15 +372,15 @@ impl Worker {
         let deadline = self.clock.now() + LOOKUP_TIMEOUT;
         while self.clock.now() < deadline {
             let exists = vec![Verb::Exists { key: key.into() }];
-            if let history::Outcome::Done { answers, .. } = self.ask(exists, ReadMode::Leader, TIMEOUT)? {
-                return Ok(matches!(answers[..], [history::Answer::Exists { there: true, .. }]));
+            if let history::Outcome::Done { answers, .. } = self.send_request(exists, ReadMode::Leader, TIMEOUT)? {
+                return Ok(matches!(answers[..], [history::CommandReply::Exists { there: true, .. }]));
             }
         }
         Ok(false)
     }
 
     /// Sends a request, and records its start and its outcome in the history.
-    fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Nanos) -> Result<history::Outcome, CommandError> {
+    fn send_request(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Nanos) -> Result<history::Outcome, CommandError> {
         let writes = request.iter().any(Verb::writes);
         let is_stale = !writes && mode == ReadMode::Stale;
         let invoke = if is_stale { History::invoke_stale } else { History::invoke };

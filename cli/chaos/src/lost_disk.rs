@@ -7,7 +7,7 @@ use crate::{
     process_faults::kill_member,
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, took_effect},
 };
-use iosdb_client::driver::ask;
+use iosdb_client::driver::send_request;
 use iosdb_core::{
     DiskNonce, NodeId, Nanos,
     message::{Admin, ClientRequest, ClientResponse},
@@ -80,7 +80,7 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) 
 
 /// Asks `observer` which disk member `id` votes with; `None` if `observer` does not answer.
 fn disk_of(observer: &MemberProcess, id: u8) -> Option<DiskNonce> {
-    match ask(observer.target(), &ClientRequest::new(0, Admin::Roster), Nanos::millis(500)).ok()? {
+    match send_request(observer.target(), &ClientRequest::new(0, Admin::Roster), Nanos::millis(500)).ok()? {
         ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
         _ => None,
     }

@@ -5,7 +5,7 @@ use crate::{
     claim_rules::BURST_KEY,
     outcome::{FaultOutcome, RunError, system_error},
     slow_disk::SlowDisks,
-    test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
+    test_cluster::{RESPONSE_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::output::format_duration;
 use iosdb_core::client::{ClientOptions, ExecutionMode, Outcome};
@@ -70,7 +70,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     let put = encode(&[Operation::put(BURST_KEY, &value)]).expect("the request is not too large");
     let mut client = cluster.access.driver(ClientOptions::default())?;
     let started_at = cluster.now();
-    let deadline = client.now() + ANSWER_TIMEOUT;
+    let deadline = client.now() + RESPONSE_TIMEOUT;
     (0..count).for_each(|_| _ = client.submit(ExecutionMode::Write, put.clone(), deadline));
     let mut outcomes = Vec::new();
     while outcomes.len() < count {
@@ -78,7 +78,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
         outcomes.extend(client.completions().map(|completion| completion.outcome));
     }
     let elapsed = format_duration(cluster.now().since(started_at));
-    let deadline = client.now() + ANSWER_TIMEOUT;
+    let deadline = client.now() + RESPONSE_TIMEOUT;
     client.close(deadline).map_err(|error| system_error("close a client", error))?;
     let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
     let summary = format!("{done} of {count} values of {} kB written in {elapsed}", value.len() / 1000);

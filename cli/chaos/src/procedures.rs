@@ -6,7 +6,7 @@ use crate::{
     files::{copy_directory, read, remove_directory, write},
     outcome::{FaultOutcome, RunError, ensure, violation},
     process_faults::kill_member,
-    test_cluster::{ANSWER_TIMEOUT, TestCluster, took_effect},
+    test_cluster::{RESPONSE_TIMEOUT, TestCluster, took_effect},
 };
 use iosdb_core::Nanos;
 use rand::Rng;
@@ -34,7 +34,7 @@ pub fn transfer(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let terms = |cluster: &TestCluster| cluster.members.get(to).log().matches("taking requests").count();
     let before = terms(cluster);
     cluster.ios(&format!("transfer --to {to}"))?;
-    cluster.require(ANSWER_TIMEOUT, &format!("n{to} leads"), |cluster| terms(cluster) > before)?;
+    cluster.require(RESPONSE_TIMEOUT, &format!("n{to} leads"), |cluster| terms(cluster) > before)?;
     took_effect(format!("n{to} took over from n{from}"))
 }
 
@@ -53,7 +53,7 @@ pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     let code = cluster.await_exit(old)?;
     ensure(code == Some(0), format!("n{old} was removed, and exited with {code:?}"))?;
     remove_directory(&cluster.members.get(old).data)?;
-    cluster.await_answers()?;
+    cluster.await_responses()?;
 
     let host = cluster.members.get(old).client.ip();
     cluster.ios(&format!("member reserve {old} --peer {host}:{PEER_PORT}"))?;
@@ -63,7 +63,7 @@ pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     if cluster.members.leader().is_some() {
         cluster.ios(&format!("transfer --to {new}"))?;
     }
-    cluster.await_answers()?;
+    cluster.await_responses()?;
     cluster.ios(&format!("member remove {new}"))?;
     let code = cluster.await_exit_of(&mut spare)?;
     ensure(code == Some(0), format!("n{new} was removed, and exited with {code:?}"))?;
@@ -120,7 +120,7 @@ fn reload_certificates(
     let log_lengths = Vec::from_iter(cluster.members.members().iter().map(|member| member.log().len()));
     change(cluster)?;
     for (id, length) in (0..).zip(log_lengths) {
-        cluster.require(ANSWER_TIMEOUT, &format!("n{id} reads the new certificates of both ports"), |cluster| {
+        cluster.require(RESPONSE_TIMEOUT, &format!("n{id} reads the new certificates of both ports"), |cluster| {
             cluster.members.get(id).log()[length..].matches("use the renewed certificates").count() >= 2
         })?;
     }
@@ -139,7 +139,7 @@ pub fn change_password(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     cluster.deployment().change_password()?;
     let new = cluster.deployment().secrets.password();
     for (id, mut connection) in connections.into_iter().enumerate() {
-        connection.set_timeout(ANSWER_TIMEOUT);
+        connection.set_timeout(RESPONSE_TIMEOUT);
         ensure(connection.revision().is_err(), format!("n{id} accepts a token of the old password"))?;
         ensure(log_in(&mut connection, &old).is_err(), format!("n{id} accepts the old password"))?;
         cluster.retry(|_| log_in(&mut connection, &new).and_then(|()| connection.revision()).map_err(violation))?;

@@ -29,11 +29,11 @@ use std::{
 const POLL_INTERVAL: Nanos = Nanos::millis(50);
 /// How soon clients must get answers again once a fault has ended and all members are running. The same timeout limits
 /// the wait for a member to exit.
-pub const ANSWER_TIMEOUT: Nanos = Nanos::secs(20);
+pub const RESPONSE_TIMEOUT: Nanos = Nanos::secs(20);
 /// How soon every member must catch up and repair its lost records.
 pub const RECOVERY_TIMEOUT: Nanos = Nanos::secs(60);
 /// After a fault, the cluster counts as available again once clients have received this many answers.
-const ANSWERS_MIN: u64 = 20;
+const RESPONSES_MIN: u64 = 20;
 
 /// The state that all fault injectors share.
 #[derive(Debug)]
@@ -229,7 +229,7 @@ impl TestCluster {
     /// Waits until a member exits, and returns its exit code; `None` if a signal ended it.
     pub fn await_exit(&mut self, id: u8) -> Result<Option<i32>, RunError> {
         let mut status = None;
-        self.require(ANSWER_TIMEOUT, &format!("n{id} exits"), |cluster| {
+        self.require(RESPONSE_TIMEOUT, &format!("n{id} exits"), |cluster| {
             status = cluster.members.get_mut(id).exit_status();
             status.is_some()
         })?;
@@ -244,16 +244,16 @@ impl TestCluster {
         self.members.check().map_err(violation)
     }
 
-    pub fn await_answers(&mut self) -> Result<(), RunError> {
-        let target = self.load.answers() + ANSWERS_MIN;
-        self.require(ANSWER_TIMEOUT, "clients are answered by a quorum", |cluster| cluster.load.answers() >= target)
+    pub fn await_responses(&mut self) -> Result<(), RunError> {
+        let target = self.load.answers() + RESPONSES_MIN;
+        self.require(RESPONSE_TIMEOUT, "clients are answered by a quorum", |cluster| cluster.load.answers() >= target)
     }
 
     /// Waits until clients get answers and every member has caught up and repaired its data. The next fault may begin
     /// only then.
     pub fn await_recovery(&mut self) -> Result<(), RunError> {
         let started_at = self.now();
-        self.await_answers()?;
+        self.await_responses()?;
         let took = self.now().since(started_at);
         self.longest_recovery = self.longest_recovery.max(took);
         let target_index = self.commit_index();

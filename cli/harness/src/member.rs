@@ -3,7 +3,7 @@
 use crate::error::LaunchError;
 use iosdb_client::{
     Tls,
-    driver::{Target, ask_status},
+    driver::{Target, query_status},
 };
 use iosdb_core::{Nanos, message::Status};
 use iosdb_net::child::{self, Purpose};
@@ -137,7 +137,7 @@ impl MemberProcess {
     /// The member's status, or `None` if it is not running or does not answer.
     pub fn status(&self) -> Option<Status> {
         self.child.as_ref()?;
-        ask_status(self.target(), STATUS_TIMEOUT).ok()
+        query_status(self.target(), STATUS_TIMEOUT).ok()
     }
 
     pub fn target(&self) -> Target {

@@ -317,7 +317,7 @@ fn release_holders_exclude_each_other_through_two_failovers() {
 }
 
 #[test]
-fn release_leaders_without_answers_stop_before_their_leases_end() {
+fn release_leaders_without_responses_stop_before_their_leases_end() {
     let trial = Trial::start(Setup::Certificate);
     let leaders = LANGUAGES.map(|language| trial.run(language, &format!("elect app/{language} me"), language));
     LANGUAGES.iter().for_each(|language| trial.wait_for_line(language, "leads"));

@@ -21,7 +21,7 @@ fn ask_as(user: &str, address: &str, words: &str) -> String {
     output_of(command, "")
 }
 
-fn ask(address: &str, words: &str) -> String {
+fn send_request(address: &str, words: &str) -> String {
     ask_as("root:r", address, words)
 }
 
@@ -61,16 +61,16 @@ fn contents(address: &str, ignored: &[&str]) -> Vec<Value> {
     }
     assert!(output_of(etcdctl_at(address, &["get", "app/a"]), "").contains("user name is empty"));
     let lease =
-        ask(address, &format!("lease timetolive --keys {}", ask(address, "lease list").lines().last().unwrap()));
+        send_request(address, &format!("lease timetolive --keys {}", send_request(address, "lease list").lines().last().unwrap()));
     assert!(lease.contains("TTL(3000s)") && lease.contains("[leased]"), "{lease}");
-    let mut all: Value = serde_json::from_str(&ask(address, "get a --from-key -w json")).unwrap();
+    let mut all: Value = serde_json::from_str(&send_request(address, "get a --from-key -w json")).unwrap();
     let mut keys = std::mem::take(all["kvs"].as_array_mut().unwrap());
     keys.iter_mut().for_each(|key| key.as_object_mut().unwrap().retain(|field, _| !ignored.contains(&&**field)));
     keys
 }
 
 fn await_keys(address: &str) {
-    eventually("the keys are served", || ask(address, "get app/a") == "app/a\n2\n");
+    eventually("the keys are served", || send_request(address, "get app/a") == "app/a\n2\n");
 }
 
 fn restored(members: u8, file: &Path) -> Cluster {
@@ -108,14 +108,14 @@ fn a_live_import_copies_users() {
     let revisions = ["create_revision", "mod_revision", "version"];
     // The second import finds authentication on, and a right that it has to take away.
     for options in [&["--etcd-user", "root:r"][..], &["--etcd-user", "root:r", "--user", "root:r", "--replace"]] {
-        ask(&etcd.address, "user grant-role reader app");
+        send_request(&etcd.address, "user grant-role reader app");
         let mut import = Import::start(&ios, &etcd.address, options);
         import.expect("press Ctrl-C");
-        ask(&etcd.address, "user revoke-role reader app");
+        send_request(&etcd.address, "user revoke-role reader app");
         let ended = import.end();
         assert!(ended.answer.contains("4 users and 2 roles are copied, and authentication is on"), "{ended:?}");
         assert!(ended.code == Some(0) && contents(&address, &revisions) == contents(&etcd.address, &revisions));
-        ask(&address, "role grant-permission app read leased");
+        send_request(&address, "role grant-permission app read leased");
     }
 }
 
@@ -136,10 +136,10 @@ fn etcd_moves_to_ios_and_back_by_snapshots() {
     }
     let ios = restored(3, &path("etcd.db"));
     let mut addresses = (0..3).map(|id| ios.etcd_address(id).to_string());
-    let follower = addresses.find(|it| ask(it, "endpoint status").contains("false, false")).unwrap();
+    let follower = addresses.find(|it| send_request(it, "endpoint status").contains("false, false")).unwrap();
     assert!(contents(&follower, &["lease"]) == original);
 
-    ask(&follower, "put new 1");
+    send_request(&follower, "put new 1");
     ios.ios(&["quota", "set", "app/", "1MiB", "--user", "root:r"]);
     run(&place, &page_line("save ios.db", host).replace("10.0.1.1:2379", &follower));
     let copy = restored(1, &path("ios.db"));
@@ -152,9 +152,9 @@ fn etcd_moves_to_ios_and_back_by_snapshots() {
     assert!(contents(&etcd.address, &[]) == contents(&follower, &[]));
 
     // etcd can change the tree that Ios wrote. After that, the buckets of Ios are out of date.
-    let deleted: Value = serde_json::from_str(&ask(&etcd.address, "del k/ --prefix -w json")).unwrap();
-    ask(&etcd.address, "put new 2");
-    let compacted = ask(&etcd.address, &format!("compact --physical {}", deleted["header"]["revision"]));
+    let deleted: Value = serde_json::from_str(&send_request(&etcd.address, "del k/ --prefix -w json")).unwrap();
+    send_request(&etcd.address, "put new 2");
+    let compacted = send_request(&etcd.address, &format!("compact --physical {}", deleted["header"]["revision"]));
     assert!(compacted.starts_with("compacted"), "{compacted}");
     run(&place, &page_line("save etcd.db", host));
     let again = restored(1, &path("etcd.db"));
@@ -188,7 +188,7 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     let (address, original) = (etcd.address.clone(), contents(&etcd.address, &["lease"]));
     run(&place, &page_line("save etcd.db", host));
     assert!(rejection(&place, "etcd/member/snap/db").contains("running etcd"));
-    ask(&address, "put late 1");
+    send_request(&address, "put late 1");
     drop(etcd);
     // As after a crash, the last write is only in the WAL.
     run(&place, "head -c -32 etcd.db >etcd/member/snap/db");
@@ -202,7 +202,7 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     await_keys(&address);
     let new_password = etcdctl_at(&address, &["--user=root:r", "user", "passwd", "root", "--interactive=false"]);
     assert!(output_of(new_password, "r\n").contains("Password updated"));
-    ask(&address, &format!("snapshot save {}/ios.db", place.root.path().display()));
+    send_request(&address, &format!("snapshot save {}/ios.db", place.root.path().display()));
     drop(ios);
     assert_etcd_fails(&place, host);
 
@@ -217,7 +217,7 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     });
     await_keys(&address);
     assert!(contents(&address, &["lease"]) == original);
-    assert_eq!(ask(&address, "member list").lines().count(), 2);
+    assert_eq!(send_request(&address, "member list").lines().count(), 2);
     drop(members);
 
     // etcd verifies the hash that Ios has made.

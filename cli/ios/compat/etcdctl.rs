@@ -76,13 +76,13 @@ const CLUSTER_COMMANDS: [(&str, &str); 11] = [
 ];
 
 /// Runs `etcdctl` with these space-separated arguments. `''` stands for an empty argument.
-fn ask(cluster: &Cluster, arguments: &str, input: &str) -> String {
+fn send_request(cluster: &Cluster, arguments: &str, input: &str) -> String {
     let words: Vec<&str> = arguments.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
     output_of(etcdctl(cluster, &[0, 1, 2], &words), input)
 }
 
 fn check(cluster: &Cluster, arguments: &str, expected: &str) {
-    let printed = ask(cluster, arguments, "");
+    let printed = send_request(cluster, arguments, "");
     assert!(printed.contains(expected), "etcdctl {arguments}: {printed}");
 }
 
@@ -92,11 +92,11 @@ fn etcdctl_commands_work() {
     cluster.leader();
     KEY_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     for (input, expected) in TRANSACTIONS {
-        let printed = ask(&cluster, "txn", input);
+        let printed = send_request(&cluster, "txn", input);
         assert!(printed.contains(expected), "etcdctl txn {input:?}: {printed}");
     }
     CLUSTER_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
-    assert_eq!(ask(&cluster, "alarm list", ""), "");
+    assert_eq!(send_request(&cluster, "alarm list", ""), "");
 
     delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
@@ -113,7 +113,7 @@ fn etcdctl_lease_commands_work() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     let check = |arguments: &str, expected: &str| check(&cluster, arguments, expected);
-    let granted = ask(&cluster, "lease grant 100", "");
+    let granted = send_request(&cluster, "lease grant 100", "");
     let lease = granted.split(' ').nth(1).expect("the id is the second word");
     check(&format!("lease timetolive {lease}"), "remaining(");
     check(&format!("put e 1 --lease={lease}"), "OK");
@@ -121,7 +121,7 @@ fn etcdctl_lease_commands_work() {
     check(&format!("lease keep-alive --once {lease}"), "keepalived with TTL(100)");
     check("lease list", lease);
     check(&format!("lease revoke {lease}"), "revoked");
-    assert!(!ask(&cluster, "get e -w json", "").contains("count"), "the leased key is gone");
+    assert!(!send_request(&cluster, "get e -w json", "").contains("count"), "the leased key is gone");
     check(&format!("lease timetolive {lease}"), "already expired");
     check("put e 1 --lease=123", "requested lease not found");
 }
@@ -220,10 +220,10 @@ fn clients_with_a_certificate_use_tls() {
         output_of(command, "")
     };
     let client_cert = ["--cert", &cert, "--key", &key];
-    assert_eq!(ask(&client_cert, "put a 1"), "OK\n");
-    assert!(ask(&client_cert, "member list").contains(&format!("https://{}", cluster.etcd_address(2))));
-    assert_eq!(ask(&client_cert, "endpoint health --cluster").matches("is healthy").count(), 3);
-    let refused = ask(&[], "get a");
+    assert_eq!(send_request(&client_cert, "put a 1"), "OK\n");
+    assert!(send_request(&client_cert, "member list").contains(&format!("https://{}", cluster.etcd_address(2))));
+    assert_eq!(send_request(&client_cert, "endpoint health --cluster").matches("is healthy").count(), 3);
+    let refused = send_request(&[], "get a");
     assert!(refused.contains("rror"), "without a certificate: {refused}");
 
     // A client without TLS is rejected, and does not affect others.
@@ -232,7 +232,7 @@ fn clients_with_a_certificate_use_tls() {
     let mut answer = Vec::new();
     let _ = plain.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&answer));
-    assert_eq!(ask(&client_cert, "get a --print-value-only"), "1\n");
+    assert_eq!(send_request(&client_cert, "get a --print-value-only"), "1\n");
     cluster.ios(&["health"]);
 }
 

@@ -4,7 +4,7 @@ use crate::{
     etcd_import::Etcd,
     fixture::{
         Cluster, Process, assert_success,
-        http::{ask, complete_metrics, exchange, get},
+        http::{send_request, complete_metrics, exchange, get},
         pages::alert_of,
         unique_loopback_address,
     },
@@ -149,7 +149,7 @@ fn etcd_compatible_series_exist_in_etcd() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     for path in ["kv/put", "lease/keepalive", "lease/revoke", "maintenance/snapshot"] {
-        ask(cluster.etcd_address(0), &format!("POST /v3/{path}"), "", b"{}");
+        send_request(cluster.etcd_address(0), &format!("POST /v3/{path}"), "", b"{}");
     }
     let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
     // Use HTTP/1.0 to avoid chunked encoding, which could split a line.

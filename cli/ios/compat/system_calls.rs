@@ -3,13 +3,13 @@
 use crate::{
     fixture::{
         Cluster, Process, clean,
-        doctor::{SLOW_ELECTIONS, ask, findings, slowest_phase},
+        doctor::{SLOW_ELECTIONS, send_request, findings, slowest_phase},
         eventually,
         http::get,
     },
     tools::{faketime, tool},
 };
-use iosdb_client::driver::ask_report;
+use iosdb_client::driver::query_report;
 use iosdb_core::Nanos;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -67,10 +67,10 @@ fn starting_member_is_live_but_not_ready() {
     assert!(code == 503 && text.contains("opening"), "{code} {text}");
     // Retry, because the member binds its client address later than its HTTP address.
     eventually("the member refuses native clients", || {
-        ask_report(client, Nanos::secs(20)).unwrap_err().to_string() == "the member is still starting"
+        query_report(client, Nanos::secs(20)).unwrap_err().to_string() == "the member is still starting"
     });
     eventually("the member is ready", || get(http, "/readyz").0 == 200);
-    ask_report(client, Nanos::secs(20)).unwrap();
+    query_report(client, Nanos::secs(20)).unwrap();
     drop(member.0.stdin.take());
     assert_eq!(member.end().0, Some(0));
 }
@@ -111,7 +111,7 @@ fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
     let reports_slow_disk =
         |finding: &Value| finding["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes");
     eventually("the doctor finds the disk slow", || {
-        let (found, code) = ask(&cluster, &["doctor"]);
+        let (found, code) = send_request(&cluster, &["doctor"]);
         code == 8 && found.iter().any(reports_slow_disk)
     });
     drop(disk);

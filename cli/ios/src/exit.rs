@@ -235,7 +235,7 @@ mod tests {
     use iosdb_core::rights::Denial;
 
     #[test]
-    fn no_answer_and_a_rejection_have_different_exit_codes() {
+    fn no_response_and_a_rejection_have_different_exit_codes() {
         let exit = |why| CommandError::not_done(&why).exit;
         assert_eq!(exit(WhyNotDone::Deadline { last: None }), Exit::Unreachable);
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Rejection::NotReady) }), Exit::Unreachable);

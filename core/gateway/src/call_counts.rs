@@ -19,7 +19,7 @@ const WRITE_METHODS: [&str; 6] = [
     "/etcdserverpb.Lease/LeaseRevoke",
 ];
 /// These errors end a call before the cluster has answered its request.
-const UNANSWERED: [error::Kind; 3] = [error::Kind::Unanswered, error::Kind::Rejected, error::Kind::TooManyRequests];
+const NO_RESPONSE: [error::Kind; 3] = [error::Kind::Unanswered, error::Kind::Rejected, error::Kind::TooManyRequests];
 
 /// Cumulative call counts for all supported methods, over both gRPC and JSON.
 #[derive(Clone, Debug)]
@@ -104,7 +104,7 @@ impl CallCounts {
         let counts = &mut self.methods[method];
         counts.ended[error.map_or(0, |error| error.code as usize)] += 1;
         counts.durations.record(self.now.since(call.at));
-        if error.is_some_and(|error| UNANSWERED.contains(&error.kind)) && WRITE_METHODS.contains(&METHODS[method]) {
+        if error.is_some_and(|error| NO_RESPONSE.contains(&error.kind)) && WRITE_METHODS.contains(&METHODS[method]) {
             self.failed_writes += 1;
         }
     }

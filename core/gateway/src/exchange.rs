@@ -117,7 +117,7 @@ impl Exchange {
     /// Starts to serve a complete request.
     pub fn serve(&mut self, stream: u32, request: Request<Bytes>, http_rules: &HttpRules, events: &mut Vec<Event>) {
         self.origin = http_rules.listed_origin(&request).cloned();
-        if let Some(response) = answer_by_rules(&request, http_rules) {
+        if let Some(response) = respond_by_rules(&request, http_rules) {
             return self.respond(response);
         }
         let Some(method) = json::find(request.uri()) else {
@@ -290,7 +290,7 @@ impl Exchange {
 }
 
 /// The response to a request that `rules` refuse, or to the preflight request of a page that they allow.
-fn answer_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
+fn respond_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
     let refuse = |status, code, why: &str| Some(rejection(status, &Error::with_text(code, why.to_owned())));
     if !rules.admits_host(request) {
         reject(

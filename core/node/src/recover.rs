@@ -41,7 +41,7 @@ use crate::{
     message::PromiseEntry,
     node::replay::{RecordedHashes, StateReplay},
     options::Options,
-    paxos::choice::{Answer, RequiredReports, pick, rules_out_later_entries},
+    paxos::choice::{PromiseReply, RequiredReports, pick, rules_out_later_entries},
     quorum::QuorumSystem,
     service::{Machine, Service},
     time::unix_time::UnixTime,
@@ -61,7 +61,7 @@ pub struct SurvivingDisk<S> {
     /// Whether the identity file is lost. Then `identity` is a guess, and its cluster is made up.
     pub is_identity_lost: bool,
     /// The member's complete phase 1 answer.
-    answer: Answer,
+    answer: PromiseReply,
     /// The state before index 1 if the snapshot is lost.
     state: (Machine<S>, ConfigurationHistory),
     recorded: RecordedHashes,
@@ -140,7 +140,7 @@ impl<S: Service> SurvivingDisk<S> {
             return Err(OpenError::Diverged(index));
         }
         let log = CommittedLog::new(&recovered, identity.incarnation == Incarnation::FORKED);
-        let (state, mut answer) = ((replay.machine, replay.history), answer_of(recovered));
+        let (state, mut answer) = ((replay.machine, replay.history), response_of(recovered));
         answer.has_lost_state = state.0.applied() < answer.compacted_through;
         if is_identity_lost {
             let disks =
@@ -170,7 +170,7 @@ impl<S: Service> SurvivingDisk<S> {
 
     /// Whether the disk lacks a snapshot or records that it once had, or cannot show that it has them all.
     pub fn is_damaged(&self) -> bool {
-        let Answer { has_lost_state, lost_through, compacted_through, entries, .. } = &self.answer;
+        let PromiseReply { has_lost_state, lost_through, compacted_through, entries, .. } = &self.answer;
         *has_lost_state || lost_through > compacted_through || entries.values().any(|entry| entry.unknown.is_some())
     }
 
@@ -188,7 +188,7 @@ impl<S: Service> SurvivingDisk<S> {
 }
 
 /// The phase 1 answer about all entries that were not executed while the disk was read.
-fn answer_of(Recovered { identity, base, evicted, entries, commit_index, lost_through, .. }: Recovered) -> Answer {
+fn response_of(Recovered { identity, base, evicted, entries, commit_index, lost_through, .. }: Recovered) -> PromiseReply {
     let compacted_through = base.plus(evicted.len() as u64);
     let last = entries.last().map_or(compacted_through, |entry| entry.index);
     let end = if lost_through < Index::MAX { last.max(lost_through) } else { last }.next();
@@ -198,7 +198,7 @@ fn answer_of(Recovered { identity, base, evicted, entries, commit_index, lost_th
     let entries = entries.into_iter().map(report).collect();
     let before_epoch = identity.entered.map_or(Index::ZERO, |epoch| epoch.first.minus(1));
     let commit_index = commit_index.max(compacted_through).max(before_epoch);
-    Answer {
+    PromiseReply {
         covered: end,
         end,
         compacted_through,
@@ -260,11 +260,11 @@ pub struct Recovery<S> {
     /// The disks that the added identities name as voters.
     known_disks: Vec<DiskNonce>,
     /// The phase 1 answer of every added disk, whether or not it votes.
-    disks: BTreeMap<DiskNonce, Answer>,
+    disks: BTreeMap<DiskNonce, PromiseReply>,
     covered: BTreeMap<Index, Batch>,
     logs: Vec<(NodeId, CommittedLog)>,
     /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
-    voters: BTreeMap<NodeId, Answer>,
+    voters: BTreeMap<NodeId, PromiseReply>,
     /// The epoch for which `voters` were selected; `None` if they must be selected before the next index.
     epoch: Option<Epoch>,
     /// `Some` once a loss is accepted, even if no disk is missing.
@@ -377,7 +377,7 @@ impl<S: Service> Recovery<S> {
         let disks = if disks.is_empty() { initial_disks } else { disks };
         let answer = |(node, disk): (&NodeId, &DiskNonce)| {
             let is_declared_lost = self.declared_lost.is_some_and(|lost| lost.contains(*node));
-            let empty = || is_declared_lost.then(|| Answer { complete: true, ..Answer::default() });
+            let empty = || is_declared_lost.then(|| PromiseReply { complete: true, ..PromiseReply::default() });
             let mut answer = self.disks.get(disk).cloned().or_else(empty)?;
             // Otherwise a damaged disk would block a decision that is possible without that disk.
             if self.declared_lost.is_some() {
@@ -455,7 +455,7 @@ impl<S: Service> Recovery<S> {
 /// batch of a higher view at this or a later index, because the leader of that view might have decided otherwise. A
 /// committed batch that was fetched has no recorded view, so its view might be higher. A damaged record of the
 /// committed batch settles the question.
-fn is_uncontested(disks: &BTreeMap<DiskNonce, Answer>, index: Index, digest: Digest) -> bool {
+fn is_uncontested(disks: &BTreeMap<DiskNonce, PromiseReply>, index: Index, digest: Digest) -> bool {
     let entries_at_index = || disks.values().filter_map(|answer| answer.entries.get(&index));
     let acceptances = entries_at_index().filter_map(|entry| entry.accepted.as_ref());
     let Some(view) = acceptances.filter(|(_, batch)| batch.digest() == digest).map(|(view, _)| *view).max() else {
@@ -489,9 +489,9 @@ mod tests {
 
     /// Whether `others`, on a second disk, contest a batch that was accepted at index 1 in view 1.
     fn contests(others: &[PromiseEntry]) -> bool {
-        let answer = |entries: &[PromiseEntry]| Answer {
+        let answer = |entries: &[PromiseEntry]| PromiseReply {
             entries: entries.iter().map(|entry| (entry.index, entry.clone())).collect(),
-            ..Answer::default()
+            ..PromiseReply::default()
         };
         let disks = [(DiskNonce(1), answer(&[entry(1, view(1), false)])), (DiskNonce(2), answer(others))];
         !is_uncontested(&disks.into(), Index(1), Batch::noop().digest())

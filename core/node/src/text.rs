@@ -72,7 +72,7 @@ impl Display for Note {
             Note::Repeated { session, sequence } => write!(f, "Repeated session={session} sequence={sequence}"),
             Note::Expired { session } => write!(f, "Expired session={session}"),
             Note::ReadQueued { index } => write!(f, "ReadQueued {index}"),
-            Note::ReadIndexAnswered { to, index } => write!(f, "ReadIndexAnswered {index} to={to}"),
+            Note::ReadIndexServed { to, index } => write!(f, "ReadIndexServed {index} to={to}"),
             Note::LeaseRead { index } => write!(f, "LeaseRead {index}"),
             Note::LeaseExpired { at } => write!(f, "LeaseExpired at={at}"),
             Note::QuorumReadConfirmed { high, commit_index } => {
@@ -165,8 +165,8 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::ForwardChange(request) => {
                 write!(f, "ForwardChange {} epoch={}", Nonce(&request.nonce), request.change.epoch)
             }
-            PeerMessage::ChangeAnswer { nonce, rejection } => {
-                write!(f, "ChangeAnswer {}", Nonce(nonce))?;
+            PeerMessage::ChangeReply { nonce, rejection } => {
+                write!(f, "ChangeReply {}", Nonce(nonce))?;
                 flag(f, "refused", rejection.is_some())
             }
             PeerMessage::Progress(seen) => write!(f, "Progress promised={} accepted={}", seen.promised, seen.accepted),
@@ -329,7 +329,7 @@ impl Display for ClientRequest {
         match &self.body {
             Body::Hello => write!(f, "Hello tag={tag}"),
             Body::Members => write!(f, "Members tag={tag}"),
-            Body::AskOffer => write!(f, "AskOffer tag={tag}"),
+            Body::RequestOffer => write!(f, "RequestOffer tag={tag}"),
             Body::Register => write!(f, "Register tag={tag}"),
             Body::KeepAlive { session } => write!(f, "KeepAlive tag={tag} session={session}"),
             Body::Close { session } => write!(f, "Close tag={tag} session={session}"),

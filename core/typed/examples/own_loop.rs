@@ -16,7 +16,7 @@ impl StateMachine for Sum {
     type Command = u64;
     type Reply = u64;
     type Query = ();
-    type Answer = u64;
+    type QueryReply = u64;
 
     fn apply(&mut self, number: u64, _: &Context) -> u64 {
         self.0 = self.0.saturating_add(number);

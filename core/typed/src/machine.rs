@@ -19,13 +19,13 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     type Reply: Serialize + DeserializeOwned;
     type Query: Serialize + DeserializeOwned;
     /// The reply to a query.
-    type Answer: Serialize + DeserializeOwned;
+    type QueryReply: Serialize + DeserializeOwned;
 
     /// Every member executes every command, in the same order.
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
 
     /// One member answers, from a state that includes every acknowledged command.
-    fn query(&self, query: Self::Query) -> Self::Answer;
+    fn query(&self, query: Self::Query) -> Self::QueryReply;
 
     /// The log time at which [`StateMachine::expire`] is due. It is asked after every change, so it should be quick.
     fn deadline(&self) -> Option<Time> {

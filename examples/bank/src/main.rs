@@ -18,7 +18,7 @@ impl StateMachine for Bank {
     type Command = Order;
     type Reply = Result<u64, String>;
     type Query = u64;
-    type Answer = u64;
+    type QueryReply = u64;
 
     fn apply(&mut self, Order::Transfer { from, to, amount }: Order, _: &Context) -> Self::Reply {
         let rest = self.query(from).checked_sub(amount).ok_or("too poor")?;

@@ -42,7 +42,7 @@ impl StateMachine for Queue {
     type Reply = Reply;
     type Query = ();
     /// The number of jobs that are ready.
-    type Answer = usize;
+    type QueryReply = usize;
 
     fn apply(&mut self, command: Command, context: &Context) -> Reply {
         match command {

@@ -54,7 +54,7 @@ pub fn etcd_connection(bytes: &[u8]) {
 fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<ClientResponse> {
     let (key, mut reply) = (request.key(), Vec::new());
     let response = match request {
-        ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => {
+        ClientRequest { tag, body: Body::Register | Body::RequestOffer, .. } => {
             Ok(ClientResponse::Registered { tag, session: SessionId { index, position: 0 }, ttl: Nanos::secs(60) })
         }
         ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => {

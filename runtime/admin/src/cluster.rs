@@ -7,7 +7,7 @@ use iosdb_core::{
 };
 use iosdb_engine_client::{
     ChangeError, MemberError, MemberErrors, Operator, Tls,
-    driver::{Race, Target, ask},
+    driver::{Race, Target, send_request},
 };
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
@@ -33,7 +33,7 @@ pub enum ClusterError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error("no member answers; {0}")]
-    NoAnswer(MemberErrors),
+    NoResponse(MemberErrors),
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
@@ -83,7 +83,7 @@ impl Cluster {
             }
         }
         let newest = answers.into_iter().max_by_key(|answer| answer.epoch);
-        newest.ok_or(ClusterError::NoAnswer(errors))
+        newest.ok_or(ClusterError::NoResponse(errors))
     }
 
     /// The endpoints on the default client ports of this machine. They belong to a single member, or to the members
@@ -106,7 +106,7 @@ impl Cluster {
     /// would then refuse to use a one-member cluster (see `core/node/src/client/cluster.rs`).
     fn members_among(&self, listening: Vec<String>) -> Vec<String> {
         let is_member = |address: &String| {
-            ask(self.at(address), &ClientRequest::new(0, Body::Members), Self::PROBE_TIMEOUT).is_ok()
+            send_request(self.at(address), &ClientRequest::new(0, Body::Members), Self::PROBE_TIMEOUT).is_ok()
         };
         let answers: Vec<bool> = std::thread::scope(|scope| {
             let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();

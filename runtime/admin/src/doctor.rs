@@ -67,7 +67,7 @@ fn no_commit_finding(members: &[PolledMember], why: &NoCommit) -> Finding {
         None => NO_LEADER.name,
     };
     let may_be_stopped = |member: &PolledMember| {
-        member.answer.is_err()
+        member.response.is_err()
             && !member.waits_without_data()
             && !member.has_wrong_port()
             && member.access_error().is_none()
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn unreachable_cluster_reports_only_member_down() {
-        let (members, commit) = ([silent(0)], Err(NoCommit::NoAnswer));
+        let (members, commit) = ([silent(0)], Err(NoCommit::NoResponse));
         let findings = all_findings(&members, &commit, None);
         assert!(findings.iter().all(|finding| finding.name == MEMBER_DOWN), "{findings:?}");
         assert_eq!(summary(&findings, &members, &commit), "2 problems found; members asked: 1; no member answers");

@@ -3,7 +3,7 @@
 use crate::{
     Cluster,
     diagnosis::{diagnose, format_duration},
-    members::{PolledMember, ask_all, is_reader, leader, statuses},
+    members::{PolledMember, query_all, is_reader, leader, statuses},
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
@@ -12,7 +12,7 @@ use iosdb_core::{
 };
 use iosdb_engine_client::{
     MemberError,
-    driver::{ask_member, connect},
+    driver::{query_member, connect},
 };
 use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
@@ -56,7 +56,7 @@ pub fn check(cluster: &Cluster, wait: Option<Nanos>) -> Result<(ClusterHealth, V
 
 /// Whether the answer to `/readyz` has the status 200, and its body. In HTTP/1.0, the body is not split into chunks and
 /// ends with the connection.
-pub fn ask_readiness(address: &str, timeout: Nanos) -> io::Result<(bool, String)> {
+pub fn query_readiness(address: &str, timeout: Nanos) -> io::Result<(bool, String)> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
     let mut socket = connect(address, timeout)?;
@@ -87,7 +87,7 @@ fn check_once(cluster: &Cluster) -> Result<(ClusterHealth, Vec<HealthLine>), Con
         pause(CATCH_UP_POLL_INTERVAL);
         clock.now() < deadline
     };
-    health.wait_for_catch_up(&mut lines, wait, |member| member.ask_again(cluster));
+    health.wait_for_catch_up(&mut lines, wait, |member| member.request_again(cluster));
     Ok((health, lines))
 }
 
@@ -100,7 +100,7 @@ fn have_permanent_errors(members: &[PolledMember]) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub enum NoCommit {
     #[error("no member answers from here, so the state of the cluster is unknown")]
-    NoAnswer,
+    NoResponse,
     /// The first two numbers leave readers out. `readers` is how many of those answer.
     #[error(
         "new writes cannot be committed: there is no leader, and {answered} of {member_count} members answer{}",
@@ -128,7 +128,7 @@ impl ClusterHealth {
         let mut clock = Clock::default();
         let deadline = clock.now() + cluster.timeout;
         loop {
-            let members = ask_all(cluster)?;
+            let members = query_all(cluster)?;
             // Waiting for a hung member may have used up the timeout, so the test commit has a minimum timeout of its
             // own.
             let left = deadline.since(clock.now());
@@ -136,7 +136,7 @@ impl ClusterHealth {
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
                 // The reports predate the commit and may still show no leader although the election has ended. So the
                 // reports are fetched again.
-                return Ok(Self { members: ask_all(cluster)?, commit });
+                return Ok(Self { members: query_all(cluster)?, commit });
             }
             if commit.is_ok() || clock.now() >= deadline || have_permanent_errors(&members) {
                 return Ok(Self { members, commit });
@@ -152,7 +152,7 @@ impl ClusterHealth {
         &self,
         lines: &mut [HealthLine],
         mut wait: impl FnMut() -> bool,
-        mut ask_again: impl FnMut(&PolledMember) -> PolledMember,
+        mut request_again: impl FnMut(&PolledMember) -> PolledMember,
     ) {
         let Some(committed) = leader(&self.members).and_then(PolledMember::status).map(|it| it.commit_index) else {
             return;
@@ -162,8 +162,8 @@ impl ClusterHealth {
         let mut lagging: Vec<_> = healthy.filter(|(member, _)| lags(member)).collect();
         while !lagging.is_empty() && wait() {
             lagging.retain_mut(|(member, line)| {
-                let again = ask_again(member);
-                line.problem = again.answer.as_ref().err().map(|why| format!("it has stopped answering: {why}"));
+                let again = request_again(member);
+                line.problem = again.response.as_ref().err().map(|why| format!("it has stopped answering: {why}"));
                 line.problem.is_none() && lags(&again)
             });
         }
@@ -181,7 +181,7 @@ impl ClusterHealth {
         let members = self.members.iter().enumerate().map(|(position, member)| HealthLine {
             name: member.name(),
             address: Some(member.endpoint.clone()),
-            latency: member.answer.is_ok().then_some(member.latency),
+            latency: member.response.is_ok().then_some(member.latency),
             problem: problem(position),
         });
         let cluster = HealthLine {
@@ -209,7 +209,7 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
     };
     let failed = |error| NoCommit::Leader { leader: leader.name(), error };
     let register =
-        |address| (address, ask_member(id, cluster.at(address), &ClientRequest::new(0, Body::Register), timeout));
+        |address| (address, query_member(id, cluster.at(address), &ClientRequest::new(0, Body::Register), timeout));
     let mut clock = Clock::default();
     let started = clock.now();
     let (address, answer) = match register(leader.route()) {
@@ -226,7 +226,7 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
             let latency = clock.now().since(started);
             // If closing fails, the session simply expires.
             let close = ClientRequest::new(0, Body::Close { session });
-            let _ = ask_member(id, cluster.at(address), &close, timeout.min(Nanos::secs(1)));
+            let _ = query_member(id, cluster.at(address), &close, timeout.min(Nanos::secs(1)));
             Ok(latency)
         }
         Ok(other) => Err(failed(MemberError::from_response(other))),
@@ -239,7 +239,7 @@ pub(crate) fn why_no_leader(members: &[PolledMember]) -> NoCommit {
     let answered = statuses(members).map(|status| &status.node).filter(votes).count();
     let readers = statuses(members).count() - answered;
     match statuses(members).map(|status| status.members.iter().filter(votes).count()).max() {
-        None => NoCommit::NoAnswer,
+        None => NoCommit::NoResponse,
         Some(member_count) => NoCommit::NoLeader { answered, member_count, readers },
     }
 }

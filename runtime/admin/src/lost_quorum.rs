@@ -38,7 +38,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
     // advised, because it would stop that member.
     let runs_without_directory = |member: &PolledMember| {
-        member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
+        member.response.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
     };
     let is_replaced = members.iter().any(|it| matches!(it.quarantine(), Some(Quarantine::TakenOver(_))));
     if leader(members).is_some() || is_replaced || is_new_cluster(members) || members.iter().any(runs_without_directory)
@@ -48,7 +48,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     // A recovery has begun here, and that member never starts again.
     let is_sealed = |it: &&PolledMember| !it.is_connected && it.start.as_ref().is_some_and(StartInfo::is_sealed);
     let sealed: NodeSet = members.iter().filter(is_sealed).filter_map(|member| member.node).collect();
-    let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
+    let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
     let forked: NodeSet = reports.flat_map(|report| report.forks.iter().copied()).collect();
     let configuration = match statuses(members).next() {
         Some(_) if !lost_members.union(forked).is_empty() => Configuration::new(cluster.in_force().ok()?.draft).ok()?,
@@ -58,7 +58,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     let quorums = configuration.quorums();
     let remaining_members = quorums.members().difference(lost_members).difference(sealed);
     let is_stuck = |member: &PolledMember| {
-        member.answer.as_ref().ok().is_none_or(|report| {
+        member.response.as_ref().ok().is_none_or(|report| {
             !quorums.has_both_quorums(remaining_members.difference(report.forks.iter().copied().collect()))
                 || report.quarantine.is_some()
         })
@@ -81,7 +81,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
         Some(takeover) => {
             Some(finding(&cause, FIND_DISKS, takeover.introduced_by("if no newer disk can be brought back,")))
         }
-        None if members.iter().all(|it| it.lacks_data() || it.answer.is_ok()) && freshest(members).is_none() => None,
+        None if members.iter().all(|it| it.lacks_data() || it.response.is_ok()) && freshest(members).is_none() => None,
         None => Some(recovery_finding(&cause, lost_members, members)),
     }
 }

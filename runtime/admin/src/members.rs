@@ -19,7 +19,7 @@ use iosdb_core::{
 };
 use iosdb_engine_client::{
     MemberError,
-    driver::{AskError, Race, ask},
+    driver::{RequestError, Race, send_request},
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},
@@ -27,7 +27,7 @@ use iosdb_net::{
 };
 use iosdb_server::{
     Directory, Owner, Silence,
-    overview::{Answer, Overview},
+    overview::{EncodedReply, Overview},
 };
 use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
@@ -43,7 +43,7 @@ pub struct PolledMember {
     /// The member's id. If it did not answer, this is the id that other members associate with its address.
     pub node: Option<NodeId>,
     /// The member's report, or the reason why there is none.
-    pub answer: Result<Report, NoReport>,
+    pub response: Result<Report, NoReport>,
     /// Duration of the request.
     pub latency: Nanos,
     /// How far the member's clock is ahead of this machine's, in nanoseconds. The measurement is off by at most half of
@@ -77,7 +77,7 @@ pub struct StartInfo {
 /// The cluster's time of day, from the first endpoint that answers.
 pub fn time_of_day(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
     let (request, timeout) = (ClientRequest::new(1, Admin::Status), cluster.member_timeout());
-    Ok(cluster.addresses()?.iter().find_map(|endpoint| match ask(cluster.at(endpoint), &request, timeout) {
+    Ok(cluster.addresses()?.iter().find_map(|endpoint| match send_request(cluster.at(endpoint), &request, timeout) {
         Ok(ClientResponse::Status { status, .. }) => Some(status.time_of_day).filter(|time| time.is_known()),
         _ => None,
     }))
@@ -125,20 +125,20 @@ impl StartInfo {
 }
 
 /// Asks the endpoints of `cluster` for their reports, and through them the members that they have links to.
-pub fn ask_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
+pub fn query_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     let (endpoints, own) = (cluster.addresses()?, cluster.clone());
-    let mut race = Race::new(endpoints.clone(), move |endpoint| PolledMember::ask(endpoint.to_owned(), &own));
+    let mut race = Race::new(endpoints.clone(), move |endpoint| PolledMember::send_request(endpoint.to_owned(), &own));
     race.finish_within(Nanos::FOREVER);
     let (mut members, mut asked) = (Vec::new(), BTreeSet::new());
     while let Some((endpoint, member)) = race.next() {
-        if let (Ok(Report { status, client_addresses, .. }), None) = (&member.answer, &member.through) {
+        if let (Ok(Report { status, client_addresses, .. }), None) = (&member.response, &member.through) {
             asked.insert((status.cluster, status.node));
             for &node in status.reachable.iter().filter(|node| asked.insert((status.cluster, **node))) {
                 let (address, cluster) = (client_addresses.get(&node).unwrap_or(&endpoint).clone(), cluster.clone());
                 race.add(endpoint.clone(), move |through| PolledMember::ask_through(through, node, address, &cluster));
             }
         }
-        members.extend(Some(member).filter(|member| member.answer.is_ok() || member.through.is_none()));
+        members.extend(Some(member).filter(|member| member.response.is_ok() || member.through.is_none()));
         let answered: BTreeSet<_> = members.iter().filter_map(PolledMember::identity).collect();
         let is_complete =
             |status: &Status| status.members.iter().all(|node| answered.contains(&(status.cluster, *node)));
@@ -157,15 +157,15 @@ pub fn ask_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError
     Ok(members)
 }
 
-/// Asks all members for their reports: first as [`ask_reachable`] does, then the missing ones at their own addresses.
-pub fn ask_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
-    let mut members = ask_reachable(cluster)?;
+/// Asks all members for their reports: first as [`query_reachable`] does, then the missing ones at their own addresses.
+pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
+    let mut members = query_reachable(cluster)?;
     let clusters: BTreeSet<ClusterId> = statuses(&members).filter_map(|status| status.cluster).collect();
     for mut member in ask_each(unasked_addresses(&members), cluster) {
         // On this machine, the address may lead to a cluster that the user has not asked about.
         let found = member.status().and_then(|status| status.cluster);
         if let Some(other) = found.filter(|found| !clusters.is_empty() && !clusters.contains(found)) {
-            (member.answer, member.node, member.is_connected) =
+            (member.response, member.node, member.is_connected) =
                 (Err(MemberError::OtherCluster(other).into()), None, false);
         }
         members.push(member);
@@ -177,7 +177,7 @@ pub fn ask_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     }
     // If a member answered at one address, its other, unresponsive addresses are dropped.
     let responders: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
-    members.retain(|member| member.answer.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
+    members.retain(|member| member.response.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
     // After a membership change, the configuration file might still list the addresses of removed members. So addresses
     // that belong to no known member are dropped.
     if leader(&members).and_then(PolledMember::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
@@ -207,7 +207,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);
     let is_reachable_by_others =
         |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
-    let member = |(&node, answer): (&NodeId, &Result<Answer, Silence>)| {
+    let member = |(&node, answer): (&NodeId, &Result<EncodedReply, Silence>)| {
         let answer = match answer {
             Ok(answer) => Ok(answer.report.clone()),
             Err(Silence::Timeout) => Err(MemberError::TimedOut.into()),
@@ -220,7 +220,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
             node: Some(node),
             through: None,
             clock_offset_ns: answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64),
-            answer,
+            response: answer,
             latency,
             is_connected: own_report.status.reachable.contains(&node),
             start: launch.map(|launch| StartInfo { launch: launch.clone(), is_local: false, is_blank: false }),
@@ -232,8 +232,8 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
 /// How a member was started, from its own report or that of another member.
 fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
     let node = member.node?;
-    let others = members.iter().filter_map(|other| other.answer.as_ref().ok());
-    let mut reports = member.answer.as_ref().ok().into_iter().chain(others);
+    let others = members.iter().filter_map(|other| other.response.as_ref().ok());
+    let mut reports = member.response.as_ref().ok().into_iter().chain(others);
     let launch = reports.find_map(|report| report.launches.get(&node)).filter(|launch| launch.is_printable())?;
     Some(StartInfo::of(launch, &member.endpoint))
 }
@@ -241,7 +241,7 @@ fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartIn
 /// Members forget the starts of others when they restart. But those of a package or a chart all start alike.
 fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
     member.node?;
-    let reports = members.iter().filter_map(|other| other.answer.as_ref().ok());
+    let reports = members.iter().filter_map(|other| other.response.as_ref().ok());
     let is_packaged = match reports.flat_map(|report| report.launches.values()).next() {
         Some(other) => Manager::of(other) == Manager::Systemd && other.data == package::DATA,
         None => package::is_service(cluster.config.as_deref(), Path::new(package::DATA)),
@@ -258,7 +258,7 @@ fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMembe
 
 /// The members' client addresses, collected from all reports.
 pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &String)> {
-    members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
+    members.iter().filter_map(|member| member.response.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
 /// Further addresses to try for the members that have not answered. They come from the reports of the other members.
@@ -266,7 +266,7 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
 /// announced when it connected.
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
-    let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
+    let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
     let launches = reports.flat_map(|report| &report.launches).map(|(node, launch)| (node, &launch.client));
     let missing =
         addresses(members).chain(launches.filter(|(_, address)| is_address(address))).filter(|(node, address)| {
@@ -279,14 +279,14 @@ fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
 fn ask_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
     std::thread::scope(|scope| {
         let threads: Vec<_> =
-            endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::ask(address, cluster))).collect();
+            endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::send_request(address, cluster))).collect();
         threads.into_iter().map(|thread| thread.join().expect("polling a member does not panic")).collect()
     })
 }
 
 impl PolledMember {
     /// Requests the report of the member at `endpoint`.
-    pub fn ask(endpoint: String, cluster: &Cluster) -> Self {
+    pub fn send_request(endpoint: String, cluster: &Cluster) -> Self {
         Self::ask_with(Admin::Report.into(), endpoint, cluster)
     }
 
@@ -299,8 +299,8 @@ impl PolledMember {
         let mut clock = Clock::default();
         let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
         let timeout = cluster.member_timeout();
-        let answer = ask(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
-        let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
+        let answer = send_request(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
+        let is_connected = !matches!(answer, Err(RequestError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
             Ok(other) => Err(MemberError::from_response(other).into()),
@@ -310,12 +310,12 @@ impl PolledMember {
         let midpoint_ns = started_ns + latency.0 / 2;
         let clock_offset_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64);
         let node = answer.as_ref().ok().map(|report| report.status.node);
-        Self { endpoint, through: None, node, answer, latency, clock_offset_ns, is_connected, start: None }
+        Self { endpoint, through: None, node, response: answer, latency, clock_offset_ns, is_connected, start: None }
     }
 
     /// The error of the request to this member.
     pub fn error(&self) -> Option<&MemberError> {
-        if let Err(NoReport::Failed(error)) = &self.answer { Some(error) } else { None }
+        if let Err(NoReport::Failed(error)) = &self.response { Some(error) } else { None }
     }
 
     /// Whether the member runs with an empty data directory, and waits for a cluster to join.
@@ -325,11 +325,11 @@ impl PolledMember {
 
     /// Whether its data directory is known to be empty or missing.
     pub fn lacks_data(&self) -> bool {
-        self.waits_without_data() || self.answer.is_err() && self.start.as_ref().is_some_and(|start| start.is_blank)
+        self.waits_without_data() || self.response.is_err() && self.start.as_ref().is_some_and(|start| start.is_blank)
     }
 
     pub fn quarantine(&self) -> Option<&Quarantine> {
-        self.answer.as_ref().ok()?.quarantine.as_ref()
+        self.response.as_ref().ok()?.quarantine.as_ref()
     }
 
     pub fn manager(&self) -> Option<Manager> {
@@ -354,7 +354,7 @@ impl PolledMember {
     }
 
     /// Asks this member for a fresh report.
-    pub fn ask_again(&self, cluster: &Cluster) -> Self {
+    pub fn request_again(&self, cluster: &Cluster) -> Self {
         // The request names the member, because a balancer leads to another one each time.
         let request = self.node.map_or(Admin::Report.into(), |node| Admin::Report.at(node));
         Self::ask_with(request, self.route().to_owned(), cluster)
@@ -381,7 +381,7 @@ impl PolledMember {
     }
 
     pub fn status(&self) -> Option<&Status> {
-        self.answer.as_ref().ok().map(|report| &report.status)
+        self.response.as_ref().ok().map(|report| &report.status)
     }
 
     /// The member's name, such as `n0`, or `?` if its id is unknown.
@@ -403,7 +403,7 @@ pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
 
 /// Whether the members are programs with a type of their own, for which the commands of the store's server do nothing.
 pub fn is_embedded(members: &[PolledMember]) -> bool {
-    members.iter().any(|member| member.answer.as_ref().is_ok_and(|report| report.program.is_some()))
+    members.iter().any(|member| member.response.as_ref().is_ok_and(|report| report.program.is_some()))
 }
 
 /// The leader of `cluster`. If several members claim to lead, the one with the highest view.
@@ -426,9 +426,9 @@ pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
 
 /// The role and the zone of a member, even a silent one, according to the leader or else the newest report.
 pub fn place(members: &[PolledMember], node: NodeId) -> Option<Place> {
-    let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
+    let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
     let newest = reports.max_by_key(|report| (report.status.view.epoch(), report.status.commit_index));
-    let of_leader = leader(members).and_then(|leader| leader.answer.as_ref().ok());
+    let of_leader = leader(members).and_then(|leader| leader.response.as_ref().ok());
     of_leader.or(newest)?.place(node)
 }
 

@@ -12,7 +12,7 @@ use iosdb_core::{
 };
 use iosdb_engine_client::{
     MemberError, Tls, TlsError,
-    driver::{Target, ask},
+    driver::{Target, send_request},
 };
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
@@ -77,11 +77,11 @@ pub fn check_members(
             (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
             (None, None) => Vec::new(),
         };
-        let report = polled.and_then(|polled| polled.answer.as_ref().ok());
+        let report = polled.and_then(|polled| polled.response.as_ref().ok());
         let listeners = report.map(|report| &report.host.listeners[..]);
         let mut ports = port_checks(member, listeners, anonymous_tls, timeout);
         if polled
-            .and_then(|it| it.answer.as_ref().ok()?.host.certificate.as_ref())
+            .and_then(|it| it.response.as_ref().ok()?.host.certificate.as_ref())
             .is_some_and(|it| it.has_anonymous_peers)
         {
             ports[2].2 = Verdict::Fail("a member needs no certificate; set --peer-trusted-ca-file".to_owned());
@@ -95,7 +95,7 @@ pub fn check_members(
 }
 
 fn authority_check(member: &PolledMember) -> Option<Check> {
-    let is_shared = member.answer.as_ref().ok()?.host.certificate.as_ref()?.shares_authority?;
+    let is_shared = member.response.as_ref().ok()?.host.certificate.as_ref()?.shares_authority?;
     let why = "clients have the same authority, so a client's certificate for the host of a member or reservation \
         passes as that member, unless peer_names or --peer-cert-allowed-cn excludes it";
     Some(("2.7", "members have their own CA", Verdict::fail_if(is_shared, why.to_owned())))
@@ -103,7 +103,7 @@ fn authority_check(member: &PolledMember) -> Option<Check> {
 
 /// A probe cannot tell TLS that identifies nobody from any other. Only failures are listed.
 fn identity_checks(member: &PolledMember) -> impl Iterator<Item = Check> {
-    let certificate = member.answer.as_ref().ok().and_then(|report| report.host.certificate.as_ref());
+    let certificate = member.response.as_ref().ok().and_then(|report| report.host.certificate.as_ref());
     let (is_generated, is_anonymous) =
         certificate.map_or((false, false), |it| (it.is_generated, it.has_anonymous_peers));
     let controls = [
@@ -115,7 +115,7 @@ fn identity_checks(member: &PolledMember) -> impl Iterator<Item = Check> {
 
 fn login_check(member: Option<&PolledMember>) -> Check {
     let why = "every program on its machine is root; restart it without --root-on-loopback";
-    let verdict = match member.and_then(|member| member.answer.as_ref().ok()) {
+    let verdict = match member.and_then(|member| member.response.as_ref().ok()) {
         Some(report) => Verdict::fail_if(report.host.root_on_loopback, why.to_owned()),
         None => Verdict::Unknown("the member gives no report; see `ios doctor`".to_owned()),
     };
@@ -199,7 +199,7 @@ fn addresses_of<'a>(listeners: impl Iterator<Item = &'a ListenerReport>) -> Stri
 /// On failure, `problem_and_remedy` completes the message "ADDRESS answers ...".
 fn probe(address: &str, tls: Option<&Tls>, timeout: Nanos, problem_and_remedy: &str) -> Verdict {
     let target = Target { address: address.into(), tls: tls.cloned() };
-    let error = ask(target, &ClientRequest::new(0, Body::Members), timeout).err();
+    let error = send_request(target, &ClientRequest::new(0, Body::Members), timeout).err();
     match error.map(MemberError::from) {
         Some(MemberError::TlsRequired | MemberError::Tls(TlsError::CertificateRequired)) => Verdict::Pass,
         // A wrong-port error shows that a peer port has read the request, so it counts as an answer.

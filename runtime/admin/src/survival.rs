@@ -34,8 +34,8 @@ pub struct Situation {
 impl Situation {
     /// Takes the layout from the leader, or else from the member with the newest view. `None` if no member tells.
     pub fn of(members: &[PolledMember]) -> Option<Self> {
-        let reports = || members.iter().filter_map(|member| member.answer.as_ref().ok());
-        let leading = leader(members).and_then(|leader| leader.answer.as_ref().ok());
+        let reports = || members.iter().filter_map(|member| member.response.as_ref().ok());
+        let leading = leader(members).and_then(|leader| leader.response.as_ref().ok());
         let source = leading.or_else(|| reports().max_by_key(|it| (it.quarantine.is_none(), it.status.view)))?;
         let (heartbeat, election_timeout) = (source.heartbeat, source.election_timeout);
         let (layout, leader) = (source.layout()?, leading.map(|report| report.status.node));

@@ -6,7 +6,7 @@ use crate::{
     durable::remove_unlocked_parts,
     error::{BackupError, Mistake, RequestError},
     input::is_encrypted,
-    job::{Destination, Job, ask, copy_from_any_source},
+    job::{Destination, Job, send_request, copy_from_any_source},
     keys,
     location::Location,
     notice::Notice,
@@ -161,7 +161,7 @@ fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
     if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
         return Err(Mistake::ArchiveInFile.into());
     }
-    job.ask_once(Operation::Backup(BackupRequest::Follow))?;
+    job.request_once(Operation::Backup(BackupRequest::Follow))?;
     let cluster = job.cluster_id()?;
     folder.make_folder()?;
     let timelines = timelines(&folder.list()?);
@@ -189,7 +189,7 @@ fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
 
 fn has_ancestor(job: &Job, timelines: &[Catalog]) -> Result<bool, BackupError> {
     for timeline in timelines.iter().rev() {
-        let answer = job.ask_once(Operation::Backup(BackupRequest::IsAncestor(timeline.cluster)))?;
+        let answer = job.request_once(Operation::Backup(BackupRequest::IsAncestor(timeline.cluster)))?;
         let outcomes = answer.outcomes().map_err(|error| RequestError { error, connections: Default::default() })?;
         if outcomes == [OperationReply::Number(1)] {
             return Ok(true);
@@ -237,7 +237,7 @@ impl Worker {
     fn perform(&self, task: &Task, connection: &mut Option<Store>) -> Result<Done, BackupError> {
         let (mut done, recipients) = (Done::default(), &self.job.recipients[..]);
         match task {
-            Task::Read(request) | Task::Write(request) => done.reply = Some(self.ask(connection, *request)?),
+            Task::Read(request) | Task::Write(request) => done.reply = Some(self.send_request(connection, *request)?),
             Task::Store(object, content) => {
                 let mut writer =
                     Writer::open(&Target::in_archive(self.folder.join(&object.name(self.cluster))), recipients)?;
@@ -279,16 +279,16 @@ impl Worker {
     /// Sends a request, and connects first if necessary. The cluster's id is checked once per connection, after the
     /// first reply. That is enough, because a client never switches to another cluster after its first reply.
     /// Its requests fail instead, so the id is also checked after a failure.
-    fn ask(&self, connection: &mut Option<Store>, request: BackupRequest) -> Result<Bytes, BackupError> {
+    fn send_request(&self, connection: &mut Option<Store>, request: BackupRequest) -> Result<Bytes, BackupError> {
         if let Some(connection) = connection {
-            let answer = ask(connection, Operation::Backup(request));
+            let answer = send_request(connection, Operation::Backup(request));
             if answer.is_err() && self.job.cluster_id().is_ok_and(|cluster| cluster != self.cluster) {
                 return Err(BackupError::OtherCluster);
             }
             return Ok(answer?.reply);
         }
         let new_connection = self.job.connect()?;
-        let reply = ask(&new_connection, Operation::Backup(request))?.reply;
+        let reply = send_request(&new_connection, Operation::Backup(request))?.reply;
         if self.job.cluster_id()? != self.cluster {
             return Err(BackupError::OtherCluster);
         }

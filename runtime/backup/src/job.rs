@@ -17,7 +17,7 @@ use iosdb_admin::{
     Cluster,
     backup::{self, SnapshotCopy, Source, not_a_snapshot},
 };
-use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
+use iosdb_client::{EncodedReply, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
 use iosdb_core::{ClusterId, Revision, Nanos, UnixTime};
 use iosdb_store::{
     Operation, Transaction,
@@ -110,15 +110,15 @@ impl Job {
     }
 
     /// Sends one operation in a session of its own.
-    pub(crate) fn ask_once(&self, operation: Operation<'_>) -> Result<Answer, BackupError> {
+    pub(crate) fn request_once(&self, operation: Operation<'_>) -> Result<EncodedReply, BackupError> {
         let store = self.connect()?;
-        let answer = ask(&store, operation);
+        let answer = send_request(&store, operation);
         store.with_timeout(CLOSE_TIMEOUT).close();
         Ok(answer?)
     }
 }
 
-pub(crate) fn ask(store: &Store, operation: Operation<'_>) -> Result<Answer, RequestError> {
+pub(crate) fn send_request(store: &Store, operation: Operation<'_>) -> Result<EncodedReply, RequestError> {
     store.send(encode_list(&[operation])).map_err(|error| {
         let is_timeout = matches!(error, StoreError::NotDone(WhyNotDone::Deadline { .. }) | StoreError::Unknown(_));
         RequestError {
@@ -136,7 +136,7 @@ fn report(job: &Job) {
         time: UnixTime(u64::MAX),
         warn_after: job.warn_after.unwrap_or(default_warn_after),
     };
-    if let Err(error) = job.ask_once(Operation::Backup(request)) {
+    if let Err(error) = job.request_once(Operation::Backup(request)) {
         (job.notify)(Notice::NotRecorded { error });
     }
 }
@@ -199,7 +199,7 @@ pub(crate) fn copy_from_any_source(
 
 /// The current revision, obtained by a linearizable read.
 fn current_revision(job: &Job) -> Result<Revision, BackupError> {
-    match job.ask_once(Transaction::default().operation()) {
+    match job.request_once(Transaction::default().operation()) {
         Err(BackupError::Request(error)) if !error.is_denial() => Err(BackupError::NoRevision(error)),
         answer => Ok(answer?.revision),
     }

@@ -30,7 +30,7 @@
 //!
 //! The lower-level module [`driver`] is for benchmarks. It comes from `iosdb-engine-client`, which knows no service.
 
-mod answer;
+mod reply;
 #[cfg(any(feature = "tokio", doc))]
 pub mod asynchronous;
 // The blocking store runs the futures of `asynchronous`, so that module is compiled even without the feature `tokio`.
@@ -44,7 +44,7 @@ mod history;
 mod recipes;
 mod transaction;
 
-pub use answer::Answer;
+pub use reply::EncodedReply;
 pub use blocking::{Election, HistoryPages, Leaders, Leadership, Lease, Lock, LockGuard, Pages, Range, Store, Watch};
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Page, Value};
 pub use error::{StoreError, WhyNotObtained};

@@ -3,7 +3,7 @@
 use crate::{backup, config::Config, error::Error};
 use iosdb_admin::Cluster;
 use iosdb_core::{Configuration, Nanos, service::Access};
-use iosdb_engine_client::{Answer, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
+use iosdb_engine_client::{EncodedReply, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
 use iosdb_net::clock::Clock;
 use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
 use std::{
@@ -49,7 +49,7 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// A linearizable read: it sees every command that was acknowledged before the call.
-    pub fn query(&self, query: M::Query) -> Result<M::Answer, Error> {
+    pub fn query(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         block_on(self.query_async(query))
     }
 
@@ -61,8 +61,8 @@ impl<M: StateMachine> Client<M> {
         &self,
         query: M::Query,
         timeout: Duration,
-        mut is_enough: impl FnMut(&M::Answer) -> bool,
-    ) -> Result<Option<M::Answer>, Error> {
+        mut is_enough: impl FnMut(&M::QueryReply) -> bool,
+    ) -> Result<Option<M::QueryReply>, Error> {
         let (request, mut clock) = (encode(Request::<M>::Query(query))?, Clock::default());
         let deadline = clock.now() + timeout.into();
         {
@@ -82,7 +82,7 @@ impl<M: StateMachine> Client<M> {
         Ok(decode_reply(&self.send(Access::Write, Request::Command(command)).await?.reply)?)
     }
 
-    pub async fn query_async(&self, query: M::Query) -> Result<M::Answer, Error> {
+    pub async fn query_async(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         Ok(decode_reply(&self.send(Access::Read, Request::Query(query)).await?.reply)?)
     }
 
@@ -90,19 +90,19 @@ impl<M: StateMachine> Client<M> {
     pub async fn query_until_async(
         &self,
         query: M::Query,
-        is_enough: impl FnMut(&M::Answer) -> bool,
-    ) -> Result<M::Answer, Error> {
+        is_enough: impl FnMut(&M::QueryReply) -> bool,
+    ) -> Result<M::QueryReply, Error> {
         self.repeat_until(&encode(Request::<M>::Query(query))?, is_enough).await
     }
 
     async fn repeat_until(
         &self,
         request: &[u8],
-        mut is_enough: impl FnMut(&M::Answer) -> bool,
-    ) -> Result<M::Answer, Error> {
+        mut is_enough: impl FnMut(&M::QueryReply) -> bool,
+    ) -> Result<M::QueryReply, Error> {
         self.while_running(async {
             loop {
-                let Answer { revision, reply } = self.service.send(Access::Read, request.to_vec().into()).await?;
+                let EncodedReply { revision, reply } = self.service.send(Access::Read, request.to_vec().into()).await?;
                 if let Some(answer) = Some(decode_reply(&reply)?).filter(&mut is_enough) {
                     return Ok(answer);
                 }
@@ -156,7 +156,7 @@ impl<M: StateMachine> Client<M> {
         backup::read::<M>(path.as_ref(), &configuration).map(drop)
     }
 
-    async fn send(&self, access: Access, request: Request<M>) -> Result<Answer, Error> {
+    async fn send(&self, access: Access, request: Request<M>) -> Result<EncodedReply, Error> {
         self.check_running()?;
         let bytes = encode(request)?;
         Ok(self.service.send(access, bytes.into()).await?)

@@ -15,7 +15,7 @@ use iosdb_core::{
     message::{Role, Status},
     service::Machine,
 };
-use iosdb_engine_client::{Edit, NodeId, block_on, driver::ask_status, monitor::monitor};
+use iosdb_engine_client::{Edit, NodeId, block_on, driver::query_status, monitor::monitor};
 use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_server::{
     Directory, End, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
@@ -155,11 +155,11 @@ impl<M: StateMachine + Send + 'static> Member<M> {
 
     /// Answers from the state of this member, without the network or a quorum. It may lack acknowledged commands, even
     /// those of this handle.
-    pub fn query_local(&self, query: M::Query) -> Result<M::Answer, Error> {
+    pub fn query_local(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         block_on(self.query_local_async(query))
     }
 
-    pub async fn query_local_async(&self, query: M::Query) -> Result<M::Answer, Error> {
+    pub async fn query_local_async(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         let (request, (publisher, result)) = (encode(Request::<M>::Query(query))?, monitor(None));
         self.local_reads.submit(move |service| {
             let mut reply = Vec::new();
@@ -204,7 +204,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let (address, mut deadline) = (&cluster.endpoints[0], now() + cluster.timeout);
         loop {
             self.client.check_running()?;
-            match ask_status(cluster.at(address), cluster.timeout) {
+            match query_status(cluster.at(address), cluster.timeout) {
                 Ok(status) if status.role != Role::Opening => return Ok(status),
                 Ok(_) => deadline = now() + cluster.timeout,
                 Err(why) if now() >= deadline => {

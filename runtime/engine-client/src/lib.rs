@@ -28,4 +28,4 @@ pub use iosdb_core::{
 pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
 pub use member_error::{MemberError, MemberErrors, Unreachable, WrongPort};
 pub use operator::{ChangeError, EditOutcome, Operator};
-pub use service::{Answer, ServiceClient};
+pub use service::{EncodedReply, ServiceClient};

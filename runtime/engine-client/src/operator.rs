@@ -5,7 +5,7 @@
 use crate::{
     Tls,
     addresses::parse_addresses,
-    driver::{AskError, DirectConnection, FIRST_TIMEOUT, Race, Target, ask_member, find_cluster},
+    driver::{RequestError, DirectConnection, FIRST_TIMEOUT, Race, Target, query_member, find_cluster},
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
@@ -268,14 +268,14 @@ impl Operator {
             Ok(ClientResponse::Rejected { rejection, .. }) if rejection.rules_out_execution() => {
                 Err(ChangeError::Refused(rejection))
             }
-            Err(AskError::NotDelivered(error)) => Err(ChangeError::NotDelivered { leader: roster.node, error }),
-            Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
+            Err(RequestError::NotDelivered(error)) => Err(ChangeError::NotDelivered { leader: roster.node, error }),
+            Ok(_) | Err(RequestError::NoResponse(_)) => Ok(()),
         }
     }
 
-    fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+    fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
         let time_left = self.deadline.since(self.clock.now()).max(FIRST_TIMEOUT);
-        ask_member(self.cluster, self.target(&self.endpoints[0]), request, time_left)
+        query_member(self.cluster, self.target(&self.endpoints[0]), request, time_left)
     }
 
     /// Waits until the epoch of `change` is in force, and its first entry is committed: only then may the members
@@ -335,7 +335,7 @@ impl Operator {
 /// The leader's roster, if the member at `target` can get it, and otherwise that member's own.
 fn roster_through(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<Roster, MemberError> {
     let mut connection = DirectConnection::to_member(cluster, target, timeout)?;
-    let mut ask = |body: Body| match connection.ask(&ClientRequest::new(0, body))? {
+    let mut ask = |body: Body| match connection.send_request(&ClientRequest::new(0, body))? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),
         other => Err(MemberError::from_response(other)),
     };

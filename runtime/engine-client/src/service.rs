@@ -18,13 +18,13 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 /// The reply of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct EncodedReply {
     /// For a read, the revision that it saw. For a write, the revision that it created.
     pub revision: Revision,
     pub reply: Bytes,
 }
 
-impl Answer {
+impl EncodedReply {
     pub fn of(outcome: Outcome) -> Result<Self, CallError> {
         match outcome {
             Outcome::Done { revision, reply } => Ok(Self { revision, reply }),
@@ -49,9 +49,9 @@ impl ServiceClient {
     }
 
     /// A write is executed at most once, and a read is linearizable.
-    pub async fn send(&self, access: Access, request: Bytes) -> Result<Answer, CallError> {
+    pub async fn send(&self, access: Access, request: Bytes) -> Result<EncodedReply, CallError> {
         let mode = if access == Access::Write { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
-        Answer::of(self.worker.call(mode, request, self.timeout).await?)
+        EncodedReply::of(self.worker.call(mode, request, self.timeout).await?)
     }
 
     /// Waits for the first event of an empty watch after the revision `seen`, at whichever member works.

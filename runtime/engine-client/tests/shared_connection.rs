@@ -71,7 +71,7 @@ impl Peer {
                     offer: None,
                 });
             }
-            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => {
+            ClientRequest { tag, body: Body::Register | Body::RequestOffer, .. } => {
                 let session = SessionId { index: Index(tag), position: 0 };
                 self.send(&ClientResponse::Registered { tag, session, ttl: Nanos::secs(60) });
             }
@@ -86,7 +86,7 @@ impl Peer {
     }
 
     /// Answers the first pending write of the session `target`.
-    fn answer(&mut self, target: SessionId) {
+    fn respond(&mut self, target: SessionId) {
         let index = self.writes.iter().position(|(session, _)| *session == target).expect("a write is pending");
         let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = self.writes.remove(index) else {
             unreachable!()
@@ -119,7 +119,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
     assert_eq!(node.peers.len(), 1, "both lanes share a connection");
     let [(ignored_session, _), (served_session, _)] = node.peers[0].writes[..] else { unreachable!() };
-    node.peers[0].answer(served_session);
+    node.peers[0].respond(served_session);
     let mut pending = operations.to_vec();
     run_until(&mut driver, &mut node, |driver, _| {
         driver.completions().for_each(|ended| pending.retain(|operation| *operation != ended.operation));
@@ -147,7 +147,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
         assert_eq!(driver.completions().next(), None);
     }
 
-    node.peers[1].answer(ignored_session);
+    node.peers[1].respond(ignored_session);
     let mut completion = None;
     run_until(&mut driver, &mut node, |driver, _| {
         completion = driver.completions().next();

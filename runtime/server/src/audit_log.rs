@@ -20,7 +20,7 @@ const LIMITERS_TTL: Nanos = Nanos::secs(60);
 const REMEMBERED_MAX: usize = 64;
 /// After this long without an answer, a request's outcome is logged as unknown. The node sends no answer if the client
 /// has disconnected.
-const ANSWER_TIMEOUT: Nanos = Nanos::secs(30);
+const RESPONSE_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// An operator's request that has no answer yet.
 struct Pending {
@@ -66,7 +66,7 @@ impl AuditLog {
                 note @ (Note::Audit { .. } | Note::AuditedRead { .. } | Note::Admin { .. } | Note::Denied { .. }),
             ) => self.log(now, note),
             Output::Reply { connection, response } if !self.pending.is_empty() => {
-                self.log_answer(*connection, response)
+                self.log_response(*connection, response)
             }
             _ => {}
         }
@@ -121,7 +121,7 @@ impl AuditLog {
                     client: (connection, RequestKey::Tag(tag)),
                     caller: caller.clone(),
                     request: request.to_string(),
-                    deadline: now + ANSWER_TIMEOUT,
+                    deadline: now + RESPONSE_TIMEOUT,
                 });
             }
             _ => {}
@@ -129,7 +129,7 @@ impl AuditLog {
     }
 
     #[cold]
-    fn log_answer(&mut self, connection: ConnectionId, response: &ClientResponse) {
+    fn log_response(&mut self, connection: ConnectionId, response: &ClientResponse) {
         let Some(position) = self.pending.iter().position(|it| it.client == (connection, response.key())) else {
             return;
         };

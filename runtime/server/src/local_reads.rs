@@ -39,7 +39,7 @@ impl QueuedReads {
         (Self(receiver), LocalReads { queue, waker })
     }
 
-    pub(crate) fn answer<S: Service>(&self, node: &iosdb_core::Node<S>) {
+    pub(crate) fn respond<S: Service>(&self, node: &iosdb_core::Node<S>) {
         for read in self.0.try_iter().take(QUEUED_MAX) {
             read(node.serves_stale_reads().then_some(node.service()));
         }

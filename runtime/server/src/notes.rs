@@ -74,7 +74,7 @@ kinds! {
     TransferAborted "transfer_given_up",
     StateDiffers "state_differs",
     Entered "epoch_entered",
-    ReadIndexAnswered "read_index_answered",
+    ReadIndexServed "read_index_answered",
     Slow "slow",
     Admin "admin",
     Audit "audit",
@@ -187,7 +187,7 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::Executed { .. }
         | Note::ReadQueued { .. }
         | Note::QuorumReadConfirmed { .. }
-        | Note::ReadIndexAnswered { .. }
+        | Note::ReadIndexServed { .. }
         | Note::LeaseRead { .. }
         | Note::LeaseExpired { .. } => tracing::trace!(?note),
         _ => return false,

@@ -26,7 +26,7 @@ pub struct Overview {
     pub own: Report,
     pub duration: Nanos,
     /// Each member's answer, or the reason why there is none. This member is included.
-    pub members: BTreeMap<NodeId, Result<Answer, Silence>>,
+    pub members: BTreeMap<NodeId, Result<OverviewReply, Silence>>,
     /// The loads in this survey and in earlier ones, oldest first.
     pub timeline: VecDeque<Arc<Loads>>,
     pub doctor: Doctor,
@@ -35,7 +35,7 @@ pub struct Overview {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Answer {
+pub struct OverviewReply {
     pub load: Load,
     pub report: Report,
 }
@@ -102,20 +102,20 @@ impl Collector {
         };
     }
 
-    /// This member's part of a survey: its encoded [`Answer`].
+    /// This member's part of a survey: its encoded [`OverviewReply`].
     pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
         // `launches` holds the start-up settings of this member and its peers. Send only its own: the asking member
         // already knows those of the peers, and they would make up most of the report.
         report.launches.retain(|node, _| *node == report.status.node);
-        postcard::to_allocvec(&Answer { report, load: self.load }).expect("serializing into a vector cannot fail")
+        postcard::to_allocvec(&OverviewReply { report, load: self.load }).expect("serializing into a vector cannot fail")
     }
 
     pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {
-        let decode = |part: Part| postcard::from_bytes::<Answer>(&part?).map_err(|_| Silence::OtherVersion);
+        let decode = |part: Part| postcard::from_bytes::<OverviewReply>(&part?).map_err(|_| Silence::OtherVersion);
         let mut members: BTreeMap<_, _> = parts.into_iter().map(|(node, part)| (node, decode(part))).collect();
         // A survey asks only the members of the configuration. If this member is a learner, it is not among them, so
         // its own answer is added here.
-        members.entry(own.status.node).or_insert_with(|| Ok(Answer { report: own.clone(), load: self.load }));
+        members.entry(own.status.node).or_insert_with(|| Ok(OverviewReply { report: own.clone(), load: self.load }));
         let loads = members.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?.load)));
         let mut timeline = self.latest.as_ref().map(|latest| latest.timeline.clone()).unwrap_or_default();
         if timeline.len() == TIMELINE_POINTS {

@@ -561,7 +561,7 @@ fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerE
 
 /// Runs `work` before the node opens. Meanwhile health checks report that the member is alive
 /// but not ready, so that an orchestrator does not kill the process.
-pub(crate) fn answer_probes_during<T: Send>(
+pub(crate) fn serve_probes_during<T: Send>(
     config: &ServerConfig,
     lacks_data: bool,
     work: impl FnOnce() -> T + Send,

@@ -22,7 +22,7 @@ const COST_BYTES: usize = 4 << 10;
 pub(crate) type Part = Result<Vec<u8>, Silence>;
 pub(crate) type Parts = BTreeMap<NodeId, Part>;
 
-const NO_ANSWER: Part = Err(Silence::Timeout);
+const NO_RESPONSE: Part = Err(Silence::Timeout);
 
 /// Why a survey lacks the answer of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +101,7 @@ impl Surveys {
     pub(crate) fn start(&mut self, now: Time, members: &[NodeId], timeout: Nanos) -> Option<(u64, SurveyRequest)> {
         let request = self.waiting.pop_front_if(|_| self.next_start <= now)?;
         (self.next_start, self.last_number) = (now + INTERVAL, self.last_number.wrapping_add(1));
-        let parts = members.iter().map(|member| (*member, NO_ANSWER)).collect();
+        let parts = members.iter().map(|member| (*member, NO_RESPONSE)).collect();
         self.running.insert(
             self.last_number,
             Running { request: request.clone(), deadline: now + timeout.max(TIMEOUT), parts },
@@ -118,7 +118,7 @@ impl Surveys {
     /// Takes a survey that is complete or has timed out.
     pub(crate) fn take_finished(&mut self, now: Time) -> Option<(SurveyRequest, Parts)> {
         let is_finished =
-            |survey: &Running| survey.deadline <= now || survey.parts.values().all(|part| *part != NO_ANSWER);
+            |survey: &Running| survey.deadline <= now || survey.parts.values().all(|part| *part != NO_RESPONSE);
         let number = *self.running.iter().find(|(_, survey)| is_finished(survey))?.0;
         self.running.remove(&number).map(|survey| (survey.request, survey.parts))
     }
@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_member_is_reported_and_its_late_answer_reaches_no_other_client() {
+    fn a_silent_member_is_reported_and_its_late_response_reaches_no_other_client() {
         let (mut surveys, later) = (Surveys::new(0), Time::ZERO + TIMEOUT);
         assert!(surveys.push(request("root")));
         let (first, _) = surveys.start(Time::ZERO, &MEMBERS, TIMEOUT).unwrap();
         surveys.record(first, NodeId(0), Ok(vec![1]));
         assert_eq!((surveys.take_finished(Time(1)), surveys.deadline()), (None, Some(later)));
-        assert_eq!(Vec::from_iter(surveys.take_finished(later).unwrap().1.into_values()), [Ok(vec![1]), NO_ANSWER]);
+        assert_eq!(Vec::from_iter(surveys.take_finished(later).unwrap().1.into_values()), [Ok(vec![1]), NO_RESPONSE]);
         assert!(surveys.push(request("eve")));
         let (second, _) = surveys.start(later, &MEMBERS, TIMEOUT).unwrap();
         surveys.record(first, NodeId(1), Ok(vec![2]));

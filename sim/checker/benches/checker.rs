@@ -12,7 +12,7 @@
 
 use iosdb_checker::{
     Verdict, check, check_with_witness,
-    history::{Answer, Data, History, Outcome, Verb, foreign},
+    history::{CommandReply, Data, History, Outcome, Verb, foreign},
     internals::{
         Store,
         blackbox::{self, Method, OrderError},
@@ -130,7 +130,7 @@ fn history(seed: u64, count: usize, clients: u64, unknown_percent: u64, workload
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let (mut history, mut store, mut order) = (History::new(), Store::default(), Vec::new());
     // For each client: its pending operation, and the answer once the operation has taken effect.
-    let mut pending: Vec<Option<(usize, Option<Vec<Answer>>)>> = vec![None; clients as usize];
+    let mut pending: Vec<Option<(usize, Option<Vec<CommandReply>>)>> = vec![None; clients as usize];
     let mut begun = 0;
     while begun < count || pending.iter().any(Option::is_some) {
         let client = (random.next_u64() % clients) as usize;

@@ -302,7 +302,7 @@ counters! {
     /// Operations of all clients that failed and are known to have had no effect.
     AllNotDone: Client = "all_not_done",
     /// Operations in the history, which is checked for linearizability, that were answered.
-    Answered: Client = "answered",
+    Replied: Client = "answered",
     /// Client reads that were answered.
     ReadsAnswered: Client = "reads_answered",
     /// Quorum reads (read mode `participant`) that were answered.

@@ -76,7 +76,7 @@ async fn run_client(mut channels: Vec<Grpc<Channel>>, kind: RequestKind, meter: 
             let request = PutRequest { key, value: VALUE.to_vec(), lease: 0 };
             let () = call(grpc, "/etcdserverpb.KV/Put", request).await?;
         }
-        meter.record_answer(started_at, Instant::now());
+        meter.record_response(started_at, Instant::now());
     }
 }
 

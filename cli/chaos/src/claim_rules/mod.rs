@@ -40,7 +40,7 @@ pub struct LeaseUse {
     /// When the last successful refresh was sent. The lease must stay valid for a full TTL from then on.
     pub refresh_sent_at: Time,
     /// When the last refresh was answered. `None` if a refresh with an unknown outcome may still take effect.
-    pub refresh_answered_at: Option<Time>,
+    pub refresh_replied_at: Option<Time>,
     /// When the client requested the revocation.
     pub revoked_at: Option<Time>,
     /// When the client learned that the lease had expired.
@@ -145,7 +145,7 @@ impl LockAndLeaseRecords {
             if ended_by < earliest_end {
                 return Err(format!("the lease of {name} ended {} too early", earliest_end.since(ended_by)));
             }
-            let Some(last_refresh) = lease.refresh_answered_at else { continue };
+            let Some(last_refresh) = lease.refresh_replied_at else { continue };
             let overlapping =
                 fault_windows.iter().filter(|fault| fault.from < deletion_seen_at && fault.until > last_refresh);
             let latest_end = overlapping

@@ -63,11 +63,11 @@ fn overlapping_holders_are_detected_unless_a_clock_jumped() {
 
 #[test]
 fn early_late_partial_or_missing_lease_expiry_is_detected() {
-    let lease = |refresh_sent_at, refresh_answered_at, revoked_at: Option<u64>| LeaseUse {
+    let lease = |refresh_sent_at, refresh_replied_at, revoked_at: Option<u64>| LeaseUse {
         keys: vec![b"lease/a".to_vec(), b"lease/b".to_vec()],
         ttl: Nanos::millis(1000),
         refresh_sent_at: at(refresh_sent_at),
-        refresh_answered_at: Some(at(refresh_answered_at)),
+        refresh_replied_at: Some(at(refresh_replied_at)),
         revoked_at: revoked_at.map(at),
         found_expired_at: None,
     };
@@ -85,7 +85,7 @@ fn early_late_partial_or_missing_lease_expiry_is_detected() {
     assert!(check(lease(4000, 4010, None), [200, 200], &[]).unwrap_err().contains("4990ms too late"));
     let outage = FaultWindow { from: at(4100), until: at(9100), is_clock_fault: false };
     assert_eq!(check(lease(4000, 4010, None), [200, 200], &[outage]), Ok(()));
-    assert_eq!(check(LeaseUse { refresh_answered_at: None, ..lease(4000, 4010, None) }, [200, 200], &[]), Ok(()));
+    assert_eq!(check(LeaseUse { refresh_replied_at: None, ..lease(4000, 4010, None) }, [200, 200], &[]), Ok(()));
     let never_ended = LockAndLeaseRecords { leases: vec![lease(4000, 4010, None)], ..LockAndLeaseRecords::default() };
     assert!(never_ended.check(&WatchedChanges::default(), &[]).unwrap_err().contains("never ended"));
 }

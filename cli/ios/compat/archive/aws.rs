@@ -67,11 +67,11 @@ fn document(name: &str, content: &str) -> (u16, Vec<u8>) {
 }
 
 impl State {
-    fn answer(&mut self, request: Request) -> (u16, Vec<u8>) {
+    fn respond(&mut self, request: Request) -> (u16, Vec<u8>) {
         let Request { url, headers, body, .. } = &request;
         let has_token = headers.contains("x-aws-ec2-metadata-token: session");
         let text = if url.contains("X-Amz-Signature=") {
-            return self.answer_as_s3(request);
+            return self.respond_as_s3(request);
         } else if url.ends_with("/latest/api/token") {
             "session".to_owned()
         } else if url.ends_with("/security-credentials/") && has_token {
@@ -96,7 +96,7 @@ impl State {
     }
 
     /// The bucket is in `eu-west-1`, and has Object Lock.
-    fn answer_as_s3(&mut self, Request { method, url, headers, body }: Request) -> (u16, Vec<u8>) {
+    fn respond_as_s3(&mut self, Request { method, url, headers, body }: Request) -> (u16, Vec<u8>) {
         self.requests.push(url.clone());
         let (path, query) = url.split_once('?').unwrap();
         if !query.contains("%2Feu-west-1%2F") {
@@ -131,7 +131,7 @@ fn serve(stream: &mut (impl Read + Write), scheme: &str, state: &Mutex<State>) -
     let mut body = vec![0; header("content-length: ").map_or(0, |length| length.parse().unwrap())];
     reader.read_exact(&mut body)?;
     let url = format!("{scheme}://{}{target}", header("host: ").unwrap());
-    let (status, body) = state.lock().unwrap().answer(Request { method: method.to_owned(), url, headers, body });
+    let (status, body) = state.lock().unwrap().respond(Request { method: method.to_owned(), url, headers, body });
     write!(stream, "HTTP/1.1 {status} X\r\nConnection: close\r\nETag: e\r\nContent-Length: {}\r\n\r\n", body.len())?;
     stream.write_all(&body).and_then(|()| stream.flush()).map(|()| true)
 }

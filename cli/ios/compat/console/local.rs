@@ -3,7 +3,7 @@
 use super::users::require_password;
 use crate::fixture::{
     Cluster, Process, code_and_text, connect, eventually,
-    http::{ask, exchange, split},
+    http::{send_request, exchange, split},
 };
 use chromium::Browser;
 use rustix::process::{Pid, Signal, kill_process};
@@ -44,7 +44,7 @@ fn only_the_first_user_of_the_link_gets_in_and_outlives_the_member() {
         ("GET /ui/../keys/color", String::new(), 404),
         ("DELETE /keys/color", format!("{secret}Origin: http://127.0.0.1:1\r\n"), 403),
     ] {
-        assert_eq!(ask(address, line, &headers, b"").0, status, "{line} {headers}");
+        assert_eq!(send_request(address, line, &headers, b"").0, status, "{line} {headers}");
     }
     let rebound = format!("GET /keys/color HTTP/1.1\r\nHost: evil.example\r\n{secret}\r\n");
     assert_eq!(split(&exchange(address, rebound.as_bytes())).0, 403);

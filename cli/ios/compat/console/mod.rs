@@ -5,7 +5,7 @@ mod users;
 
 use crate::fixture::{
     Cluster, Process, eventually,
-    http::ask,
+    http::send_request,
     incident::{DELETED, FLOODED, Incident, LOCK, REWRITTEN},
     undo::fill,
 };
@@ -21,11 +21,11 @@ fn console_of(cluster: &Cluster, id: u8) -> String {
     format!("http://{}/ui", cluster.client_address(id))
 }
 
-/// Opens the overview page, runs `find_answer`, and asserts that `find_answer` has used at most three clicks.
-fn within_three_clicks(browser: &mut Browser, find_answer: impl FnOnce(&mut Browser)) {
+/// Opens the overview page, runs `find_response`, and asserts that `find_response` has used at most three clicks.
+fn within_three_clicks(browser: &mut Browser, find_response: impl FnOnce(&mut Browser)) {
     browser.view("/overview");
     browser.clicks = 0;
-    find_answer(browser);
+    find_response(browser);
     assert!(browser.clicks <= 3, "{} clicks", browser.clicks);
 }
 
@@ -181,7 +181,7 @@ fn history_is_filtered_and_undoes_whole_operations() {
     fill(&cluster, "jobs/", 2500);
     cluster.ios(&["delete", "--prefix", "jobs/"]);
     for (agent, key) in [("job", "a"), ("other", "b"), ("#10 job", "c")] {
-        ask(address, &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
+        send_request(address, &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
     }
     let mut browser = Browser::open(&format!("{}/#/history", console_of(&cluster, 0)));
     browser.expect("#revision-9", "2,500 keys with the prefix jobs/");
@@ -215,7 +215,7 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     let (script, user_agent) = (format!("<script>hacked=1</script>{MARKUP}"), format!("User-Agent: {MARKUP}\r\n"));
     let key: String = MARKUP.bytes().map(|byte| format!("%{byte:02x}")).collect();
     let put =
-        |key: &str, value: &[u8]| assert_eq!(ask(address, &format!("PUT /keys/{key}"), &user_agent, value).0, 200);
+        |key: &str, value: &[u8]| assert_eq!(send_request(address, &format!("PUT /keys/{key}"), &user_agent, value).0, 200);
     cluster.ios(&["role", "add", "any"]);
     cluster.ios(&["role", "grant", "any", "read", MARKUP]);
     let _clients = [&["lock", MARKUP, "--", "sleep", "600"][..], &["watch", MARKUP]]
@@ -257,8 +257,8 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     browser.click("button", "Edit");
     browser.click("dialog button", "Save");
     browser.expect("#toast", "Saved");
-    assert_eq!(ask(address, "GET /keys/%ff%00&%23", "", b"").2, b"\xff\0\r\n");
-    let head = ask(address, "GET /ui/", "", b"").1;
+    assert_eq!(send_request(address, "GET /keys/%ff%00&%23", "", b"").2, b"\xff\0\r\n");
+    let head = send_request(address, "GET /ui/", "", b"").1;
     assert!(
         ["script-src 'self';", "frame-ancestors 'none'", "trusted-types 'none'"].iter().all(|it| head.contains(it))
     );
@@ -273,7 +273,7 @@ fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
         // Half of the keys are directly under `flat/`, and the others are spread over a thousand prefixes.
         let prefix = if batch < 1000 { format!("flat/{batch:03}") } else { format!("tree/{batch}/") };
         let line = Vec::from_iter((0..500).map(|key| format!("put {prefix}{key:03} {key:032}"))).join("; ");
-        eventually("the keys are written", || ask(address, "POST /request", "", line.as_bytes()).0 == 200);
+        eventually("the keys are written", || send_request(address, "POST /request", "", line.as_bytes()).0 == 200);
     }
     let mut browser = Browser::open(&console_of(&cluster, 0));
     browser.expect(".figure", "1,000,000");

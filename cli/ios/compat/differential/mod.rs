@@ -41,7 +41,7 @@ use watches::Stream;
 
 const ETCD_PAGE: &str = include_str!("../../../../docs/reference/etcd.md");
 /// The heading in [`ETCD_PAGE`] above the table of the known differences in answers.
-const ANSWERS_HEADING: &str = "## Differences in single answers";
+const RESPONSES_HEADING: &str = "## Differences in single answers";
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";
 const TXN: &str = "KV/Txn";
@@ -409,5 +409,5 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     println!(
         "seed {seed}: {calls} calls, {failed_calls} of them failed, {events} events; differences: {differences:#?}"
     );
-    assert_listed(differences, ANSWERS_HEADING);
+    assert_listed(differences, RESPONSES_HEADING);
 }

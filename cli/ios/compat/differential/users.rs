@@ -339,7 +339,7 @@ fn authorization_differs_from_etcd_only_as_documented() {
         let [allowed, denied] = verdicts[method];
         assert!(10 * allowed.min(denied) > allowed + denied, "{method} nearly always gets the same verdict");
     }
-    let answer_differences = super::listed_differences(super::ANSWERS_HEADING);
-    differences.retain(|name, _| !answer_differences.contains(name));
+    let response_differences = super::listed_differences(super::RESPONSES_HEADING);
+    differences.retain(|name, _| !response_differences.contains(name));
     assert_listed(differences, "## Differences in verdicts");
 }

@@ -33,7 +33,7 @@ const READS_WITHOUT_QUORUM: [(&str, &str, &str, u16); 3] =
     [("GET", "/readyz", "", 503), ("HEAD", "/health", "", 503), ("GET", "/livez", "", 200)];
 
 #[derive(PartialEq, Debug)]
-struct Answer {
+struct HttpResponse {
     status: u16,
     /// The headers, except `Date` and the connection-specific headers.
     headers: BTreeMap<String, String>,
@@ -76,7 +76,7 @@ impl Client {
         command
     }
 
-    fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
+    fn send_request(&self, method: &str, path: &str, body: &str) -> HttpResponse {
         let mut child = self.command(method, path, body).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let status_line = lines.next().unwrap_or_else(|| panic!("no answer to {method} {path}: {self:?}"));
@@ -89,7 +89,7 @@ impl Client {
         let body = lines.take(if body == WATCH_REQUEST { 2 } else { usize::MAX }).collect::<Vec<_>>().join("\n");
         child.kill().unwrap();
         child.wait().unwrap();
-        Answer { status: words[1].parse().unwrap(), headers, body }
+        HttpResponse { status: words[1].parse().unwrap(), headers, body }
     }
 }
 
@@ -134,7 +134,7 @@ fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
         for client in &clients[1..] {
             // An election on a busy machine changes the term in the answers, so a difference counts only if it
             // persists.
-            let ask_both = || [&clients[0], client].map(|client| client.ask(method, path, body));
+            let ask_both = || [&clients[0], client].map(|client| client.send_request(method, path, body));
             let agreed = (0..3).map(|_| ask_both()).find(|[expected, got]| expected == got && got.status == *status);
             let [expected, got] = agreed.unwrap_or_else(ask_both);
             assert_eq!((got.status, &got), (*status, &expected), "{method} {path}: {client:?}");
@@ -147,18 +147,18 @@ fn check_clients(has_client_ca: bool) {
     let clients = clients(&cluster, &certificate_files);
     compare(&clients, &READS);
     for client in &clients {
-        assert!(client.ask("GET", "/metrics", "").body.contains("\nios_member_id 0\n"), "{client:?}");
-        assert_eq!(client.ask("POST", "/v3/kv/put", r#"{"key": "Yg==", "value": "MQ=="}"#).status, 200);
-        assert_eq!(client.ask("PUT", "/keys/c", "2").status, 200);
+        assert!(client.send_request("GET", "/metrics", "").body.contains("\nios_member_id 0\n"), "{client:?}");
+        assert_eq!(client.send_request("POST", "/v3/kv/put", r#"{"key": "Yg==", "value": "MQ=="}"#).status, 200);
+        assert_eq!(client.send_request("PUT", "/keys/c", "2").status, 200);
         for (path, value) in [("/keys/b", "1"), ("/keys/c", "2")] {
             assert_eq!(get(cluster.http_address(0), path), (200, value.to_owned()), "{client:?}");
-            assert_eq!(client.ask("DELETE", path, "").status, 200);
+            assert_eq!(client.send_request("DELETE", path, "").status, 200);
         }
     }
     let large_file = cluster.root.path().join("long");
     fs::write(&large_file, vec![0; 9 << 20]).unwrap();
     for curl in clients.iter().filter(|client| client.program[0] == "curl") {
-        assert_eq!(curl.ask("PUT", "/keys/long", &format!("@{}", large_file.display())).status, 413, "{curl:?}");
+        assert_eq!(curl.send_request("PUT", "/keys/long", &format!("@{}", large_file.display())).status, 413, "{curl:?}");
     }
     check_prometheus(&cluster, &certificate_files);
     cluster.kill(1);
@@ -186,11 +186,11 @@ fn check_prometheus(cluster: &Cluster, certificate_files: &[String]) {
 }
 
 #[test]
-fn standard_clients_get_the_same_answers_with_and_without_tls() {
+fn standard_clients_get_the_same_responses_with_and_without_tls() {
     check_clients(false);
 }
 
 #[test]
-fn standard_clients_get_the_same_answers_with_client_certificates() {
+fn standard_clients_get_the_same_responses_with_client_certificates() {
     check_clients(true);
 }

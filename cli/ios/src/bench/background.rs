@@ -95,7 +95,7 @@ impl BackgroundClient {
 
 /// A write of the watched key.
 struct Write {
-    answered_at: Time,
+    responded_at: Time,
     /// The number of watches that have reported this write.
     event_count: u32,
 }
@@ -180,7 +180,7 @@ impl Worker {
                 let event_count = self.early_events.remove(&revision).unwrap_or(0);
                 // Events that arrived before the answer count with a latency of zero.
                 (0..event_count).for_each(|_| self.event_latency.saturating_record(0));
-                self.writes.insert(revision, Write { answered_at: at, event_count });
+                self.writes.insert(revision, Write { responded_at: at, event_count });
             }
         }
         while let Some(event) = self.driver.next_watch_event() {
@@ -201,7 +201,7 @@ impl Worker {
         match self.writes.get_mut(&revision) {
             Some(write) => {
                 write.event_count += 1;
-                self.event_latency.saturating_record(now.since(write.answered_at).0);
+                self.event_latency.saturating_record(now.since(write.responded_at).0);
             }
             None => *self.early_events.entry(revision).or_default() += 1,
         }

@@ -5,7 +5,7 @@
 //! time is reported as unknown.
 
 use crate::options::client_tls::{at, tls};
-use iosdb_client::driver::{Race, ask, find_cluster};
+use iosdb_client::driver::{Race, send_request, find_cluster};
 use iosdb_core::{
     ClusterId, Nanos,
     message::{Body, ClientRequest, ClientResponse},
@@ -98,7 +98,7 @@ fn resolve(endpoint: &str) -> Option<SocketAddr> {
 
 /// Asks the member at `address` for the client addresses of all members. `None` if that member is in another cluster.
 fn ask_members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
-    match ask(at(address), &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
+    match send_request(at(address), &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
         ClientResponse::Members { cluster: Some(remote), members, .. }
             if remote.id == cluster && !members.is_empty() =>
         {

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_loop_waits_between_answer_and_next_request() {
+    fn a_closed_loop_waits_between_response_and_next_request() {
         let mut schedule = Schedule::Closed { idle_clients: VecDeque::from([Time(5)]), interval: Nanos(100) };
         schedule.record_send();
         assert_eq!(schedule.next_due(), None);

@@ -127,13 +127,13 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
     let (store, (sender, reports)) = (connect(global)?, channel());
     store.run_recipe(|_| Observer::new(name), move |report| drop(sender.send(report)))?;
     let mut clock = Clock::default();
-    let first_answer_deadline = clock.now() + global.timeout;
-    let (mut has_first_answer, mut last_error) = (false, "no member answered in time".to_owned());
+    let first_response_deadline = clock.now() + global.timeout;
+    let (mut has_first_response, mut last_error) = (false, "no member answered in time".to_owned());
     loop {
         let now = clock.now();
-        let wake_at = if has_first_answer { now + CLUSTER_CHECK_INTERVAL } else { first_answer_deadline };
+        let wake_at = if has_first_response { now + CLUSTER_CHECK_INTERVAL } else { first_response_deadline };
         let report = match reports.recv_timeout(until(now, wake_at)) {
-            Err(RecvTimeoutError::Timeout) if has_first_answer => {
+            Err(RecvTimeoutError::Timeout) if has_first_response => {
                 check_cluster(&store)?;
                 continue;
             }
@@ -149,7 +149,7 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
             Some(_) => continue,
             None => return Err(CommandError::new(Exit::Unreachable, last_error)),
         };
-        has_first_answer = true;
+        has_first_response = true;
         if !watch {
             return Ok(exit);
         }

@@ -3,7 +3,7 @@
 use crate::{options::client_tls::at, process::output::notice};
 use iosdb_client::{
     MemberError, WrongPort,
-    driver::{AskError, Race, ask},
+    driver::{RequestError, Race, send_request},
 };
 use iosdb_config::ClusterFile;
 use iosdb_core::{
@@ -117,7 +117,7 @@ fn is_in_network_of(roster: &Roster) -> bool {
     let addresses: BTreeSet<String> = roster.voters.values().filter_map(|disk| disk.addresses.client.clone()).collect();
     let ours = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     let mut race = Race::new(addresses, move |address| {
-        let answer = ask(at(address), &ClientRequest::new(0, Body::Members), NEIGHBOUR_TIMEOUT);
+        let answer = send_request(at(address), &ClientRequest::new(0, Body::Members), NEIGHBOUR_TIMEOUT);
         matches!(answer, Ok(ClientResponse::Members { cluster, .. }) if cluster.map(|it| it.id) == ours)
     });
     race.finish_within(NEIGHBOUR_TIMEOUT);
@@ -146,7 +146,7 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
 /// existing member, which listens at its new address only after a restart.
 fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: Nanos) -> Result<(), String> {
     let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
-    match ask(at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
+    match send_request(at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
         Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {
             Err("a member of another cluster answers there".to_owned())
         }
@@ -154,20 +154,20 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: N
             Err(format!("{node} serves clients there"))
         }
         Ok(_) => Ok(()),
-        Err(AskError::NotDelivered(error)) if !is_closed_port(&error) => {
+        Err(RequestError::NotDelivered(error)) if !is_closed_port(&error) => {
             Err(format!("the host cannot be reached from here ({error})"))
         }
-        Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
-        Err(AskError::NotDelivered(_)) => Err(format!("nothing listens there, although {id} is running")),
-        Err(AskError::NoAnswer(MemberError::WrongPort(found))) => match (found, port) {
+        Err(RequestError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
+        Err(RequestError::NotDelivered(_)) => Err(format!("nothing listens there, although {id} is running")),
+        Err(RequestError::NoResponse(MemberError::WrongPort(found))) => match (found, port) {
             (WrongPort::Peer, Port::Peer) | (WrongPort::Http, Port::Etcd) => Ok(()),
             _ => Err(found.to_string()),
         },
         // A TLS failure is expected at a peer port, which accepts no clients.
-        Err(AskError::NoAnswer(error @ (MemberError::Tls(_) | MemberError::TlsRequired))) if port != Port::Peer => {
+        Err(RequestError::NoResponse(error @ (MemberError::Tls(_) | MemberError::TlsRequired))) if port != Port::Peer => {
             Err(error.to_string())
         }
-        Err(AskError::NoAnswer(_)) => Ok(()),
+        Err(RequestError::NoResponse(_)) => Ok(()),
     }
 }
 

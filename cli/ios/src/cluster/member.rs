@@ -13,7 +13,7 @@ use crate::{
 use clap::{ArgGroup, Args, Subcommand};
 use iosdb_admin::{
     edits::{describe, short_nonce},
-    members::ask_all,
+    members::query_all,
     survival::{check_survival, shortfall},
 };
 use iosdb_core::{
@@ -213,7 +213,7 @@ struct Row<'a> {
 }
 
 fn list(global: &Global, roster: &Roster) -> Result<Exit, CommandError> {
-    let members = ask_all(&global.cluster())?;
+    let members = query_all(&global.cluster())?;
     let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
     let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
     let rows = rows(roster, &commit_indexes);

@@ -15,7 +15,7 @@ use crate::{
 use clap::Subcommand;
 use iosdb_admin::{
     ClusterError,
-    members::{ask_all, leader},
+    members::{query_all, leader},
     survival::check_survival,
 };
 use iosdb_client::{ChangeError, EditOutcome};
@@ -63,8 +63,8 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
 fn disarm(global: &Global) -> Result<Exit, CommandError> {
     // This waits for a leader, and explains a denial.
     global.cluster().operator()?.roster()?;
-    let members = ask_all(&global.cluster())?;
-    let report = leader(&members).and_then(|leader| leader.answer.as_ref().ok());
+    let members = query_all(&global.cluster())?;
+    let report = leader(&members).and_then(|leader| leader.response.as_ref().ok());
     let no_leader = || CommandError::new(Exit::Unreachable, "no leader answers; see `ios doctor`");
     let alarms = &report.ok_or_else(no_leader)?.usage.alarms;
     with_store(global, |store| {
@@ -89,7 +89,7 @@ impl From<ClusterError> for CommandError {
     fn from(error: ClusterError) -> Self {
         match error {
             ClusterError::Config(error) => error.into(),
-            ClusterError::NoAnswer(ref why) => Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors()),
+            ClusterError::NoResponse(ref why) => Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors()),
             ClusterError::Change(error) => error.into(),
         }
     }

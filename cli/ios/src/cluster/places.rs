@@ -10,7 +10,7 @@ use crate::{
     process::output::notice,
 };
 use clap::Args;
-use iosdb_client::driver::ask_report;
+use iosdb_client::driver::query_report;
 use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, Role, Roster, Setting};
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ impl NewPlace {
         let reserved = roster.reservations.get(&id).map(|reservation| reservation.role);
         let configured = || {
             let (cluster, address) = (global.cluster(), roster.learners.get(&id)?.addresses.client.as_ref()?);
-            let report = ask_report(cluster.at(address), cluster.member_timeout());
+            let report = query_report(cluster.at(address), cluster.member_timeout());
             let report = report.inspect_err(|why| notice(format_args!("warning: {id} does not tell its role: {why}")));
             Some(report.ok()?.host.configured_role).filter(|role| *role != Role::Voter)
         };

@@ -38,7 +38,7 @@ fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> 
 }
 
 fn successor(mut old: Leader) -> Option<NodeId> {
-    match old.ask(Admin::Status).ok()? {
+    match old.send_request(Admin::Status).ok()? {
         ClientResponse::Status { status, .. } => status.leader,
         _ => None,
     }

@@ -12,7 +12,7 @@ use crate::{
 };
 use iosdb_client::{
     MemberError, MemberErrors, Unreachable,
-    driver::{AskError, DirectConnection, Race, find_cluster},
+    driver::{RequestError, DirectConnection, Race, find_cluster},
 };
 use iosdb_core::{
     NodeId, Nanos,
@@ -32,18 +32,18 @@ pub struct Leader {
 
 impl Leader {
     /// Asks this member, and then through it the leader that it names.
-    fn follow_and_ask(&mut self, request: &Admin) -> Result<ClientResponse, AskError> {
-        match self.ask(request.clone())? {
+    fn follow_and_ask(&mut self, request: &Admin) -> Result<ClientResponse, RequestError> {
+        match self.send_request(request.clone())? {
             ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(leader) }, .. } => {
                 self.node = leader;
-                self.ask(request.clone())
+                self.send_request(request.clone())
             }
             response => Ok(response),
         }
     }
 
-    pub fn ask(&mut self, request: Admin) -> Result<ClientResponse, AskError> {
-        self.connection.ask(&ClientRequest::new(0, request.at(self.node)))
+    pub fn send_request(&mut self, request: Admin) -> Result<ClientResponse, RequestError> {
+        self.connection.send_request(&ClientRequest::new(0, request.at(self.node)))
     }
 }
 
@@ -70,9 +70,9 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
                     MemberError::Refused(rejection)
                 }
                 Ok((Ok(response), leader)) => return Ok((leader, response)),
-                Err(error) | Ok((Err(AskError::NotDelivered(error)), _)) => error,
+                Err(error) | Ok((Err(RequestError::NotDelivered(error)), _)) => error,
                 // The command may have taken effect, so it is not retried: another member could execute it again.
-                Ok((Err(AskError::NoAnswer(error)), _)) => {
+                Ok((Err(RequestError::NoResponse(error)), _)) => {
                     let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
                     return Err(CommandError::new(Exit::Unknown, why));
                 }

@@ -14,7 +14,7 @@ use crate::{
 use iosdb_admin::Cluster;
 use iosdb_client::{
     LeaseId, MemberError, MemberErrors, Store,
-    driver::{Race, ask},
+    driver::{Race, send_request},
 };
 use iosdb_config::{ClusterFile, ConfigError};
 use iosdb_core::{
@@ -82,7 +82,7 @@ pub fn with_advice(mut error: CommandError) -> CommandError {
 /// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](MemberError::is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     let permanent_error = |endpoint: &str| {
-        let answer = ask(at(endpoint), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
+        let answer = send_request(at(endpoint), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
         answer.err().map(MemberError::from).filter(MemberError::is_permanent)
     };
     let probes = Race::new(endpoints.to_vec(), permanent_error);

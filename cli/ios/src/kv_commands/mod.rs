@@ -143,7 +143,7 @@ fn run_single(store: &Store, global: &Global, command: &KvCommand, value: &[u8])
         KvCommand::Get { raw: true, .. } => OutputForm::Raw,
         _ => OutputForm::Format(global.output.unwrap_or(Format::Simple)),
     };
-    let output = format_answer(command, &result, revision, form);
+    let output = format_response(command, &result, revision, form);
     data(&output.text)?;
     if let Some(remark) = output.notice {
         notice(remark);
@@ -298,7 +298,7 @@ impl KeyResult {
 }
 
 /// Formats the answer to `command` as text for stdout and a notice for stderr, and chooses the exit code.
-fn format_answer(command: &KvCommand, result: &KeyResult, revision: Revision, form: OutputForm) -> CommandOutput {
+fn format_response(command: &KvCommand, result: &KeyResult, revision: Revision, form: OutputForm) -> CommandOutput {
     let (exit, notice) = exit_and_notice(command, result);
     let text = match (form, result) {
         (OutputForm::Raw, KeyResult::Value(Some(value))) => value.bytes.clone(),

@@ -4,7 +4,7 @@ use super::*;
 use arguments::{Prefix, Selection};
 use bytes::Bytes;
 use expect_test::{Expect, expect};
-use iosdb_client::Answer;
+use iosdb_client::EncodedReply;
 use iosdb_core::{
     Index, Time,
     service::{ApplyContext, Service, Watchable},
@@ -12,11 +12,11 @@ use iosdb_core::{
 use iosdb_store::encode_list;
 use lists::Listing;
 
-fn apply(state: &mut iosdb_store::Store, request: &[u8]) -> Answer {
+fn apply(state: &mut iosdb_store::Store, request: &[u8]) -> EncodedReply {
     let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let mut reply = Vec::new();
     state.apply(&context, request, &mut reply);
-    Answer { revision: state.revision(), reply: reply.into() }
+    EncodedReply { revision: state.revision(), reply: reply.into() }
 }
 
 /// A store that holds `a` = `1` and a key that is not UTF-8.
@@ -40,7 +40,7 @@ fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
             (key_result(command, result).unwrap(), revision)
         }
     };
-    let printed = format_answer(command, &result, revision, form);
+    let printed = format_response(command, &result, revision, form);
     let notice = printed.notice.map(|notice| format!("stderr: {notice}\n")).unwrap_or_default();
     expected.assert_eq(&format!("{}{notice}exit {}\n", String::from_utf8_lossy(&printed.text), printed.exit as u8));
 }

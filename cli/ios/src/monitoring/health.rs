@@ -5,7 +5,7 @@ use crate::{
     options::{Format, Global},
     process::output::{columns, data, line},
 };
-use iosdb_admin::health::{self, HealthLine, ask_readiness};
+use iosdb_admin::health::{self, HealthLine, query_readiness};
 use iosdb_core::Nanos;
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
 
 /// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
 pub fn probe(global: &Global, address: &str) -> Result<Exit, CommandError> {
-    let (is_ready, text) = ask_readiness(address, global.timeout).map_err(|error| {
+    let (is_ready, text) = query_readiness(address, global.timeout).map_err(|error| {
         let why = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
         CommandError::new(Exit::Unreachable, why)
     })?;

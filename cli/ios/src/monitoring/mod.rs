@@ -30,7 +30,7 @@ fn note_detours(global: &Global, members: &[PolledMember]) -> Result<(), Command
 pub fn check_access(members: &[PolledMember]) -> Result<(), CommandError> {
     let denying = members.iter().find(|member| member.error().is_some_and(|error| error.is_denial()));
     match denying.and_then(PolledMember::access_error) {
-        Some(why) if members.iter().all(|member| member.answer.is_err()) => {
+        Some(why) if members.iter().all(|member| member.response.is_err()) => {
             Err(CommandError::new(Exit::NotDone, format!("not done: {why}")))
         }
         _ => Ok(()),

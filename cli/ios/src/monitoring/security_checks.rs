@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_admin::{
     ClusterError,
-    members::{PolledMember, ask_all},
+    members::{PolledMember, query_all},
     security::{Check, Verdict, check_members},
 };
 use iosdb_client::Tls;
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let file = global.config.as_deref().map(ClusterFile::load).transpose()?;
-    let mut polled = ask_all(&global.cluster())?;
+    let mut polled = query_all(&global.cluster())?;
     super::check_access(&polled)?;
     let roster = global.cluster().operator().and_then(|mut operator| Ok(operator.roster()?));
     let reservations = reservations_check(roster.as_ref());
@@ -30,10 +30,10 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         Err(_) if file.is_some() => {}
         Err(error) => return Err(error.into()),
     }
-    // `ask_all` finds only the members of the configuration in force, which leaves out learners.
+    // `query_all` finds only the members of the configuration in force, which leaves out learners.
     for member in &members {
         if polled.iter().all(|known| known.node != Some(member.id)) {
-            polled.push(PolledMember::ask(member.client.clone(), &global.cluster()));
+            polled.push(PolledMember::send_request(member.client.clone(), &global.cluster()));
         }
     }
     let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();

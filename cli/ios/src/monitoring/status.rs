@@ -8,13 +8,13 @@ use crate::{
 use iosdb_admin::{
     diagnosis::{Finding, diagnose, last_resorts_section, merge_shared},
     doctor::last_resorts_to_json,
-    members::{PolledMember, ask_all, is_embedded, place, statuses},
+    members::{PolledMember, query_all, is_embedded, place, statuses},
 };
 use iosdb_core::{Index, Place, message::Report};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
-    let members = ask_all(&global.cluster())?;
+    let members = query_all(&global.cluster())?;
     super::check_access(&members)?;
     super::note_detours(global, &members)?;
     let findings = diagnose(&members);
@@ -30,7 +30,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
 
 /// The exit code. Warnings do not affect it.
 pub fn exit_code_of(members: &[PolledMember], findings: &[Finding]) -> Exit {
-    if members.iter().all(|member| member.answer.is_err()) {
+    if members.iter().all(|member| member.response.is_err()) {
         Exit::Unreachable
     } else if findings.iter().any(|finding| finding.is_current) {
         Exit::Unhealthy
@@ -115,7 +115,7 @@ impl StatusReport<'_> {
     }
 
     fn row(&self, member: &PolledMember) -> Vec<String> {
-        let Ok(Report { status, host, .. }) = &member.answer else {
+        let Ok(Report { status, host, .. }) = &member.response else {
             let mut cells = vec![member.name(), member.endpoint.clone()];
             cells.resize(HEADING.len(), "?".to_owned());
             return cells;
@@ -156,7 +156,7 @@ impl StatusReport<'_> {
 
     fn to_json(&self) -> Value {
         let member_to_json = |(position, member): (usize, &PolledMember)| {
-            let mut value = match &member.answer {
+            let mut value = match &member.response {
                 Ok(report) => self.report_to_json(report),
                 Err(error) => json!({ "error": error.to_string() }),
             };
@@ -203,7 +203,7 @@ impl StatusReport<'_> {
 }
 
 fn program_versions(member: &PolledMember) -> Option<(u32, u32)> {
-    member.answer.as_ref().ok()?.program
+    member.response.as_ref().ok()?.program
 }
 
 #[cfg(test)]

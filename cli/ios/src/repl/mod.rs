@@ -62,7 +62,7 @@ enum LineOutcome {
 
 impl Interpreter<'_> {
     /// Runs the commands of a line and prints their answers.
-    fn answer(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
+    fn respond(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
         // A leading `ios` is ignored, so that people can paste the commands that Ios suggests.
         let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
         let (first_word, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
@@ -186,7 +186,7 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
         }
         let outcome = match String::from_utf8(input_line) {
             _ if length == 0 => LineOutcome::End,
-            Ok(input_line) => interpreter.answer(&input_line)?,
+            Ok(input_line) => interpreter.respond(&input_line)?,
             Err(_) => {
                 line("Invalid command: the line is not UTF-8; `ios put KEY --file FILE` writes any bytes")?;
                 LineOutcome::Failed(Exit::Usage)
@@ -226,7 +226,7 @@ fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandErr
     loop {
         match editor.readline(PROMPT) {
             Ok(input_line) => {
-                if matches!(interpreter.answer(&input_line)?, LineOutcome::End) {
+                if matches!(interpreter.respond(&input_line)?, LineOutcome::End) {
                     break;
                 }
             }

@@ -270,7 +270,7 @@ pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
 
 impl Session<'_> {
     fn is_enabled(&mut self) -> Result<bool, CommandError> {
-        Ok(matches!(self.ask(AuthRequest::Status)?, AuthReply::Status(status) if status.is_enabled))
+        Ok(matches!(self.send_request(AuthRequest::Status)?, AuthReply::Status(status) if status.is_enabled))
     }
 
     fn user(&mut self, global: &Global, command: &UserCommand) -> Result<Printed, CommandError> {
@@ -419,7 +419,7 @@ impl Session<'_> {
             AuthCommand::Status => self.is_enabled()?,
             AuthCommand::TokenTtl { ttl: Some(ttl) } => return self.change(AuthRequest::SetTokenTtl(*ttl)),
             AuthCommand::TokenTtl { ttl: None } => {
-                let AuthReply::TokenTtl(ttl) = self.ask(AuthRequest::TokenTtl)? else { return Err(unexpected()) };
+                let AuthReply::TokenTtl(ttl) = self.send_request(AuthRequest::TokenTtl)? else { return Err(unexpected()) };
                 return Ok((vec![ttl.to_string()], json!({ "ttl_ms": ttl.0 / Nanos::millis(1).0 })));
             }
         };
@@ -434,7 +434,7 @@ impl Session<'_> {
             QuotaCommand::Set { prefix, size } => (prefix, Some(*size)),
             QuotaCommand::Delete { prefix } => (prefix, None),
             QuotaCommand::List => {
-                let AuthReply::Quotas(quotas) = self.ask(AuthRequest::Quotas)? else { return Err(unexpected()) };
+                let AuthReply::Quotas(quotas) = self.send_request(AuthRequest::Quotas)? else { return Err(unexpected()) };
                 let print = |Quota { prefix, limit, used }: &Quota| {
                     let prefix = prefix.escape_ascii().to_string();
                     (
@@ -457,7 +457,7 @@ impl Session<'_> {
 
     /// The limits of a user or role, in the syntax of `ios user limit`. Returns no line if no limit is set.
     fn limits(&mut self, subject: Subject, name: &str) -> Result<Printed, CommandError> {
-        let AuthReply::Limits(limits) = self.ask(AuthRequest::ShowLimits { subject, name })? else {
+        let AuthReply::Limits(limits) = self.send_request(AuthRequest::ShowLimits { subject, name })? else {
             return Err(unexpected());
         };
         let all = [("requests", limits.requests_per_second), ("watches", limits.watches), ("leases", limits.leases)];
@@ -467,7 +467,7 @@ impl Session<'_> {
     }
 
     fn permissions(&mut self, name: &str) -> Result<Vec<Permission>, CommandError> {
-        let AuthReply::Permissions(permissions) = self.ask(AuthRequest::ShowRole { name })? else {
+        let AuthReply::Permissions(permissions) = self.send_request(AuthRequest::ShowRole { name })? else {
             return Err(unexpected());
         };
         Ok(permissions)
@@ -479,16 +479,16 @@ impl Session<'_> {
     }
 
     fn names(&mut self, request: AuthRequest<'_>) -> Result<Vec<String>, CommandError> {
-        if let AuthReply::Names(names) = self.ask(request)? { Ok(names) } else { Err(unexpected()) }
+        if let AuthReply::Names(names) = self.send_request(request)? { Ok(names) } else { Err(unexpected()) }
     }
 
     /// Sends a request that writes.
     fn change(&mut self, request: AuthRequest<'_>) -> Result<Printed, CommandError> {
-        self.ask(request)?;
+        self.send_request(request)?;
         Ok((vec!["OK".to_owned()], json!({})))
     }
 
-    fn ask(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, CommandError> {
+    fn send_request(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, CommandError> {
         let answer = self.store.send(request.to_bytes())?;
         let not_done = |error: AuthError| CommandError::new(Exit::NotDone, format!("not done: {error}"));
         AuthReply::from_reply(&answer.reply).ok_or_else(unexpected)?.map_err(not_done)

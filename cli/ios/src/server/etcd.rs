@@ -161,7 +161,7 @@ impl Program for EtcdProgram<'_> {
                 .error("initial-cluster", "lists no other member, so there is no cluster to join")
                 .into());
         }
-        let asked = iosdb_server::ask_for_rosters(&peers, ports.peer_tls.as_ref());
+        let asked = iosdb_server::request_rosters(&peers, ports.peer_tls.as_ref());
         let ((rosters, failures), own) =
             (asked.map_err(|error| self.failed(ServerError::Tls(error)))?, &file.options.addresses[&id]);
         let add = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));

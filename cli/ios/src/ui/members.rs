@@ -140,7 +140,7 @@ impl Members {
 /// at another cluster, and where the password would cross a network in plain text.
 fn probe(cluster: ClusterId, address: &str, timeout: Nanos) -> Result<(bool, Vec<String>), MemberError> {
     let mut connection = DirectConnection::to_member(cluster, &at(address), timeout)?;
-    let mut ask = |body| connection.ask(&ClientRequest::new(0, body));
+    let mut ask = |body| connection.send_request(&ClientRequest::new(0, body));
     match (ask(Body::Members)?, ask(Admin::Status.into())?) {
         (ClientResponse::Members { members, .. }, ClientResponse::Status { status, .. }) => {
             Ok((status.leader.is_some() && status.role != Role::Learner, members.into_values().collect()))

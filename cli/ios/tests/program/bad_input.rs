@@ -216,7 +216,7 @@ fn a_disk_that_fails_stops_its_node_and_not_the_cluster() {
 
 /// Pretends to be a member, and accepts two connections. Answers only `Body::Members`. Returns the number of other
 /// requests, which it leaves unanswered.
-fn answer_members_only(listener: &TcpListener, addresses: &[&str]) -> usize {
+fn respond_to_members_only(listener: &TcpListener, addresses: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(addresses.iter().map(|at| at.to_string())).collect();
     let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });
     let mut other_requests = 0;
@@ -247,7 +247,7 @@ fn unanswered_transfer_is_not_retried() {
     let words = ["outcome unknown", &silent.local_addr().unwrap().to_string(), "ios status"];
     let addresses: Vec<&str> = endpoints.split(',').collect();
     std::thread::scope(|scope| {
-        let fake_member = scope.spawn(|| answer_members_only(&silent, &addresses));
+        let fake_member = scope.spawn(|| respond_to_members_only(&silent, &addresses));
         assert_rejected(&["transfer", "--endpoints", &endpoints, "--timeout", "900ms"], 5, &words);
         assert_eq!(fake_member.join().unwrap(), 1);
     });

@@ -2,9 +2,9 @@
 
 use crate::{
     fixture::{Cluster, connect, eventually},
-    http::{ask, get},
+    http::{send_request, get},
 };
-use iosdb_client::driver::ask_status;
+use iosdb_client::driver::query_status;
 use iosdb_core::Nanos;
 use iosdb_gateway::{
     client::{CallError, Client},
@@ -42,12 +42,12 @@ fn range(address: SocketAddr) -> Result<RangeResponse, CallError> {
 
 /// Checks that the address serves the native protocol, gRPC and HTTP. The key `a` must have the value `1`.
 fn assert_serves_all_protocols(address: SocketAddr) {
-    assert!(ask_status(address, Nanos::secs(20)).unwrap().leader.is_some());
+    assert!(query_status(address, Nanos::secs(20)).unwrap().leader.is_some());
     assert_eq!(range(address).unwrap().kvs[0].value, "1");
     assert_eq!(get(address, "/keys/a"), (200, "1".to_owned()));
     assert!(get(address, "/metrics").1.contains("\nios_has_leader 1\n"));
     for line in ["GET /keys/a", "POST /v3/kv/range"] {
-        assert_eq!(ask(address, line, "Origin: http://evil.example\r\n", b"").0, 403, "{line} from another origin");
+        assert_eq!(send_request(address, line, "Origin: http://evil.example\r\n", b"").0, 403, "{line} from another origin");
     }
 }
 
@@ -84,6 +84,6 @@ fn extra_addresses_serve_all_protocols_but_the_metrics_address_serves_no_keys() 
     eventually("the member is ready", || get(metrics, "/readyz").0 == 200);
     assert_eq!((get(metrics, "/metrics").0, get(metrics, "/keys/a").0), (200, 403));
     assert!(range(metrics).unwrap_err().text.contains("only health checks and metrics"));
-    assert!(ask_status(metrics, Nanos::secs(20)).unwrap_err().to_string().contains("a `metrics` address"));
+    assert!(query_status(metrics, Nanos::secs(20)).unwrap_err().to_string().contains("a `metrics` address"));
     call::<()>(metrics, "/grpc.health.v1.Health/Check", &()).unwrap();
 }

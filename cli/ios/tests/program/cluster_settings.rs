@@ -9,7 +9,7 @@ use crate::{
         http::get,
     },
 };
-use iosdb_client::{Edit, Operator, driver::ask};
+use iosdb_client::{Edit, Operator, driver::send_request};
 use iosdb_core::{
     Addresses, Epoch, NodeId, Nanos,
     message::{Admin, Body, ClientRequest, ClientResponse},
@@ -55,7 +55,7 @@ fn session_ttl_and_history_limit_apply_at_all_members() {
     (0..3).for_each(|id| cluster.kill(id));
     (0..3).for_each(|id| cluster.start_member(id));
     let register =
-        || ask(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Nanos::secs(5));
+        || send_request(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Nanos::secs(5));
     eventually(
         "a session has the new TTL",
         || matches!(register(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Nanos::secs(3600)),

@@ -4,7 +4,7 @@ use crate::{
     conditions::assert_not_ready,
     fixture::{Cluster, IOS, Process, code_and_text, eventually, http::serves_no_data},
 };
-use iosdb_client::driver::ask_status;
+use iosdb_client::driver::query_status;
 use iosdb_core::{Nanos, message::Role};
 use iosdb_harness::unique_loopback_address;
 use rustix::process::Signal;
@@ -43,7 +43,7 @@ fn a_clone_stops_and_its_original_goes_on() {
     clone.args(["serve", "--id", "2", "--config"]).arg(config).arg("--data").arg(&copy);
     let mut start_clone = || {
         let (mut process, address) = (Process::start(&mut clone), format!("{new}7200"));
-        let status = || ask_status(address.as_str(), Nanos::secs(1));
+        let status = || query_status(address.as_str(), Nanos::secs(1));
         eventually("the clone is in quarantine", || status().is_ok_and(|it| it.role == Role::Quarantined));
         assert_eq!(process.stop(Signal::TERM).0, Some(0));
     };

@@ -5,13 +5,13 @@ use crate::{
         Cluster, IOS, Process, TIMEOUT, clean, code_and_text,
         dev::{Dev, with_script},
         eventually, eventually_within,
-        http::ask,
+        http::send_request,
     },
     linearizability::{CLIENTS, Clients, assert_linearizable},
 };
 use client_examples::{jobs, lock_and_watch, lock_and_watch_tokio, tickets};
 use iosdb::EtcdClient;
-use iosdb_checker::history::{Answer, Data, History, LeftOut, Metadata, Outcome, Verb, store::change_count};
+use iosdb_checker::history::{EncodedReply, Data, History, LeftOut, Metadata, Outcome, Verb, store::change_count};
 use iosdb_client::{ClientOptions, Credentials, Store, StoreError};
 use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::{
@@ -96,7 +96,7 @@ fn a_stale_read_lags_but_never_goes_back() {
         let written = Etcd::at(&address(&dev, 0)).put("a", "").unwrap().header.unwrap().revision;
         // Unlike a read by a client of etcd, this shows nobody the revision of n1.
         let applied = format!("\netcd_debugging_mvcc_current_revision {written}\n");
-        let metrics = || ask(address(&dev, 1).parse().unwrap(), "GET /metrics", "", b"").2;
+        let metrics = || send_request(address(&dev, 1).parse().unwrap(), "GET /metrics", "", b"").2;
         eventually("n1 has the write", || String::from_utf8_lossy(&metrics()).contains(&applied));
         let read = Etcd::at(&address(&dev, 1)).get("a", true).unwrap();
         let revision = read.header.unwrap().revision;
@@ -171,15 +171,15 @@ fn summary(printed: &str) -> &str {
 
 fn written(revision: Revision) -> Outcome {
     let revision = Some(change_count(revision));
-    Outcome::Done { revision, answers: vec![Answer::Written { modified: revision }] }
+    Outcome::Done { revision, answers: vec![EncodedReply::Written { modified: revision }] }
 }
 
 fn found(mut read: RangeResponse) -> Outcome {
     let count = |revision: i64| change_count(Revision(revision.cast_unsigned()));
-    let answer = read.kvs.pop().map_or(Answer::Missing, |it| {
+    let answer = read.kvs.pop().map_or(EncodedReply::Missing, |it| {
         let (created, modified) = (count(it.create_revision), count(it.mod_revision));
         let metadata = Some(Metadata { created, modified, version: it.version.cast_unsigned() });
-        Answer::Value { value: Data(it.value), metadata }
+        EncodedReply::Value { value: Data(it.value), metadata }
     });
     Outcome::Done { revision: Some(count(read.header.unwrap().revision)), answers: vec![answer] }
 }
@@ -341,7 +341,7 @@ fn faults_need_variable_and_mark_and_the_mark_stays() {
             assert!(code_and_text(&mut ios(command.into())).1.contains("was created to test clients"), "{command}");
         }
         let body = br#"{"peerURLs": ["http://127.0.0.1:1"], "isLearner": true}"#;
-        let rejection = ask(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).2;
+        let rejection = send_request(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).2;
         assert!(String::from_utf8_lossy(&rejection).contains("it keeps its members"), "{rejection:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, IOS, clean,
-    doctor::{SLOW_ELECTIONS, ask, findings},
+    doctor::{SLOW_ELECTIONS, send_request, findings},
     eventually,
     http::get,
 };
@@ -18,8 +18,8 @@ use std::{
 #[test]
 fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     let mut cluster = Cluster::start(3, "");
-    eventually("all members are healthy", || ask(&cluster, &["health"]).1 == 0);
-    let (lines, _) = ask(&cluster, &["health"]);
+    eventually("all members are healthy", || send_request(&cluster, &["health"]).1 == 0);
+    let (lines, _) = send_request(&cluster, &["health"]);
     assert_eq!(
         lines.iter().map(|line| line["who"].as_str().unwrap()).collect::<Vec<_>>(),
         ["n0", "n1", "n2", "cluster"]
@@ -29,7 +29,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
 
     // One endpoint is enough to find all members.
     let endpoint = cluster.client_address(1).to_string();
-    assert_eq!(ask(&cluster, &["health", "--endpoints", &endpoint]).0.len(), 4);
+    assert_eq!(send_request(&cluster, &["health", "--endpoints", &endpoint]).0.len(), 4);
 
     // Under an orchestrator, the host name of a stopped member does not resolve.
     let with_bad_host = format!("gone.invalid:8080,{endpoint}");
@@ -37,14 +37,14 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
         let output = cluster.command(command).args(["--endpoints", &with_bad_host]).output().unwrap();
         assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    let (lines, code) = ask(&cluster, &["health", "--endpoints", &with_bad_host]);
+    let (lines, code) = send_request(&cluster, &["health", "--endpoints", &with_bad_host]);
     let failed = lines.iter().filter(|line| line["healthy"] == false).collect::<Vec<_>>();
     assert!(code == 8 && failed.len() == 1 && failed[0]["address"] == "gone.invalid:8080", "{lines:?}");
 
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.kill(follower);
-    let (lines, code) = ask(&cluster, &["health"]);
+    let (lines, code) = send_request(&cluster, &["health"]);
     let unhealthy = |position: usize| lines[position]["healthy"] == false;
     assert!(
         code == 8 && (0..4).all(|position| unhealthy(position) == (position == usize::from(follower))),
@@ -58,10 +58,10 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
 
     cluster.kill((leader + 2) % 3);
     eventually("the leader steps down", || cluster.status(leader).is_some_and(|status| status.leader.is_none()));
-    let (lines, code) = ask(&cluster, &["health"]);
+    let (lines, code) = send_request(&cluster, &["health"]);
     let why = lines[3]["why_not"].as_str().unwrap();
     assert!(code == 6 && why.contains("there is no leader, and 1 of 3 members answer"), "{code}: {lines:?}");
-    let (found, code) = ask(&cluster, &["doctor"]);
+    let (found, code) = send_request(&cluster, &["doctor"]);
     assert!(code == 6 && found[0]["what"].as_str().unwrap().starts_with("new writes cannot be committed"), "{found:?}");
 }
 
@@ -119,7 +119,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
     assert!(unplanned_elections(&cluster) <= 2, "only the elections at bootstrap may count as unplanned");
 
     cluster.kill((cluster.leader() + 1) % 3);
-    assert_eq!(ask(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait times out");
+    assert_eq!(send_request(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait times out");
 }
 
 #[test]

@@ -52,11 +52,11 @@ fn import_copies_keys_changes_and_leases() {
     assert_eq!(keys(&from), keys(&to));
 
     let ImportOutput { code, answer, .. } = import.end();
-    let expected_answer = format!(
+    let expected_response = format!(
         "safe to switch: both stores have the same 2000 keys and 1 leases, as of revision {} of etcd",
         revision(&from)
     );
-    assert_eq!((code, answer.trim()), (Some(0), &*expected_answer));
+    assert_eq!((code, answer.trim()), (Some(0), &*expected_response));
     // A client that reads from the target at a revision of the source gets an error, and must read again.
     let old_read = to.command(&["get", "kept", "--at", &revision(&from).to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&old_read.stderr).contains("compacted"));

@@ -3,7 +3,7 @@
 use crate::{
     fixture::{
         Cluster, connect, eventually,
-        http::{ask, get},
+        http::{send_request, get},
     },
     metrics::parse_sample,
 };
@@ -20,7 +20,7 @@ fn value(cluster: &Cluster, id: u8, name: &str, labels: &str) -> f64 {
 
 /// Calls the JSON gateway, and returns the HTTP status.
 fn call(cluster: &Cluster, id: u8, path: &str, body: &str) -> u16 {
-    ask(cluster.etcd_address(id), &format!("POST /v3/{path}"), "Grpc-Metadata-Hasleader: true\r\n", body.as_bytes()).0
+    send_request(cluster.etcd_address(id), &format!("POST /v3/{path}"), "Grpc-Metadata-Hasleader: true\r\n", body.as_bytes()).0
 }
 
 /// Starts a call without waiting for its end. Dropping the socket cancels the call.
@@ -143,7 +143,7 @@ fn writes_update_log_disk_and_size_metrics() {
 #[test]
 fn sizes_are_never_zero() {
     let assert_sizes = |cluster: &Cluster, situation: &str| {
-        let (_, _, body) = ask(cluster.etcd_address(0), "POST /v3/maintenance/status", "", b"{}");
+        let (_, _, body) = send_request(cluster.etcd_address(0), "POST /v3/maintenance/status", "", b"{}");
         let status: serde_json::Value = serde_json::from_slice(&body).unwrap();
         // JSON leaves out a field that is 0.
         for field in ["dbSize", "dbSizeInUse", "dbSizeQuota"] {

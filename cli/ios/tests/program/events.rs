@@ -1,6 +1,6 @@
 //! `ios events` after real failures.
 
-use crate::fixture::{Cluster, code_and_text, eventually, http::ask};
+use crate::fixture::{Cluster, code_and_text, eventually, http::send_request};
 use rustix::process::Signal;
 
 fn events(cluster: &Cluster, options: &[&str]) -> (i32, String) {
@@ -54,7 +54,7 @@ fn transfers_changes_of_members_and_conditions_are_events() {
     expect(&cluster, new, &format!("because n{old} handed over"));
     for (action, text) in [("ACTIVATE", "error"), ("DEACTIVATE", "ok")] {
         let body = format!(r#"{{"action": "{action}", "alarm": "NOSPACE", "memberID": 1}}"#);
-        assert_eq!(ask(cluster.client_address(new), "POST /v3/maintenance/alarm", "", body.as_bytes()).0, 200);
+        assert_eq!(send_request(cluster.client_address(new), "POST /v3/maintenance/alarm", "", body.as_bytes()).0, 200);
         let is_match = |line: &str| line.split_whitespace().skip(2).take(2).eq([text, "alarm"]);
         eventually(action, || events(&cluster, &[]).1.lines().any(is_match));
     }
@@ -85,7 +85,7 @@ fn a_stale_call_changes_neither_members_nor_leader_nor_alarms() {
     let leader = cluster.leader();
     let post = |id, path: &str, body: &str| {
         let reply =
-            ask(cluster.client_address(id), &format!("POST /v3/{path}"), "Ios-Read: stale\r\n", body.as_bytes());
+            send_request(cluster.client_address(id), &format!("POST /v3/{path}"), "Ios-Read: stale\r\n", body.as_bytes());
         serde_json::from_slice::<serde_json::Value>(&reply.2).unwrap()
     };
     let other = &post((leader + 1) % 3, "maintenance/status", "{}")["header"]["member_id"];

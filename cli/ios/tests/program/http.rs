@@ -1,6 +1,6 @@
 //! The HTTP interface of real members: health, keys and values, and text commands.
 
-pub use crate::fixture::http::{ask, get};
+pub use crate::fixture::http::{send_request, get};
 use crate::fixture::{
     Cluster, connect, eventually,
     http::{exchange, split},
@@ -14,7 +14,7 @@ use std::{
 };
 
 fn status(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> u16 {
-    ask(address, line, headers, body).0
+    send_request(address, line, headers, body).0
 }
 
 /// Starts a one-member cluster and waits for it to lead. Returns the cluster and its HTTP address.
@@ -117,21 +117,21 @@ fn keys_and_values_are_any_bytes() {
     for (path, value) in
         [("/keys/json", &json[..]), ("/keys/a/b%2F%20%ff%0a", &largest), ("/keys/empty", b""), ("/keys/end", b"a\r\n")]
     {
-        let (code, head, _) = ask(address, &format!("PUT {path}"), "", value);
+        let (code, head, _) = send_request(address, &format!("PUT {path}"), "", value);
         let revision = head.lines().find(|line| line.starts_with("Ios-Revision: ")).expect("a revision").to_owned();
         assert_eq!(code, 200, "{path}");
         assert_eq!(get(address, "/request/update/other/1").0, 200);
-        let (code, head, read) = ask(address, &format!("GET {path}"), "", b"");
+        let (code, head, read) = send_request(address, &format!("GET {path}"), "", b"");
         assert!(code == 200 && read == value, "{path}: {head}");
         assert!(head.contains(&revision), "expected the revision of the key's last write: {head}");
         assert!(head.contains("\r\nContent-Type: application/octet-stream\r\n"), "{head}");
-        let (code, head, read) = ask(address, &format!("HEAD {path}"), "", b"");
+        let (code, head, read) = send_request(address, &format!("HEAD {path}"), "", b"");
         assert!(code == 200 && read.is_empty(), "{path}");
         assert!(head.contains(&format!("\r\nContent-Length: {}\r\n", value.len())), "{head}");
         assert_eq!(status(address, &format!("DELETE {path}"), "", b""), 200);
         assert_eq!(status(address, &format!("GET {path}"), "", b""), 404);
     }
-    let (code, _, text) = ask(address, "PUT /keys/a", "", &[&largest[..], b"x"].concat());
+    let (code, _, text) = send_request(address, "PUT /keys/a", "", &[&largest[..], b"x"].concat());
     assert_eq!((code, &text[..]), (413, &b"not done: 1572865 bytes are over the limit of 1572864\n"[..]));
     assert_eq!(status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"1"), 200);
     assert_eq!(status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"2"), 412);
@@ -195,7 +195,7 @@ fn chunked_bodies_and_expect_continue_work() {
     assert_eq!(cluster.ios(&["get", "C"]), "one two\n");
     // Every HTTP server has to support absolute URLs and OPTIONS.
     assert_eq!(get(address, &format!("http://{address}/keys/C")), (200, "one two".to_owned()));
-    let (code, head, _) = ask(address, "OPTIONS /keys/C", "", b"");
+    let (code, head, _) = send_request(address, "OPTIONS /keys/C", "", b"");
     assert!(code == 200 && head.contains("\r\nAllow: GET, HEAD, PUT, DELETE, OPTIONS\r\n"), "{head}");
 }
 

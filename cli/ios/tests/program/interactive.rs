@@ -57,7 +57,7 @@ fn pipe(command: &mut Command, lines: &str) -> (String, Option<i32>) {
 }
 
 #[test]
-fn with_piped_input_only_the_answers_are_printed() {
+fn with_piped_input_only_the_responses_are_printed() {
     let cluster = one_member_cluster();
     let lines: String = TRANSCRIPT.iter().map(|(line, _)| format!("{line}\n")).collect();
     let answers: String = TRANSCRIPT.iter().map(|(_, answer)| format!("{answer}\n")).collect();
@@ -95,7 +95,7 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
 }
 
 #[test]
-fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
+fn the_transcript_in_a_terminal_has_greeting_prompt_and_responses() {
     let cluster = one_member_cluster();
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
     assert_eq!(screen(&terminal.expect("Enter command: ")), format!("{GREETING}Enter command: "));

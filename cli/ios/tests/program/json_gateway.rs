@@ -3,11 +3,11 @@
 use crate::{
     fixture::{
         Cluster,
-        http::{ask, get},
+        http::{send_request, get},
     },
     http::expect,
 };
-use iosdb_client::driver::ask_status;
+use iosdb_client::driver::query_status;
 use iosdb_core::Nanos;
 use std::{
     io::{Read, Write},
@@ -15,7 +15,7 @@ use std::{
 };
 
 fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
-    let (status, _, answer) = ask(address, &format!("POST {path}"), "", body.as_bytes());
+    let (status, _, answer) = send_request(address, &format!("POST {path}"), "", body.as_bytes());
     (status, String::from_utf8(answer).unwrap())
 }
 
@@ -46,7 +46,7 @@ fn the_first_user_causes_no_election() {
         // The long timeout keeps a busy machine from causing an election.
         let cluster = Cluster::start(1, "[timing]\nelection_timeout = \"4s\"\n");
         cluster.leader();
-        let view = || ask_status(cluster.client_address(0), Nanos::secs(20)).unwrap().view;
+        let view = || query_status(cluster.client_address(0), Nanos::secs(20)).unwrap().view;
         let before = view();
         add_user(&cluster);
         assert_eq!(view(), before);

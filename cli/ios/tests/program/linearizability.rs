@@ -5,7 +5,7 @@ use crate::fixture::{Cluster, TIMEOUT, eventually};
 use iosdb_checker::{
     Verdict, check,
     history::{
-        self, Answer, Data, History, LeftOut, Verb,
+        self, CommandReply, Data, History, LeftOut, Verb,
         store::{self, encode_request},
     },
 };
@@ -234,7 +234,7 @@ fn list_all_keys(addresses: &[String]) -> (History, Vec<String>) {
     }
     let operations = reader.history.operations();
     let history::Outcome::Done { answers, .. } = &operations.last().unwrap().outcome else { unreachable!() };
-    let [Answer::List { pairs, more: false }] = &answers[..] else { panic!("{answers:?}") };
+    let [CommandReply::List { pairs, more: false }] = &answers[..] else { panic!("{answers:?}") };
     let found = pairs.iter().map(|(key, _, _)| key.to_string()).collect();
     (reader.history, found)
 }

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    http::{ask, get},
+    http::{send_request, get},
 };
 use iosdb_gateway::METHODS;
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ fn every_route_is_described_and_answers_as_described() {
         let parameter = item["parameters"][0]["example"].as_str().unwrap_or_default();
         for method in ["put", "get", "post", "delete"] {
             let line = format!("{} {}{parameter}", method.to_uppercase(), path.split('{').next().unwrap());
-            let (status, head, body) = ask(address, &line, "", example(path, &item[method]).as_bytes());
+            let (status, head, body) = send_request(address, &line, "", example(path, &item[method]).as_bytes());
             let (body, responses) = (String::from_utf8(body).unwrap(), &item[method]["responses"]);
             let context = format!("{line}: {head}\n{body}");
             if responses.is_null() {

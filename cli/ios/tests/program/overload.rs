@@ -1,6 +1,6 @@
 //! A request enters the log only once, even if it is retried while it waits for a quorum.
 
-use crate::fixture::{Cluster, http::ask};
+use crate::fixture::{Cluster, http::send_request};
 use rustix::process::Signal;
 use std::{fs, thread, time::Duration};
 
@@ -14,7 +14,7 @@ fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     let (address, followers) = (cluster.etcd_address(leader), [1, 2].map(|offset| (leader + offset) % 3));
     let put = |value: &str| {
         let body = format!(r#"{{"key": "YQ==", "value": "{value}"}}"#);
-        assert_eq!(ask(address, "POST /v3/kv/put", "", body.as_bytes()).0, 200);
+        assert_eq!(send_request(address, "POST /v3/kv/put", "", body.as_bytes()).0, 200);
     };
     put("");
     followers.iter().for_each(|id| cluster.signal(*id, Signal::STOP));

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    http::{ask, get},
+    http::{send_request, get},
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ const MIB: usize = 1 << 20;
 /// Calls etcd's JSON gateway at a member.
 fn call(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
     let (_, head, body) =
-        ask(cluster.etcd_address(id), &format!("POST /v3/{path}"), "", request.to_string().as_bytes());
+        send_request(cluster.etcd_address(id), &format!("POST /v3/{path}"), "", request.to_string().as_bytes());
     let body = String::from_utf8(body).unwrap();
     // The JSON has no line breaks, so every second line of a chunked body is data.
     let body = if head.contains("chunked") { body.lines().skip(1).step_by(2).collect() } else { body };

@@ -5,7 +5,7 @@ use crate::fixture::{
     Cluster, IOS, Process, TIMEOUT, clean, code_and_text, connect, dev::free_ports, eventually, http::get,
     unique_loopback_address,
 };
-use iosdb_client::driver::ask_report;
+use iosdb_client::driver::query_report;
 use iosdb_core::{NodeId, Nanos};
 use rustix::process::Signal;
 use std::{
@@ -217,7 +217,7 @@ fn listen_addresses_may_differ_from_advertised_ones() {
         let mut member = Process::start(&mut serve);
         drop(connect(peer));
         eventually("the member is ready", || get(single.http, "/readyz").0 == 200);
-        let advertised = ask_report(single.client, Nanos::secs(5)).unwrap().client_addresses;
+        let advertised = query_report(single.client, Nanos::secs(5)).unwrap().client_addresses;
         assert_eq!(advertised[&NodeId(0)], "192.0.2.1:2", "clients get the advertised address");
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
     }
@@ -278,9 +278,9 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
 /// Asserts that the client port answers HTTP health probes, and refuses requests of the native protocol at once.
 fn assert_is_starting(client_address: SocketAddr) {
     assert_eq!((get(client_address, "/livez").0, get(client_address, "/readyz").0), (200, 503));
-    assert_eq!(ask_report(client_address, Nanos::secs(20)).unwrap_err().to_string(), "the member is still starting");
+    assert_eq!(query_report(client_address, Nanos::secs(20)).unwrap_err().to_string(), "the member is still starting");
 }
 
 fn wait_until_serving(client_address: SocketAddr) {
-    eventually("the member serves requests", || ask_report(client_address, Nanos::secs(5)).is_ok());
+    eventually("the member serves requests", || query_report(client_address, Nanos::secs(5)).is_ok());
 }

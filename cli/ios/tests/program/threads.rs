@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, connect, eventually,
-    http::{ask, get},
+    http::{send_request, get},
 };
 use iosdb_client::Store;
 use rustix::process::Signal;
@@ -39,7 +39,7 @@ fn workers_serve_all_protocols_through_a_failover() {
     assert_eq!(cluster.ios(&["get", "counter"]), "1200\n");
     for _ in 0..9 {
         let put = br#"{"key": "YQ==", "value": "MQ=="}"#;
-        assert_eq!(ask(cluster.etcd_address(follower), "POST /v3/kv/put", "", put).0, 200);
+        assert_eq!(send_request(cluster.etcd_address(follower), "POST /v3/kv/put", "", put).0, 200);
     }
     let puts = r#"grpc_server_started_total{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 9"#;
     eventually("the metrics add up over all workers", || has_metric(&cluster, follower, puts));

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, IOS, clean, code_and_text,
-    http::ask,
+    http::send_request,
     undo::{delete_and_undo_with_a_failover, fill},
 };
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ fn check(cluster: &Cluster, line: &str, expected_code: i32, part: &str) {
 
 fn post(cluster: &Cluster, path: &str, body: Value) -> Value {
     let (request, agent) = (format!("POST /v3/{path}"), "User-Agent: scheduler\r\n");
-    serde_json::from_slice(&ask(cluster.http_address(0), &request, agent, body.to_string().as_bytes()).2).unwrap()
+    serde_json::from_slice(&send_request(cluster.http_address(0), &request, agent, body.to_string().as_bytes()).2).unwrap()
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn an_operation_of_several_revisions_is_one_row_and_is_undone_whole() {
 fn undo_of_an_operation_keeps_what_others_wrote_meanwhile() {
     let cluster = cluster_after(&["put own 1"]);
     for (agent, key) in [("job", "a"), ("other", "b"), ("#3 other", "c"), ("#3 job", "d")] {
-        ask(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
+        send_request(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
     }
     check(&cluster, "undo --yes", 0, "your last change is revision 2");
     check(&cluster, "undo 3 --yes", 0, "2 deleted");
@@ -161,7 +161,7 @@ fn undo_of_an_operation_keeps_what_others_wrote_meanwhile() {
 fn undo_never_restores_a_value_from_the_middle_of_an_operation() {
     let cluster = cluster_after(&["put k old"]);
     for (agent, key, value) in [("job", "k", b"bad"), ("other", "b", b"any"), ("#3 job", "k", b"new")] {
-        ask(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), value);
+        send_request(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), value);
     }
     check(&cluster, "undo 3 --yes", 4, "give the revisions 3..5");
     check(&cluster, "undo 3..5 --key k --yes", 0, "1 restored");

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, Process, TIMEOUT, code_and_text, connect, eventually,
-    http::ask,
+    http::send_request,
     usage::{all_pages, filled, has_row, post},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -33,8 +33,8 @@ fn top_covers_all_members_protocols_and_workers_and_reports_a_silent_member() {
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     eventually("all clients are listed", || {
         (0..20).for_each(|number| _ = store.put(format!("flood/{number}"), "v").unwrap());
-        ask(cluster.http_address(1), "GET /keys/web/page", "User-Agent: browser\r\n", b"");
-        ask(cluster.etcd_address(2), "POST /v3/kv/put", "User-Agent: etcd\r\n", br#"{"key": "aw==", "lease": 9}"#);
+        send_request(cluster.http_address(1), "GET /keys/web/page", "User-Agent: browser\r\n", b"");
+        send_request(cluster.etcd_address(2), "POST /v3/kv/put", "User-Agent: etcd\r\n", br#"{"key": "aw==", "lease": 9}"#);
         let top = ios_json(&cluster, "top");
         (top["clients"][0]["key"] == "flood/19" && top["prefixes"][0]["prefix"] == "flood/")
             && has_row(&top["clients"], json!({"program": "browser", "members": ["n1"], "key": "web/page"}))
@@ -59,7 +59,7 @@ fn top_on_a_terminal_escapes_keys_and_continues_with_another_member_after_a_cras
     let _top = Process::start(cluster.command(&["top", "--every=200ms", "--endpoints", &first]).stdout(stdout));
     let mut lines = BufReader::new(File::from(terminal)).lines().map(Result::unwrap);
     eventually("the key is shown", || {
-        ask(cluster.http_address(1), "GET /keys/%1b%5b2J%0a", "", b"");
+        send_request(cluster.http_address(1), "GET /keys/%1b%5b2J%0a", "", b"");
         lines.by_ref().take(8).any(|line| line.contains(r"range \x1b[2J\n"))
     });
     cluster.kill(0);
@@ -94,7 +94,7 @@ fn clients_lists_sessions_and_how_far_each_watch_is_behind() {
 fn a_slow_request_is_logged_with_client_operation_and_key() {
     let cluster = Cluster::start(1, "[node]\nslow_request = \"1ms\"\n");
     eventually("the line is logged", || {
-        ask(cluster.http_address(0), "PUT /keys/a/b", "User-Agent: billing\r\n", &vec![0; 1 << 20]);
+        send_request(cluster.http_address(0), "PUT /keys/a/b", "User-Agent: billing\r\n", &vec![0; 1 << 20]);
         cluster.log(0).contains(r#"(billing)","operation":"put","key":"a/b""#)
     });
 }

@@ -165,7 +165,7 @@ impl Call {
 
     /// Sends a request to the node without a session, and waits for the response. The function `request` builds the
     /// request from a tag, the number that matches the response to the request.
-    pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
+    pub async fn query_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         let send = |shared: &mut Shared, id: RequestId| {
             shared.sessions.send(DIRECT_CONNECTION, request(id.0).by(self.caller.clone()));
         };
@@ -175,13 +175,13 @@ impl Call {
         }
     }
 
-    /// Like [`Call::ask_node`], for a request that changes the cluster.
+    /// Like [`Call::query_node`], for a request that changes the cluster.
     pub async fn change_cluster(&self, request: Admin) -> Result<ClientResponse, Error> {
         if self.is_stale {
             return Err(read_only());
         }
         self.inbox.borrow_mut().has_had_effect = true;
-        self.ask_node(|tag| ClientRequest::new(tag, request)).await
+        self.query_node(|tag| ClientRequest::new(tag, request)).await
     }
 
     /// Whether the driver answers `/readyz` with success.

@@ -115,7 +115,7 @@ async fn current_roster(call: &Call) -> Result<Roster, Error> {
 
 /// The cluster's roster as this member knows it.
 async fn roster(call: &Call) -> Result<Roster, Error> {
-    match call.ask_node(|tag| ClientRequest::new(tag, Admin::Roster)).await? {
+    match call.query_node(|tag| ClientRequest::new(tag, Admin::Roster)).await? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),
         ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
         _ => Err(error::UNEXPECTED_REPLY),

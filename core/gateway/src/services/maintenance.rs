@@ -207,7 +207,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
         let (member_revision, applied) = call.with_member(|member| (member.status.revision, member.status.applied));
         if member_revision >= revision && applied > Index(0) {
             let above = *index_min.get_or_insert(applied);
-            match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
+            match call.query_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
                 ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {
                     deadline = call.now() + call.limits().wait_timeout;
@@ -224,7 +224,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
 
 async fn snapshot_block(call: &Call, meta: SnapshotMeta, number: u64) -> Result<Bytes, Error> {
     loop {
-        match call.ask_node(|tag| ClientRequest::new(tag, Admin::SnapshotBlock { meta, number })).await? {
+        match call.query_node(|tag| ClientRequest::new(tag, Admin::SnapshotBlock { meta, number })).await? {
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
             ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. } => call.sleep(RETRY_DELAY).await,
             ClientResponse::Rejected { rejection, .. } => return Err(rejection.into()),

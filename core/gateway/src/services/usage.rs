@@ -51,7 +51,7 @@ pub async fn search(call: &Call, request: SearchRequest) -> Result<SizesResponse
 
 /// Asks all members about a topic. The driver merges their answers into one encoded `R`, which is decoded here.
 pub async fn survey<R: Message + Default>(call: &Call, topic: Topic) -> Result<R, Error> {
-    match call.ask_node(|tag| ClientRequest::new(tag, Admin::Survey(topic))).await? {
+    match call.query_node(|tag| ClientRequest::new(tag, Admin::Survey(topic))).await? {
         ClientResponse::Survey { payload, .. } => R::decode(payload).map_err(|_| error::UNEXPECTED_REPLY),
         ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
         _ => Err(error::UNEXPECTED_REPLY),

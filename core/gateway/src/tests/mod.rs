@@ -217,7 +217,7 @@ impl World {
             _ if self.is_rejected_as_unavailable(&request.body) => {
                 ClientResponse::Rejected { request: key, rejection: Rejection::NotLeader { leader: self.leader } }
             }
-            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => ClientResponse::Registered {
+            ClientRequest { tag, body: Body::Register | Body::RequestOffer, .. } => ClientResponse::Registered {
                 tag,
                 session: SessionId { index: Index(self.applied), position: 0 },
                 ttl: Nanos::secs(1 << 20),
@@ -268,7 +268,7 @@ impl World {
         let Some(Unavailability { reason, .. }) = self.unavailability else { return false };
         match request {
             Body::Write { payload, .. } => reason != Unavailable::Lagging || !iosdb_store::is_refresh(payload),
-            Body::Register | Body::AskOffer | Body::Read { mode: ReadMode::Leader, .. } => true,
+            Body::Register | Body::RequestOffer | Body::Read { mode: ReadMode::Leader, .. } => true,
             _ => false,
         }
     }

@@ -61,7 +61,7 @@ struct GivenEndpoint {
 #[derive(Clone, Debug)]
 enum Response {
     /// The endpoint has not been queried yet.
-    Unasked,
+    Unsolicited,
     /// The endpoint could not be reached, or did not answer in time.
     Silent,
     /// The endpoint's cluster is not bootstrapped yet.
@@ -98,7 +98,7 @@ impl ClusterChoice {
         let mut given: Vec<GivenEndpoint> = Vec::new();
         for address in addresses {
             if given.iter().all(|known| known.address != *address) {
-                given.push(GivenEndpoint { address: address.clone(), response: Response::Unasked });
+                given.push(GivenEndpoint { address: address.clone(), response: Response::Unsolicited });
             }
         }
         Self { chosen: None, chosen_address: None, given, foreign_endpoints: BTreeMap::new() }
@@ -152,14 +152,14 @@ impl ClusterChoice {
 
     /// Records that no member has answered at this address. If a member has answered there before, that answer is kept.
     pub fn record_silence(&mut self, address: &str) {
-        if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unasked)) {
+        if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unsolicited)) {
             self.record_and_decide(address, Response::Silent);
         }
     }
 
     /// Whether any given endpoint is still to be queried.
-    pub(super) fn has_unasked_endpoints(&self) -> bool {
-        self.given.iter().any(|given| matches!(given.response, Response::Unasked))
+    pub(super) fn has_unqueried_endpoints(&self) -> bool {
+        self.given.iter().any(|given| matches!(given.response, Response::Unsolicited))
     }
 
     /// A given endpoint at which the chosen cluster has answered. Only the first call after the choice returns it.
@@ -186,7 +186,7 @@ impl ClusterChoice {
         if let Some(evidence) = candidates.iter().find(is_decisive) {
             return Some(evidence.cluster.id);
         }
-        if self.has_unasked_endpoints() {
+        if self.has_unqueried_endpoints() {
             return None;
         }
         let is_plausible = |evidence: &&Evidence| {
@@ -264,7 +264,7 @@ impl GivenEndpoint {
     fn describe(&self) -> String {
         let address = &self.address;
         match &self.response {
-            Response::Unasked => format!("{address} was not asked in time"),
+            Response::Unsolicited => format!("{address} was not asked in time"),
             Response::Silent => format!("{address} does not answer"),
             Response::NotBootstrapped => format!("{address} belongs to no cluster yet, or is in quarantine"),
             Response::Member { cluster: ClusterInfo { id, members, .. }, .. } => {

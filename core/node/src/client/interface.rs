@@ -259,16 +259,16 @@ pub enum ClientNote {
         expired: bool,
     },
     /// An input was ignored.
-    Ignored(IgnoredAnswer),
+    Ignored(IgnoredResponse),
 }
 
 /// The reason why an input was ignored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum IgnoredAnswer {
+pub enum IgnoredResponse {
     /// The input does not fit the connection's state: the connection is not up, or is reported as up twice.
     NotConnected,
     /// The answer matches no pending request: it is late, a duplicate, or unsolicited.
-    Unasked,
+    Unsolicited,
     /// The answer refuses an attempt that the client has already abandoned, so it does not decide the outcome.
     AbandonedAttempt,
     /// The address of a member is invalid, or the client already has the maximum number of addresses.

@@ -78,7 +78,7 @@
 //! - No request to any endpoint but the current one. Other connections receive answers that are still expected, or
 //!   [look for a better endpoint](reach).
 
-mod answers;
+mod responses;
 mod cluster;
 mod interface;
 mod links;
@@ -94,7 +94,7 @@ mod tests;
 
 pub use cluster::ClusterChoice;
 pub use interface::{
-    ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, IgnoredAnswer, OperationId,
+    ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, IgnoredResponse, OperationId,
     Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
 };
 
@@ -166,7 +166,7 @@ impl Turn<'_> {
         self.out.push(ClientOutput::Note(note));
     }
 
-    fn ignore(&mut self, why: IgnoredAnswer) {
+    fn ignore(&mut self, why: IgnoredResponse) {
         self.note(ClientNote::Ignored(why));
     }
 

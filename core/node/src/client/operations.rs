@@ -72,7 +72,7 @@ pub(super) enum OperationKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SessionRequest {
     Register,
-    AskOffer,
+    RequestOffer,
     KeepAlive,
     Close,
 }

@@ -69,7 +69,7 @@ impl Client {
                 self.operations.first_queued().is_some() || is_registering && self.close_stage == CloseStage::Open;
             let wants_offer = self.options.takes_offers && !self.was_offer_turned_down;
             return needs_session.then_some(if wants_offer {
-                SessionRequest::AskOffer
+                SessionRequest::RequestOffer
             } else {
                 SessionRequest::Register
             });
@@ -227,7 +227,7 @@ fn build_request(now: Time, tag: Tag, operation: &Operation, session: Option<&Se
             ClientRequest { tag: 0, caller: caller.clone(), body }
         }
         OperationKind::SessionRequest(SessionRequest::Register) => ClientRequest::new(tag, Body::Register),
-        OperationKind::SessionRequest(SessionRequest::AskOffer) => ClientRequest::new(tag, Body::AskOffer),
+        OperationKind::SessionRequest(SessionRequest::RequestOffer) => ClientRequest::new(tag, Body::RequestOffer),
         OperationKind::SessionRequest(SessionRequest::KeepAlive) => {
             ClientRequest::new(tag, Body::KeepAlive { session: open_session().id() })
         }

@@ -13,7 +13,7 @@
 //! `try_timeout`.
 
 use super::{
-    Client, ClientOutput, CloseStage, EndpointId, IgnoredAnswer, Turn, WatchEnd, WatchId, answers::AnswerSource,
+    Client, ClientOutput, CloseStage, EndpointId, IgnoredResponse, Turn, WatchEnd, WatchId, responses::ResponseSource,
     operations::Tag,
 };
 use crate::{
@@ -246,18 +246,18 @@ impl Client {
     pub(super) fn handle_watch_events(
         &mut self,
         turn: &mut Turn,
-        source: AnswerSource,
+        source: ResponseSource,
         tag: Tag,
         (from, next): (Revision, Revision),
         mut payload: Bytes,
     ) {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
-        let Some(opened) = opened else { return turn.ignore(IgnoredAnswer::Unasked) };
+        let Some(opened) = opened else { return turn.ignore(IgnoredResponse::Unsolicited) };
         // Discard events that were in transit when the application ended the watch.
         let Some(id) = opened.watch else { return };
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
         if from < watch.next || next < from {
-            return turn.ignore(IgnoredAnswer::Unasked);
+            return turn.ignore(IgnoredResponse::Unsolicited);
         }
         if from > watch.next {
             // An answer is missing, so open the watch again. A connection never loses an answer, but a faulty driver or
@@ -304,7 +304,7 @@ impl Client {
     }
 
     /// Returns whether a `Done` answer with this tag confirms an `Unwatch`. If so, forgets the open watch.
-    pub(super) fn confirm_unwatch(&mut self, source: AnswerSource, tag: Tag) -> bool {
+    pub(super) fn confirm_unwatch(&mut self, source: ResponseSource, tag: Tag) -> bool {
         let opened = self.watches.opened.get(&tag);
         let is_confirmed =
             opened.is_some_and(|opened| (opened.endpoint, opened.connection) == source && opened.watch.is_none());
@@ -318,7 +318,7 @@ impl Client {
     pub(super) fn handle_watch_rejection(
         &mut self,
         turn: &mut Turn,
-        source: AnswerSource,
+        source: ResponseSource,
         tag: Tag,
         rejection: &Rejection,
     ) -> bool {

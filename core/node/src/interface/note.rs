@@ -206,7 +206,7 @@ pub enum Note {
         at: Time,
     },
     /// A leader answered a follower's request for a read index.
-    ReadIndexAnswered {
+    ReadIndexServed {
         to: NodeId,
         /// The index that the follower must apply first.
         index: Index,
@@ -272,7 +272,7 @@ pub enum Ignored {
     /// The sender is not a member, or is this node itself.
     Stranger,
     /// The message answers a request that is no longer pending.
-    Unasked,
+    Unsolicited,
     /// The message belongs to an old view.
     OldView,
     /// The message reports the acceptance of a batch that this node never proposed.

@@ -56,7 +56,7 @@ impl Gate {
     }
 
     /// The answer to a caller, whether it is admitted or not.
-    pub fn answer<S: Service>(&self, node: &Node<S>, caller: &Introduction) -> Introduction {
+    pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Introduction) -> Introduction {
         self.introduce(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses))
     }
 

@@ -121,7 +121,7 @@ pub enum Body<P = Bytes> {
         request: Box<Admin>,
     },
     /// Like `Register`, but the member may answer at once with an offered session, which the first write opens.
-    AskOffer,
+    RequestOffer,
 }
 
 /// An operator's request. The node answers it without involving the replicated service.
@@ -166,7 +166,7 @@ impl Body {
         match self {
             Body::Hello | Body::Members | Body::Login(_) => Need::Nothing,
             Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => Need::Nothing,
-            Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
+            Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
             Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
             Body::Admin(request) => Need::Right(request.right()),
             Body::Relay { request, .. } => Need::Right(request.right()),

@@ -241,7 +241,7 @@ pub enum PeerMessage<P = Batch> {
     /// Asks the leader for a change of the configuration, on behalf of a client of the sender.
     ForwardChange(Box<ForwardedChange>),
     /// The only answer to a `ForwardChange`.
-    ChangeAnswer {
+    ChangeReply {
         /// From the request.
         nonce: (Incarnation, u64),
         /// Why the leader refused the change; a refusal is final for this request. `None` if the leader is about to
@@ -530,7 +530,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Forward { .. }
             | PeerMessage::Forwarded { .. }
             | PeerMessage::ForwardChange(_)
-            | PeerMessage::ChangeAnswer { .. }
+            | PeerMessage::ChangeReply { .. }
             | PeerMessage::Progress(_)
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_)

@@ -25,14 +25,14 @@ pub enum Topic {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SurveyMessage {
     /// Asks for the facts about `topic` that `caller` has the right to see.
-    Question {
+    Query {
         number: u64,
         topic: Topic,
         caller: Caller,
     },
     /// `part` is the answering member's encoded facts. It is `None` if that member cannot determine the caller's
     /// rights.
-    Answer {
+    QueryReply {
         number: u64,
         part: Option<Vec<u8>>,
     },

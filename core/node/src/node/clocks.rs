@@ -85,15 +85,15 @@ impl Clocks {
     pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, interval: Nanos, out: &mut Vec<Output>) {
         let mut pause = RETRY_INTERVAL;
         if let Some(sent) = reading.echo.filter(|sent| *sent <= now && now.since(*sent) <= ROUND_TRIP_MAX) {
-            let (unix_ns, asked_at, answered_at) = (i128::from(reading.unix_ns), i128::from(sent.0), i128::from(now.0));
-            let read_at = answered_at - (answered_at - asked_at) / 2;
+            let (unix_ns, asked_at, responded_at) = (i128::from(reading.unix_ns), i128::from(sent.0), i128::from(now.0));
+            let read_at = responded_at - (responded_at - asked_at) / 2;
             let clock = |offset| Clock { offset, steady_since: read_at - i128::from(reading.steady_for.0), asked_at };
             let known = self.peers.get(&from).unwrap_or(&self.own);
             if now.since(sent) <= ACCURACY.times(2) {
                 self.peers.insert(from, clock(unix_ns - read_at));
                 pause = interval;
             } else if known.asked_at <= asked_at {
-                self.peers.insert(from, clock(known.offset.clamp(unix_ns - answered_at, unix_ns - asked_at)));
+                self.peers.insert(from, clock(known.offset.clamp(unix_ns - responded_at, unix_ns - asked_at)));
             }
         }
         self.next_comparison.insert(from, now + pause);

@@ -189,7 +189,7 @@ pub struct Node<S> {
     ready_reads: ReadyReads,
     watches: Watches,
     /// A buffer for the results of a batch, reused to avoid allocations.
-    answers: Vec<CommandResult>,
+    replies: Vec<CommandResult>,
     latencies: Latencies,
 }
 
@@ -296,7 +296,7 @@ impl<S: Service> Node<S> {
             freshness: Freshness::default(),
             rate_limits: RateLimits::default(),
             ready_reads: ReadyReads::default(),
-            answers: Vec::new(),
+            replies: Vec::new(),
             latencies: Latencies::default(),
         };
         node.replica.witness.record_state_hash(node.applied, node.memory.state_hash);
@@ -380,7 +380,7 @@ impl<S: Service> Node<S> {
             Input::Wake => {
                 // Reads are answered after all other input, so that messages from peers do not wait behind large
                 // replies.
-                self.answer_reads(out);
+                self.respond_to_reads(out);
                 self.serve_watches(out);
                 self.machine.free_garbage();
                 self.advance_memory_snapshot();
@@ -704,7 +704,7 @@ impl<S: Service> Node<S> {
     fn receive(&mut self, out: &mut Vec<Output>, from: NodeId, message: PeerMessage) {
         let has_batches = matches!(message, PeerMessage::Accept { .. } | PeerMessage::Entries { .. });
         if self.is_forbidden_change(&message) {
-            out.push(Output::Note(Note::Ignored(Ignored::Unasked)));
+            out.push(Output::Note(Note::Ignored(Ignored::Unsolicited)));
         } else if has_batches && self.is_turn_long() && self.has_execution_backlog() {
             // This is a lost message, and so is safe. Each turn shortens the backlog, and the batches are sent again.
             Output::put_limit(out, Limit::LogMemoryBytes);
@@ -898,7 +898,7 @@ impl<S: Service> Node<S> {
             let revision_before = self.machine.revision();
             let batch = self.replica.member.log().committed(index).expect("everything up to the commit index is here");
             let state_hash =
-                execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
+                execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.replies);
             let has_commands = !batch.is_empty();
             if has_commands {
                 self.replica.start_ttls(self.now, index, self.machine.log_time());
@@ -914,18 +914,18 @@ impl<S: Service> Node<S> {
             self.batch_work += self.watches.observe_changes(self.machine.service());
             self.batch_work += self.machine.service().work() - work_before;
             self.replica.witness.record_state_hash(index, state_hash);
-            let Self { now, rng, journal, replica, answers, latencies, .. } = self;
+            let Self { now, rng, journal, replica, replies, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
             for (position, waiter) in replica.forwards.take_forwarded_waiters(turn, &replica.member, index) {
-                reply(turn, latencies, waiter, answers[position].clone());
+                reply(turn, latencies, waiter, replies[position].clone());
             }
-            replica.forwards.keep_early_results(&replica.member, index, answers);
+            replica.forwards.keep_early_results(&replica.member, index, replies);
             let waiters = replica.take_waiters(turn, index);
-            assert!(waiters.len() == 0 || waiters.len() == answers.len(), "one answer per command");
-            for (waiter, answer) in waiters.zip(answers.drain(..)) {
+            assert!(waiters.len() == 0 || waiters.len() == replies.len(), "one answer per command");
+            for (waiter, answer) in waiters.zip(replies.drain(..)) {
                 reply(turn, latencies, waiter, answer);
             }
-            answers.clear();
+            replies.clear();
             if self.config.options.snapshot_growth > 0 {
                 self.check_history_size();
             }

@@ -179,9 +179,9 @@ pub(super) fn execute_batch<S: Service>(
     index: Index,
     batch: &Batch,
     out: &mut Vec<Output>,
-    answers: &mut Vec<CommandResult>,
+    replies: &mut Vec<CommandResult>,
 ) -> u64 {
-    machine.apply(index, batch, out, answers);
+    machine.apply(index, batch, out, replies);
     machine.follow(history, batch);
     let (digest, log_time, state_hash) = (batch.digest(), machine.log_time(), machine.state_hash());
     Output::put_note(out, Note::Applied { index, digest, log_time, state_hash });

@@ -62,7 +62,7 @@ impl<S: Service> Node<S> {
                 let command = Command::Request { session, sequence, acked, payload };
                 self.submit(out, Request { waiter, caller, command, deadline: self.now + timeout, is_urgent })
             }
-            Body::AskOffer => match self.machine.service().identify(caller.borrowed()).ok().and(self.offer_session()) {
+            Body::RequestOffer => match self.machine.service().identify(caller.borrowed()).ok().and(self.offer_session()) {
                 Some(offer) => Ok(Some(ClientResponse::Registered { tag, session: offer.session, ttl: offer.ttl })),
                 None => self.submit(out, session_request(waiter, caller, Command::Register)),
             },
@@ -131,7 +131,7 @@ impl<S: Service> Node<S> {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
             }
-            (Some(limit), Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. }) => {
+            (Some(limit), Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. }) => {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), 0);
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
             }
@@ -149,7 +149,7 @@ impl<S: Service> Node<S> {
     fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
         match body {
             _ if !self.machine.service().auth_status().is_enabled => caller,
-            Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } => Caller::member(),
+            Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Caller::member(),
             Body::Write { .. } => caller.relayed(),
             _ => caller,
         }
@@ -449,12 +449,12 @@ impl<S: Service> Node<S> {
 
     /// Answers reads until their work reaches the limit `work_per_step`. Also answers one read of a slow
     /// client, that is, a client whose send buffer was full. So other clients cannot starve the slow ones.
-    pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn respond_to_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;
         }
         if let Some(read) = self.ready_reads.next_slow() {
-            self.answer_read(out, &read);
+            self.respond_to_read(out, &read);
         }
         let mut spent = 0;
         while let Some(read) = self.ready_reads.next(&self.config.options.limits) {
@@ -462,7 +462,7 @@ impl<S: Service> Node<S> {
             match read {
                 Ok(read) => {
                     let before = self.machine.service().work();
-                    let work = work::sending(self.answer_read(out, &read)) + self.machine.service().work() - before;
+                    let work = work::sending(self.respond_to_read(out, &read)) + self.machine.service().work() - before;
                     self.ready_reads.charge(read.tenant(), work::as_bytes(work));
                     spent += work;
                 }
@@ -475,7 +475,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
-    fn answer_read(&mut self, out: &mut Vec<Output>, read: &Read) -> usize {
+    fn respond_to_read(&mut self, out: &mut Vec<Output>, read: &Read) -> usize {
         let Read { connection, purpose: Purpose::Query(tag), caller, payload, at } = read else {
             self.recheck(out, read);
             return 0;

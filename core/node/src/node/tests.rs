@@ -32,25 +32,25 @@ impl Node<Tape> {
     }
 
     /// Returns the immediate responses to a request of connection 1.
-    pub(crate) fn ask(&mut self, tag: u64, body: impl Into<Body>) -> Vec<ClientResponse> {
+    pub(crate) fn send_request(&mut self, tag: u64, body: impl Into<Body>) -> Vec<ClientResponse> {
         let (request, mut out) = (ClientRequest::new(tag, body.into()), Vec::new());
         self.step(self.now, Input::Client { connection: ConnectionId(1), request }, &mut out);
         let response = |output| if let Output::Reply { response, .. } = output { Some(response) } else { None };
         out.into_iter().filter_map(response).collect()
     }
 
-    pub(crate) fn ask_to_read(&mut self, tag: u64) -> Vec<ClientResponse> {
-        self.ask(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::new() })
+    pub(crate) fn request_read(&mut self, tag: u64) -> Vec<ClientResponse> {
+        self.send_request(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::new() })
     }
 }
 
 #[test]
 fn the_fourth_forwarded_request_refers_the_client_to_the_leader() {
     let mut node = cluster().take(1);
-    node.ask(1, Body::Members);
+    node.send_request(1, Body::Members);
     let is_referral =
         |response: &ClientResponse| matches!(response, ClientResponse::Welcome { leader: Some(NodeId(0)), .. });
-    let referrals = [2, 3, 4, 5, 6].map(|tag| node.ask_to_read(tag).iter().any(is_referral));
+    let referrals = [2, 3, 4, 5, 6].map(|tag| node.request_read(tag).iter().any(is_referral));
     assert_eq!(referrals, [false, false, false, true, false]);
 }
 
@@ -77,7 +77,7 @@ fn clients_read_at_most_four_blocks_at_once() {
     cluster.run_for(Nanos::secs(1));
     let mut node = cluster.take(1);
     let meta = node.durable_snapshot().unwrap().meta;
-    let responses = [1, 2, 3, 4, 5].map(|tag| node.ask(tag, Admin::SnapshotBlock { meta, number: 0 }));
+    let responses = [1, 2, 3, 4, 5].map(|tag| node.send_request(tag, Admin::SnapshotBlock { meta, number: 0 }));
     assert!(responses[..4].iter().all(Vec::is_empty), "{responses:?}");
     assert!(matches!(responses[4][..], [ClientResponse::Rejected { rejection: Rejection::Overloaded { .. }, .. }]));
 }

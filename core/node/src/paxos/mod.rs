@@ -75,7 +75,7 @@
 //! | `acknowledge` | `replica/election/heartbeats.rs` | `heartbeat_received` |
 //! | `report_high_water` | `paxos/acceptor.rs` | the same name |
 //! | `raise_high_water`, `confirm_quorum_read` | `replica/reads/quorum_read.rs` | the same name |
-//! | `answer_read` | `replica/reads/mod.rs` | `take_confirmed` |
+//! | `respond_to_read` | `replica/reads/mod.rs` | `take_confirmed` |
 //! | `grant`, `release` | `replica/reads/lease.rs` | the same name |
 //! | `expire_at_leader`, `expire_at_member` | the environment | time passes |
 

@@ -6,7 +6,7 @@
 
 use super::{
     Diverged, Paxos, Proposal, Recorder,
-    choice::{Answer, Decision, RequiredReports, pick, rules_out_later_entries},
+    choice::{PromiseReply, Decision, RequiredReports, pick, rules_out_later_entries},
     durable::AfterSync,
 };
 use crate::{
@@ -41,7 +41,7 @@ pub struct Campaign {
 #[derive(Clone, Debug)]
 pub(super) struct Candidacy {
     campaign: Campaign,
-    answers: BTreeMap<NodeId, Answer>,
+    replies: BTreeMap<NodeId, PromiseReply>,
 }
 
 /// The digest of each picked batch that a candidate lacks, and the members that have it.
@@ -141,7 +141,7 @@ impl Paxos {
     /// Begins to collect promises. Returns the first index for `Prepare`; `None` if the candidacy has ended meanwhile.
     pub fn prepare(&mut self, recorder: &mut impl Recorder, campaign: Campaign) -> Option<Index> {
         (matches!(self.proposer, Proposer::Syncing) && campaign.view == self.promised).then(|| {
-            self.proposer = Proposer::Candidate(Candidacy { campaign, answers: BTreeMap::new() });
+            self.proposer = Proposer::Candidate(Candidacy { campaign, replies: BTreeMap::new() });
             recorder.note(Note::Candidate { view: campaign.view });
             campaign.from
         })
@@ -157,54 +157,54 @@ impl Paxos {
     }
 
     pub fn has_heard(&self, peer: NodeId) -> bool {
-        matches!(&self.proposer, Proposer::Candidate(candidacy) if candidacy.answers.contains_key(&peer))
+        matches!(&self.proposer, Proposer::Candidate(candidacy) if candidacy.replies.contains_key(&peer))
     }
 
     /// The first index that `peer` has yet to report; `None` if it owes nothing.
     pub fn unreported(&self, peer: NodeId) -> Option<Index> {
-        let Proposer::Candidate(Candidacy { campaign, answers }) = &self.proposer else { return None };
-        answers.get(&peer).map_or(Some(campaign.from), |answer| (!answer.complete).then_some(answer.covered))
+        let Proposer::Candidate(Candidacy { campaign, replies }) = &self.proposer else { return None };
+        replies.get(&peer).map_or(Some(campaign.from), |answer| (!answer.complete).then_some(answer.covered))
     }
 
     /// Adds the next chunk of a member's report.
     pub fn collect(&mut self, from: NodeId, promise: Promise) -> Result<(), Ignored> {
         let (true, Proposer::Candidate(candidacy)) = (self.collects(promise.view), &mut self.proposer) else {
-            return Err(Ignored::Unasked);
+            return Err(Ignored::Unsolicited);
         };
         let first = candidacy.campaign.from;
-        candidacy.answers.entry(from).or_insert_with(|| Answer { covered: first, ..Answer::default() }).add(promise)
+        candidacy.replies.entry(from).or_insert_with(|| PromiseReply { covered: first, ..PromiseReply::default() }).add(promise)
     }
 
     /// Records that `peer` has no snapshot to send. Returns whether that concerns a candidacy.
     pub fn peer_has_lost_state(&mut self, peer: NodeId) -> bool {
         let Proposer::Candidate(candidacy) = &mut self.proposer else { return false };
-        candidacy.answers.get_mut(&peer).map(|answer| answer.has_lost_state = true).is_some()
+        candidacy.replies.get_mut(&peer).map(|answer| answer.has_lost_state = true).is_some()
     }
 
     /// Becomes the leader if the answers decide every index above the commit index. `fetched` supplies the bytes of
     /// batches that the answers name only by their digests.
     pub fn lead(&mut self, recorder: &mut impl Recorder, fetched: &BTreeMap<Index, Batch>) -> Outcome {
-        let Proposer::Candidate(Candidacy { campaign, answers }) = &self.proposer else { return Outcome::Wait };
+        let Proposer::Candidate(Candidacy { campaign, replies }) = &self.proposer else { return Outcome::Wait };
         let (view, first, quorums) = (campaign.view, self.log.commit_index().next(), self.configuration.quorums());
-        let mut answers = answers.clone();
-        answers.retain(|_, answer| answer.complete);
+        let mut replies = replies.clone();
+        replies.retain(|_, answer| answer.complete);
         // The own report is durable: `Campaign` has waited for all acceptances, and a candidate accepts nothing.
-        let own = answers.entry(self.me).insert_entry(Answer { covered: first, ..Answer::default() });
+        let own = replies.entry(self.me).insert_entry(PromiseReply { covered: first, ..PromiseReply::default() });
         own.into_mut().add(self.chunk(view, first, usize::MAX)).expect("the own report is well-formed");
-        let promisers: NodeSet = answers.keys().copied().collect();
+        let promisers: NodeSet = replies.keys().copied().collect();
         if !quorums.has_phase1_quorum(promisers) {
             return Outcome::Wait;
         }
-        let end = answers.values().map(|answer| answer.end).fold(first, Index::max);
+        let end = replies.values().map(|answer| answer.end).fold(first, Index::max);
         let (required, mut plan, mut wanted) = (RequiredReports::for_election(quorums), VecDeque::new(), Wanted::new());
         for index in (first.0..end.0).map(Index) {
-            match pick(index, quorums, required, campaign.known_chosen, &answers, fetched.get(&index)) {
+            match pick(index, quorums, required, campaign.known_chosen, &replies, fetched.get(&index)) {
                 Decision::Propose(batch) => plan.push_back(RecoveredBatch { batch, is_chosen: false }),
                 Decision::Committed(batch) => plan.push_back(RecoveredBatch { batch, is_chosen: true }),
                 Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
                 Decision::Wait => return Outcome::Wait,
                 Decision::Install(node) => {
-                    self.note_chosen(answers[&node].compacted_through);
+                    self.note_chosen(replies[&node].compacted_through);
                     return Outcome::Install(node);
                 }
             }
@@ -212,7 +212,7 @@ impl Paxos {
         if !wanted.is_empty() {
             return Outcome::Fetch(wanted);
         }
-        if !rules_out_later_entries(quorums, required, &answers) {
+        if !rules_out_later_entries(quorums, required, &replies) {
             return Outcome::Wait;
         }
         recorder.note(Note::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });

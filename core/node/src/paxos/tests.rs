@@ -91,7 +91,7 @@ impl Voter {
         self.paxos.prepare(&mut self.journal, campaign).unwrap();
     }
 
-    fn ask(&mut self, other: &mut Voter) -> Outcome {
+    fn send_request(&mut self, other: &mut Voter) -> Outcome {
         other.paxos.promise(&mut other.journal, self.paxos.promised);
         let (report, _) = other.paxos.report(self.paxos.promised, Index(1), usize::MAX, |_| false);
         self.paxos.collect(other.paxos.me, other.sync(report)).unwrap();
@@ -115,7 +115,7 @@ impl Voter {
 fn chosen() -> [Voter; 3] {
     let [mut n0, mut n1, n2] = [0, 1, 2].map(Voter::new);
     n0.campaign(1);
-    assert_eq!(n0.ask(&mut n1), Outcome::Elected(NodeSet::only(NodeId(0)).with(NodeId(1))));
+    assert_eq!(n0.send_request(&mut n1), Outcome::Elected(NodeSet::only(NodeId(0)).with(NodeId(1))));
     let mut tally = n0.propose(7);
     let (own, other) = (n0.accept(view(1, 0), 7).unwrap(), n1.accept(view(1, 0), 7).unwrap());
     let votes = [(0, own), (0, own), (1, Proposal { view: view(0, 1), ..other }), (1, other)];
@@ -129,7 +129,7 @@ fn chosen_batch_survives_a_power_loss_and_the_election_of_a_member_without_it() 
     let [_, mut n1, mut n2] = chosen().map(|voter| voter.restart(|_| {}));
     assert_eq!(n1.paxos.promised(), view(1, 0));
     n2.campaign(2);
-    n2.ask(&mut n1);
+    n2.send_request(&mut n1);
     assert_eq!(n2.picked(), Some(batch(7)));
 }
 
@@ -139,8 +139,8 @@ fn candidate_waits_for_another_copy_of_a_damaged_record() {
     let mut n1 = n1.restart(|found| (found.entries, found.lost_through) = (Vec::new(), Index(1)));
     assert_eq!(n1.paxos.report_high_water(), None);
     n2.campaign(2);
-    assert_eq!(n2.ask(&mut n1), Outcome::Wait);
-    n2.ask(&mut n0);
+    assert_eq!(n2.send_request(&mut n1), Outcome::Wait);
+    n2.send_request(&mut n0);
     assert_eq!(n2.picked(), Some(batch(7)));
     n1.paxos.fetch(&mut n1.journal, Index(1), &batch(7)).unwrap();
     n1.paxos.finish_repair(&mut n1.journal);
@@ -183,7 +183,7 @@ fn leader_keeps_to_its_window() {
 fn leader_proposes_what_it_has_picked() {
     let [_, mut n1, mut n2] = chosen();
     n2.campaign(2);
-    n2.ask(&mut n1);
+    n2.send_request(&mut n1);
     n2.propose(8);
 }
 

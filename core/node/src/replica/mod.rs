@@ -181,7 +181,7 @@ impl Replica {
             return;
         }
         if !self.member.is_accepted_voter(from) && self.contradicts_leader(turn.now, &message) {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         if is_from_later_epoch(&self.member, &message) || !may_process(&self.member, from, &message) {
             return self.handle_non_voting(turn, from, &message);
@@ -281,8 +281,8 @@ impl Replica {
                 self.forwards.forward_outcome_received(turn, &self.member, from, nonce, outcome)
             }
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
-            PeerMessage::ChangeAnswer { nonce, rejection } => self.forwards.change_answered(turn, from, nonce, rejection),
-            PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unasked),
+            PeerMessage::ChangeReply { nonce, rejection } => self.forwards.on_change_reply(turn, from, nonce, rejection),
+            PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unsolicited),
             PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(turn, &self.member, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
                 self.high_water_received(turn, from, nonce, HighWaterReply { high, commit_index, view });

@@ -192,8 +192,8 @@ impl<P> PeerMessage<P> {
             PeerMessage::Pong { ping, pause, sync } => PeerMessage::Pong { ping, pause, sync },
             PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
-            PeerMessage::ChangeAnswer { nonce, ref rejection } => {
-                PeerMessage::ChangeAnswer { nonce, rejection: rejection.clone() }
+            PeerMessage::ChangeReply { nonce, ref rejection } => {
+                PeerMessage::ChangeReply { nonce, rejection: rejection.clone() }
             }
         })
     }
@@ -227,7 +227,7 @@ impl<P> Body<P> {
         Ok(match *self {
             Body::Hello => Body::Hello,
             Body::Members => Body::Members,
-            Body::AskOffer => Body::AskOffer,
+            Body::RequestOffer => Body::RequestOffer,
             Body::Register => Body::Register,
             Body::KeepAlive { session } => Body::KeepAlive { session },
             Body::Close { session } => Body::Close { session },

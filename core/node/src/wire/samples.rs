@@ -192,9 +192,9 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Probe(probe),
         PeerMessage::ProbeAck(probe),
         PeerMessage::ForwardChange(Box::new(forwarded_change)),
-        PeerMessage::ChangeAnswer { nonce: request_id, rejection: Some("n2 does not answer".into()) },
-        PeerMessage::Survey(SurveyMessage::Question { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
-        PeerMessage::Survey(SurveyMessage::Answer { number: 7, part: Some(vec![1, 2]) }.into()),
+        PeerMessage::ChangeReply { nonce: request_id, rejection: Some("n2 does not answer".into()) },
+        PeerMessage::Survey(SurveyMessage::Query { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
+        PeerMessage::Survey(SurveyMessage::QueryReply { number: 7, part: Some(vec![1, 2]) }.into()),
         PeerMessage::Survey(
             SurveyMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),
         ),
@@ -229,7 +229,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
     vec![
         ClientRequest::new(tag, Body::Hello),
         ClientRequest::new(tag, Body::Register),
-        ClientRequest::new(tag, Body::AskOffer),
+        ClientRequest::new(tag, Body::RequestOffer),
         write(0),
         write(64),
         write(257),

@@ -148,7 +148,7 @@ fn check(case: &Case, is_safe: bool) {
     run_timeouts(cluster, 2);
     write(cluster, Operation::put(b"third", b""));
     if is_safe {
-        assert!(matches!(ask(cluster, request.body), ClientResponse::Done { .. }));
+        assert!(matches!(send_request(cluster, request.body), ClientResponse::Done { .. }));
         assert_eq!(leader(cluster).in_force().draft, draft);
     }
     let leader = leader(cluster);

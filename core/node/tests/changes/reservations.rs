@@ -84,7 +84,7 @@ fn restart(cluster: &mut Cluster, ids: NodeSet) {
 
 fn change(cluster: &mut Cluster, edit: &Edit) {
     let change = Box::new(leader(cluster).roster().edited(edit).unwrap().unwrap());
-    let response = ask(cluster, Admin::ChangeMembers { change, force: true });
+    let response = send_request(cluster, Admin::ChangeMembers { change, force: true });
     assert!(matches!(response, ClientResponse::Done { .. }), "{response}");
     run_timeouts(cluster, 1);
 }

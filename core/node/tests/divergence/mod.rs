@@ -70,7 +70,7 @@ fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
 
         assert_eq!(leader(cluster).id(), NodeId(0));
         // No write follows.
-        ask(cluster, Body::Register);
+        send_request(cluster, Body::Register);
         run_timeouts(cluster, 1);
         let faults = &cluster.observer.faults;
         assert!(matches!(faults[..], [(id, Fault::State { .. })] if id.0 == *stops), "{faults:?}");

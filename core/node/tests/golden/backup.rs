@@ -36,7 +36,7 @@ pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let above = cluster.node(id)?.applied();
     let mut ask = |request: ClientRequest| {
         cluster.last_response = None;
-        cluster.ask(id, request);
+        cluster.send_request(id, request);
         cluster.last_response.take().ok_or("there is no answer yet")
     };
     let snapshot = loop {

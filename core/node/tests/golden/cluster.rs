@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Sends a client's request.
-    pub fn ask(&mut self, id: NodeId, request: ClientRequest) {
+    pub fn send_request(&mut self, id: NodeId, request: ClientRequest) {
         if let Body::Write { payload, .. } | Body::Read { payload, .. } = &request.body {
             self.observer.requests.insert(request.key(), payload.clone());
         }

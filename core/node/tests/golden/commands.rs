@@ -278,7 +278,7 @@ fn send_session_request(cluster: &mut Cluster, name: &str, id: NodeId) -> Result
         "keep-alive" => ClientRequest::new(tag, Body::KeepAlive { session: session? }),
         _ => ClientRequest::new(tag, Body::Close { session: session? }),
     };
-    cluster.ask(id, request);
+    cluster.send_request(id, request);
     Ok(())
 }
 
@@ -286,7 +286,7 @@ fn transfer_leadership(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> R
     cluster.node(id)?;
     cluster.last_tag += 1;
     let (tag, to) = (cluster.last_tag, to.map(parse_node).transpose()?);
-    cluster.ask(id, ClientRequest::new(tag, Admin::Transfer { to }));
+    cluster.send_request(id, ClientRequest::new(tag, Admin::Transfer { to }));
     Ok(())
 }
 
@@ -329,7 +329,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
 fn send_last_change(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let change = cluster.last_change.clone().ok_or("there was no change")?;
     cluster.last_tag += 1;
-    cluster.ask(id, ClientRequest::new(cluster.last_tag, change));
+    cluster.send_request(id, ClientRequest::new(cluster.last_tag, change));
     Ok(())
 }
 
@@ -350,7 +350,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     if access == Access::Read {
         cluster.last_tag += 1;
         let tag = cluster.last_tag;
-        cluster.ask(id, ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload }));
+        cluster.send_request(id, ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload }));
         return Ok(());
     }
     let session = cluster.observer.session.ok_or("there is no session; `register` opens one")?;
@@ -360,7 +360,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
         Body::Write { session, sequence: Sequence(cluster.observer.sequence), acked, timeout, payload },
     );
     cluster.last_write = Some(request.clone());
-    cluster.ask(id, request);
+    cluster.send_request(id, request);
     Ok(())
 }
 
@@ -384,7 +384,7 @@ fn send_as_read(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Re
         "stale" => ClientRequest::new(tag, Body::Read { mode: ReadMode::Stale, payload }),
         _ => ClientRequest::new(tag, Body::Read { mode: ReadMode::Participant, payload }),
     };
-    cluster.ask(id, request);
+    cluster.send_request(id, request);
     Ok(())
 }
 
@@ -395,7 +395,7 @@ fn repeat_write(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Resul
         return Err("there was no write".to_string());
     };
     let acked = acked.and_then(|word| word.strip_prefix("acked=")).map_or(Ok(0), number)?;
-    cluster.ask(
+    cluster.send_request(
         id,
         ClientRequest::new(
             0,
@@ -408,7 +408,7 @@ fn repeat_write(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Resul
 fn inquire(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     cluster.node(id)?;
     let request = cluster.last_write.as_ref().ok_or("there was no write")?.key();
-    cluster.ask(id, ClientRequest::new(0, Body::Inquire { request }));
+    cluster.send_request(id, ClientRequest::new(0, Body::Inquire { request }));
     Ok(())
 }
 

@@ -22,7 +22,7 @@ names!(NOTES, Note {
     SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, BatchUnreadable { .. },
     Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
-    Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
+    Entered { .. }, ReadIndexServed { .. }, DiskFull { .. }, Slow { .. }, Shed {},
     Admin { .. }, LimitReached(..), Timed { .. }
 } except {
     // Golden scripts have no users. The integration tests check these events in a member's log.
@@ -38,7 +38,7 @@ names!(NOTES, Note {
 });
 
 names!(REASONS, Ignored {
-    NotRunning {}, Unverified {}, Stranger {}, Unasked {}, OldView {}, NotProposed {}, Impostor {}, OutOfRange {},
+    NotRunning {}, Unverified {}, Stranger {}, Unsolicited {}, OldView {}, NotProposed {}, Impostor {}, OutOfRange {},
     Duplicate {}, OtherIncarnation {}, UnknownOp {}, Incomplete {}, Leased {}
 });
 

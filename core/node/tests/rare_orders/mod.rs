@@ -16,14 +16,14 @@ fn start(options: Options) -> RamCluster<Store> {
     cluster
 }
 
-fn ask(cluster: &mut RamCluster<Store>, id: NodeId, body: Body) {
+fn send_request(cluster: &mut RamCluster<Store>, id: NodeId, body: Body) {
     cluster.step(id, Input::Client { connection: ConnectionId(1), request: ClientRequest::new(1, body) });
 }
 
 fn change_window(cluster: &mut RamCluster<Store>) {
     let edit = Edit { settings: vec![Setting::Window(3)], ..Edit::default() };
     let change = Box::new(cluster.node(IDS[0]).unwrap().roster().edited(&edit).unwrap().unwrap());
-    ask(cluster, IDS[0], Admin::ChangeMembers { change, force: true }.into());
+    send_request(cluster, IDS[0], Admin::ChangeMembers { change, force: true }.into());
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
     cluster.stop(old);
     for _ in 0..100 {
         let payload = encode(&[Operation::get(b"k")]).unwrap();
-        ask(&mut cluster, new, Body::Read { mode: ReadMode::Participant, payload });
+        send_request(&mut cluster, new, Body::Read { mode: ReadMode::Participant, payload });
         cluster.fire_timers(cluster.now + Nanos::millis(50), NodeSet::only(new));
         cluster.settle();
     }

@@ -11,8 +11,8 @@ use iosdb_store::{Operation, Store};
 /// A cluster whose log opens two sessions, and has been quiet for a second.
 fn with_history(members: u8, options: Options) -> Cluster {
     let mut cluster = started(members, Options { check_replay: true, ..options });
-    ask(&mut cluster, Body::Register);
-    ask(&mut cluster, Body::Register);
+    send_request(&mut cluster, Body::Register);
+    send_request(&mut cluster, Body::Register);
     for _ in 0..3 {
         write(&mut cluster, Operation::put(b"key", b"value"));
     }

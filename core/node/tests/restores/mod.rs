@@ -93,9 +93,9 @@ fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     assert_eq!(leader(new).service().revision().0, UNIX_NS / 1000);
     // A new session comes first, so that a reused id would show.
     let read = next_write(new, Operation::Range(Range { at: status.revision, ..Range::new(Keys::ALL) }));
-    let ClientResponse::Written { payload, .. } = ask(new, read) else { panic!("a read is refused") };
+    let ClientResponse::Written { payload, .. } = send_request(new, read) else { panic!("a read is refused") };
     assert!(matches!(Reply::decode(&payload), Ok(Reply::Rejected(ExecutionError::Compacted(_)))));
-    assert!(matches!(ask(new, Body::KeepAlive { session }), ClientResponse::Rejected { rejection: Rejection::Expired, .. }));
+    assert!(matches!(send_request(new, Body::KeepAlive { session }), ClientResponse::Rejected { rejection: Rejection::Expired, .. }));
     let watch = Body::Watch { from: status.revision.next(), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() };
-    assert!(matches!(ask(new, watch), ClientResponse::Rejected { rejection: Rejection::Compacted { .. }, .. }));
+    assert!(matches!(send_request(new, watch), ClientResponse::Rejected { rejection: Rejection::Compacted { .. }, .. }));
 }

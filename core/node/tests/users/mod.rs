@@ -74,7 +74,7 @@ impl World {
         self.cluster.settle();
     }
 
-    fn ask(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Rejection> {
+    fn send_request(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Rejection> {
         let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
         match self.cluster.request(id, request).expect("the member answers") {
             ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. } => Err(Rejection::Denied(denial.kind())),
@@ -84,14 +84,14 @@ impl World {
     }
 
     fn register(&mut self, id: NodeId, user: &str) -> SessionId {
-        let Ok(ClientResponse::Registered { session, .. }) = self.ask(id, user, Body::Register) else { panic!() };
+        let Ok(ClientResponse::Registered { session, .. }) = self.send_request(id, user, Body::Register) else { panic!() };
         session
     }
 
     fn write(&mut self, id: NodeId, user: &str, session: SessionId, payload: Bytes) -> Result<ClientResponse, Rejection> {
         self.sequence += 1;
         let (sequence, acked) = (Sequence(self.sequence), Sequence(self.sequence - 1));
-        self.ask(id, user, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
+        self.send_request(id, user, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
     }
 
     /// Changes users or roles as `root`, in a new session, and asserts that the request succeeds.
@@ -122,7 +122,7 @@ fn every_member_enforces_the_latest_permissions() {
         let [admin_member, user_member] = [(); 2].map(|()| up[random.next_u32() as usize % 2]);
         world.manage(admin_member, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
         let verdict = |is_denied: bool| is_denied.then_some(Rejection::Denied(Denial::Forbidden));
-        let read = world.ask(user_member, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
+        let read = world.send_request(user_member, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
         assert_eq!(read.err(), verdict(allow == Allow::Write), "step {step}");
         // The session belongs to Ada, so even root cannot use it.
         let write_by_root = world.write(user_member, "root", session, put.clone());
@@ -144,7 +144,7 @@ fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
         world.cluster.defers_end_of_turn = !is_proposed;
         world.cluster.step(N0, Input::Client { connection: ConnectionId(2), request });
         world.cluster.defers_end_of_turn = false;
-        assert_eq!(world.ask(N0, "ada", write).err(), Some(Rejection::Expired));
+        assert_eq!(world.send_request(N0, "ada", write).err(), Some(Rejection::Expired));
     }
 }
 
@@ -160,7 +160,7 @@ fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
         }
         let change = Box::new(world.cluster.node(N0).unwrap().roster().as_change());
         let epoch = change.epoch;
-        let rejection = world.ask(follower, "ada", Admin::ChangeMembers { change, force: false }).unwrap_err();
+        let rejection = world.send_request(follower, "ada", Admin::ChangeMembers { change, force: false }).unwrap_err();
         assert!(matches!(rejection, Rejection::Deposed { .. }), "the follower has forwarded the change: {rejection}");
         assert_eq!(world.cluster.node(N0).unwrap().epoch() == epoch, !is_revoked);
     }
@@ -175,9 +175,9 @@ fn a_member_enforces_the_limits_of_a_user() {
     let payload = Watch::new(Keys::One(b"k")).to_bytes();
     let watch = Body::Watch { from: Revision(1), credit: 1000, payload };
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
-    assert!(world.ask(N0, "ada", watch.clone()).is_ok());
-    assert_eq!(world.ask(N0, "ada", watch), Err(Rejection::TooManyWatches { limit: 1 }));
-    let verdicts = ["ada", "ada", "root", "ada"].map(|user| world.ask(N0, user, read.clone()).err());
+    assert!(world.send_request(N0, "ada", watch.clone()).is_ok());
+    assert_eq!(world.send_request(N0, "ada", watch), Err(Rejection::TooManyWatches { limit: 1 }));
+    let verdicts = ["ada", "ada", "root", "ada"].map(|user| world.send_request(N0, user, read.clone()).err());
     assert!(matches!(verdicts, [None, None, None, Some(Rejection::RateLimited { limit: 3, .. })]), "{verdicts:?}");
 }
 
@@ -217,7 +217,7 @@ fn partitioned_member_honours_stale_rights_for_a_minute() {
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
     for (wait, rejection) in [(50, None), (20, Some(Rejection::NotReady))] {
         world.cluster.run_for(Nanos::secs(wait));
-        assert_eq!(["ada", "root"].map(|user| world.ask(follower, user, read.clone()).err()), [rejection, None]);
+        assert_eq!(["ada", "root"].map(|user| world.send_request(follower, user, read.clone()).err()), [rejection, None]);
     }
 }
 
@@ -225,8 +225,8 @@ fn partitioned_member_honours_stale_rights_for_a_minute() {
 fn follower_does_not_forward_unauthenticated_requests() {
     let mut world = World::new();
     world.cluster.run_for(Nanos::secs(1));
-    assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Rejection::Denied(Denial::Forbidden)));
-    assert_eq!(world.ask(N0, "eve", Body::Register), Err(Rejection::Denied(Denial::Forbidden)));
+    assert_eq!(world.send_request(NodeId(1), "eve", Body::Register), Err(Rejection::Denied(Denial::Forbidden)));
+    assert_eq!(world.send_request(N0, "eve", Body::Register), Err(Rejection::Denied(Denial::Forbidden)));
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
         world.cluster.run_for(Nanos::secs(3));
         requests
             .iter()
-            .for_each(|body| assert_eq!(world.ask(new, "eve", body.clone()), Err(rejection.clone()), "{body:?}"));
+            .for_each(|body| assert_eq!(world.send_request(new, "eve", body.clone()), Err(rejection.clone()), "{body:?}"));
         world.cluster.cuts.clear();
     }
 }
@@ -259,7 +259,7 @@ fn a_new_disk_serves_stale_reads_in_a_cluster_without_any_write() {
     world.replace_disk(new);
     world.cluster.run_for(Nanos::secs(3));
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
-    world.ask(new, "eve", read).unwrap();
+    world.send_request(new, "eve", read).unwrap();
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn one_user_cannot_take_all_sessions() {
     world.cluster.start_all();
     assert!(world.cluster.elect(N0));
     // Root has six sessions already, and Ada can take only half of the remaining 14.
-    let opened = (0..).take_while(|_| world.ask(N0, "ada", Body::Register).is_ok()).count();
+    let opened = (0..).take_while(|_| world.send_request(N0, "ada", Body::Register).is_ok()).count();
     assert_eq!(opened, 7);
     world.manage(N0, AuthRequest::DeleteUser { name: "ada" });
 }
@@ -278,7 +278,7 @@ fn one_user_cannot_take_all_sessions() {
 #[test]
 fn the_hash_of_the_state_needs_the_right_to_monitor() {
     let mut world = World::new();
-    let hashes = ["ada", "root"].map(|user| match world.ask(N0, user, Admin::Status) {
+    let hashes = ["ada", "root"].map(|user| match world.send_request(N0, user, Admin::Status) {
         Ok(ClientResponse::Status { status, .. }) => status.state_hash,
         other => panic!("{other:?}"),
     });
@@ -339,8 +339,8 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
 #[test]
 fn the_long_read_of_an_unknown_user_is_denied_unparsed() {
     let (mut world, read) = (World::new(), Body::Read { mode: ReadMode::Leader, payload: vec![0xff; 2000].into() });
-    assert_eq!(world.ask(N0, "eve", read.clone()), Err(Rejection::Denied(Denial::Forbidden)));
-    assert!(matches!(world.ask(N0, "ada", read), Err(Rejection::Invalid(_))));
+    assert_eq!(world.send_request(N0, "eve", read.clone()), Err(Rejection::Denied(Denial::Forbidden)));
+    assert!(matches!(world.send_request(N0, "ada", read), Err(Rejection::Invalid(_))));
 }
 
 /// A denial would fail all calls that wait for the gateway's session, even those of `root`.

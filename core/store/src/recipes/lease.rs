@@ -11,7 +11,7 @@
 //! TTL. A slower refresh times out, so pending refreshes cannot pile up. While refreshes are slow, they are
 //! four times as frequent, which leaves more of the TTL for each.
 
-use super::requests::{Answer, Requests, StepContext, unexpected_answer};
+use super::requests::{RecipeReply, Requests, StepContext, unexpected_response};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
 use alloc::string::{String, ToString};
 use bytes::Bytes;
@@ -154,20 +154,20 @@ impl LeaseKeeper {
     ) -> Result<(), String> {
         let Some((sent_at, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         match (self.stage, answer) {
-            (LeaseStage::Revoke(_), Answer::Done(_, crate::OperationReply::Granted { .. }) | Answer::Failed { .. }) => {
+            (LeaseStage::Revoke(_), RecipeReply::Done(_, crate::OperationReply::Granted { .. }) | RecipeReply::Failed { .. }) => {
             }
             // The lease is revoked, has already expired, or cannot be revoked and will expire.
             (LeaseStage::Revoke(_) | LeaseStage::Finished, _) => self.stage = LeaseStage::Finished,
-            (LeaseStage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => {
+            (LeaseStage::Grant, RecipeReply::Done(_, crate::OperationReply::Granted { ttl, .. })) => {
                 self.confirm(sent_at, ttl)
             }
-            (LeaseStage::Grant, Answer::Rejected(ExecutionError::LeaseExists(_))) => self.replace(),
-            (LeaseStage::Grant, Answer::Failed { is_outcome_unknown, .. }) => {
+            (LeaseStage::Grant, RecipeReply::Rejected(ExecutionError::LeaseExists(_))) => self.replace(),
+            (LeaseStage::Grant, RecipeReply::Failed { is_outcome_unknown, .. }) => {
                 if is_outcome_unknown {
                     self.stage = LeaseStage::Refresh;
                 }
             }
-            (LeaseStage::Refresh, Answer::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next()
+            (LeaseStage::Refresh, RecipeReply::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next()
             {
                 Some(ttl) if ttl > Nanos::ZERO => {
                     self.latency = context.now.since(sent_at);
@@ -175,10 +175,10 @@ impl LeaseKeeper {
                 }
                 _ => self.replace(),
             },
-            (LeaseStage::Refresh, Answer::Failed { .. }) => {}
-            (_, Answer::Rejected(error)) => return Err(error.to_string()),
-            (_, Answer::Fatal(why)) => return Err(why),
-            (_, Answer::Done(..)) => return Err(unexpected_answer()),
+            (LeaseStage::Refresh, RecipeReply::Failed { .. }) => {}
+            (_, RecipeReply::Rejected(error)) => return Err(error.to_string()),
+            (_, RecipeReply::Fatal(why)) => return Err(why),
+            (_, RecipeReply::Done(..)) => return Err(unexpected_response()),
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use super::{
     End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
-    requests::{Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
+    requests::{RecipeReply, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_response},
     waiter::name_in_use,
 };
 use crate::{Keys, Operation, Order, Pair, Range, SortBy, Watch, codec::encode_list};
@@ -86,10 +86,10 @@ impl Observer {
     }
 
     /// Processes the answer to a read.
-    fn complete(&mut self, context: &mut StepContext, answer: Answer<'_>) {
+    fn complete(&mut self, context: &mut StepContext, answer: RecipeReply<'_>) {
         let failure = match answer {
-            Answer::Failed { .. } => return,
-            Answer::Done(revision, crate::OperationReply::Found(found)) => {
+            RecipeReply::Failed { .. } => return,
+            RecipeReply::Done(revision, crate::OperationReply::Found(found)) => {
                 let name = &self.prefix[..self.prefix.len() - 1];
                 let leader =
                     |pair| if self.accepts_any_key { Ok(Leader::unchecked(&pair)) } else { Leader::of(name, &pair) };
@@ -98,9 +98,9 @@ impl Observer {
                     Err(why) => why,
                 }
             }
-            Answer::Done(..) => unexpected_answer(),
-            Answer::Rejected(error) => error.to_string(),
-            Answer::Fatal(why) => why,
+            RecipeReply::Done(..) => unexpected_response(),
+            RecipeReply::Rejected(error) => error.to_string(),
+            RecipeReply::Fatal(why) => why,
         };
         self.end(context, End::Failed(failure));
     }

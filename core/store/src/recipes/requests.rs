@@ -100,13 +100,13 @@ impl Requests {
         context: &mut StepContext,
         request: OperationId,
         outcome: &'a Outcome,
-    ) -> Option<(Time, Answer<'a>)> {
+    ) -> Option<(Time, RecipeReply<'a>)> {
         let sent_at =
             self.pending_since.take_if(|_| request == self.last_id).or_else(|| self.superseded.remove(&request))?;
-        let answer = Answer::of(outcome);
+        let answer = RecipeReply::of(outcome);
         self.timeout = context.now.since(sent_at).times(3).clamp(ATTEMPT_TIMEOUTS.0, ATTEMPT_TIMEOUTS.1);
         self.not_before = Time::ZERO;
-        if let Answer::Failed { why, .. } = &answer {
+        if let RecipeReply::Failed { why, .. } = &answer {
             self.not_before = sent_at + RETRY_DELAY;
             context.report(Report::Retrying { why: why.clone() });
         } else {
@@ -159,7 +159,7 @@ pub(super) const LINEARIZABLE_READ: ExecutionMode = ExecutionMode::Read(ReadMode
 
 /// What an outcome means to a recipe.
 #[derive(Debug)]
-pub(super) enum Answer<'a> {
+pub(super) enum RecipeReply<'a> {
     Done(Revision, crate::OperationReply<'a>),
     /// The store refused the request, which changed nothing.
     Rejected(ExecutionError),
@@ -172,34 +172,34 @@ pub(super) enum Answer<'a> {
     Fatal(String),
 }
 
-impl<'a> Answer<'a> {
+impl<'a> RecipeReply<'a> {
     pub fn of(outcome: &'a Outcome) -> Self {
         match outcome {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
-                Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
-                Ok(Reply::Rejected(error)) => Answer::Rejected(error),
+                Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => RecipeReply::Done(*revision, outcomes.remove(0)),
+                Ok(Reply::Rejected(error)) => RecipeReply::Rejected(error),
                 // A brief reply omits the results. A retry will see the effects of this request, if it had any.
                 Ok(Reply::Brief(brief)) => {
-                    Answer::Failed { is_outcome_unknown: brief != BriefReply::Refused, why: brief.to_string() }
+                    RecipeReply::Failed { is_outcome_unknown: brief != BriefReply::Refused, why: brief.to_string() }
                 }
-                _ => Answer::Fatal(unexpected_answer()),
+                _ => RecipeReply::Fatal(unexpected_response()),
             },
             // The denied key is random, so a right to that key alone would not help.
             Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(denial)) } if denial.reason().is_some() => {
-                Answer::Fatal(alloc::format!("{denial}; a lock or election needs its rights on the whole prefix NAME/"))
+                RecipeReply::Fatal(alloc::format!("{denial}; a lock or election needs its rights on the whole prefix NAME/"))
             }
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
-                Answer::Fatal(why.to_string())
+                RecipeReply::Fatal(why.to_string())
             }
             // Retry even after an answer from another cluster: in an outage, a misconfigured endpoint might be the only
             // one that answers.
-            Outcome::NotDone { why } => Answer::Failed { is_outcome_unknown: false, why: why.to_string() },
-            Outcome::Unknown { why } => Answer::Failed { is_outcome_unknown: true, why: why.to_string() },
+            Outcome::NotDone { why } => RecipeReply::Failed { is_outcome_unknown: false, why: why.to_string() },
+            Outcome::Unknown { why } => RecipeReply::Failed { is_outcome_unknown: true, why: why.to_string() },
         }
     }
 }
 
 /// The error for an answer that does not match its request.
-pub(super) fn unexpected_answer() -> String {
+pub(super) fn unexpected_response() -> String {
     "unexpected answer: is this a cluster with a key-value store?".to_string()
 }

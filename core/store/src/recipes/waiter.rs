@@ -16,7 +16,7 @@
 
 use super::{
     Report,
-    requests::{Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
+    requests::{RecipeReply, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_response},
 };
 use crate::{
     Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, PutLease, Range, Relation,
@@ -333,16 +333,16 @@ impl Waiter {
             return Ok(());
         }
         let (revision, outcomes) = match answer {
-            Answer::Done(revision, crate::OperationReply::Branch { outcomes, .. }) => (revision, outcomes),
-            Answer::Done(revision, outcome) => (revision, vec![outcome]),
-            Answer::Failed { is_outcome_unknown, .. } => {
+            RecipeReply::Done(revision, crate::OperationReply::Branch { outcomes, .. }) => (revision, outcomes),
+            RecipeReply::Done(revision, outcome) => (revision, vec![outcome]),
+            RecipeReply::Failed { is_outcome_unknown, .. } => {
                 self.own_key.iter_mut().for_each(|own_key| own_key.has_unknown_write |= is_outcome_unknown);
                 self.may_have_entered |= is_outcome_unknown && kind == RequestKind::Enter;
                 return Ok(());
             }
-            Answer::Rejected(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
-            Answer::Rejected(error) => return Err(WaitError::Fatal(error.to_string())),
-            Answer::Fatal(why) => return Err(WaitError::Fatal(why)),
+            RecipeReply::Rejected(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
+            RecipeReply::Rejected(error) => return Err(WaitError::Fatal(error.to_string())),
+            RecipeReply::Fatal(why) => return Err(WaitError::Fatal(why)),
         };
         self.may_have_entered = true;
         match (kind, &outcomes[..], &mut self.own_key) {
@@ -368,7 +368,7 @@ impl Waiter {
             // The transaction's condition was false. Either an earlier attempt has taken effect, or the key no longer
             // belongs to this claim.
             (_, [crate::OperationReply::Found(found)], _) => self.process_own_key(context, found, &value),
-            _ => return Err(WaitError::Fatal(unexpected_answer())),
+            _ => return Err(WaitError::Fatal(unexpected_response())),
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ fn check(dialogue: &[(&str, &str)]) {
 }
 
 #[test]
-fn basic_commands_give_the_expected_answers() {
+fn basic_commands_give_the_expected_responses() {
     check(&[
         ("print", ""),
         ("count", "0"),

@@ -20,13 +20,13 @@ impl Cluster {
         let mut cluster = Self(Store::with_work_limits(limits, WorkLimits { range_keys: 3, ..WorkLimits::DEFAULT }));
         cluster.0.set_time_of_day(UnixTime(1), None);
         for lease in [7, 8].map(LeaseId) {
-            cluster.ask(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Nanos::secs(9) }]));
+            cluster.send_request(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Nanos::secs(9) }]));
         }
         cluster.run(lines);
         cluster
     }
 
-    fn ask(&mut self, access: Access, request: &[u8]) -> Bytes {
+    fn send_request(&mut self, access: Access, request: &[u8]) -> Bytes {
         let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let mut reply = Vec::new();
         match access {
@@ -37,17 +37,17 @@ impl Cluster {
     }
 
     fn run(&mut self, lines: &[&str]) {
-        lines.iter().for_each(|line| _ = self.ask(Access::Write, &text::parse_line(line).unwrap().1));
+        lines.iter().for_each(|line| _ = self.send_request(Access::Write, &text::parse_line(line).unwrap().1));
     }
 
     fn compact(&mut self) {
-        self.ask(Access::Write, &encode_list(&[Operation::Compact { revision: self.0.revision() }]));
+        self.send_request(Access::Write, &encode_list(&[Operation::Compact { revision: self.0.revision() }]));
     }
 
     fn plan(&mut self, scope: Scope) -> Result<Bytes, ReplyError> {
         let (mut planner, mut steps) = (Planner::new(Keys::ALL, scope), Vec::new());
         while let Some(request) = planner.request() {
-            let reply = self.ask(Access::Read, &request);
+            let reply = self.send_request(Access::Read, &request);
             steps.extend(planner.on_reply(self.0.revision(), &reply)?);
         }
         Ok(steps.into())
@@ -59,7 +59,7 @@ impl Cluster {
             if let Err(RequestError::TooLarge { .. }) = self.0.check(access, &request) {
                 applier.on_too_large();
             } else {
-                let reply = self.ask(access, &request);
+                let reply = self.send_request(access, &request);
                 applier.on_reply(self.0.revision(), &reply).unwrap();
             }
         }
@@ -116,7 +116,7 @@ fn writes_of_the_undo_itself_are_no_conflicts_after_a_lost_or_brief_reply() {
         let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; delete b; put c 2"]);
         let mut applier = Applier::new(&cluster.plan(revisions(3, 3)).unwrap());
         cluster.run(&["put b 3"]);
-        let (reply, mut brief) = (cluster.ask(Access::Write, &applier.request().unwrap().1), Vec::new());
+        let (reply, mut brief) = (cluster.send_request(Access::Write, &applier.request().unwrap().1), Vec::new());
         if is_brief {
             cluster.0.write_brief_reply(&reply, &mut brief);
             applier.on_reply(Revision(5), &brief).unwrap();
@@ -163,7 +163,7 @@ fn a_plan_from_a_merge_with_another_store_equals_the_plan_from_the_history() {
     let (mut merge, mut steps) = (Merge::new(Keys::ALL, Revision(2), true), Vec::new());
     while let Some((side, request)) = merge.request() {
         let store = if side == Side::Source { &mut source } else { &mut cluster };
-        let reply = store.ask(Access::Read, &request);
+        let reply = store.send_request(Access::Read, &request);
         steps.extend(merge.on_reply(store.0.revision(), &reply).unwrap());
     }
     assert_eq!(show(List::new(&steps).items()), show(List::new(&expected).items()));

@@ -117,10 +117,10 @@ pub fn copy_from_any<T, E: From<NoBackup>>(
 /// The members that have reached `revision`. Those that have answered directly come first. Among them the leader comes
 /// last, and the others are sorted by descending applied index.
 fn sources(access: &Cluster, cluster: ClusterId, revision: Revision, tries_all: bool) -> Result<Vec<Source>, NoBackup> {
-    let source = |PolledMember { endpoint, through, answer, .. }| {
+    let source = |PolledMember { endpoint, through, response: answer, .. }| {
         Some(Source { endpoint, is_relayed: through.is_some(), status: answer.ok()?.status })
     };
-    let members = if tries_all { members::ask_all(access)? } else { members::ask_reachable(access)? };
+    let members = if tries_all { members::query_all(access)? } else { members::query_reachable(access)? };
     let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
     if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
         return Err(NoBackup::Denied(why.clone()));

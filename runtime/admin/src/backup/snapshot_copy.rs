@@ -41,7 +41,7 @@ impl SnapshotCopy {
         let mut last_written = None;
         loop {
             match connection
-                .ask(&ClientRequest::new(0, Admin::Snapshot { above: min_index.max(Index(1)) }))
+                .send_request(&ClientRequest::new(0, Admin::Snapshot { above: min_index.max(Index(1)) }))
                 .map_err(io::Error::other)?
             {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
@@ -98,7 +98,7 @@ impl SnapshotCopy {
         loop {
             match self
                 .connection
-                .ask(&ClientRequest::new(0, Admin::SnapshotBlock { meta, number: self.received_blocks }))
+                .send_request(&ClientRequest::new(0, Admin::SnapshotBlock { meta, number: self.received_blocks }))
                 .map_err(io::Error::other)?
             {
                 ClientResponse::SnapshotBlock { payload, .. }

@@ -211,6 +211,6 @@ fn other_endpoint(member: &PolledMember, all: &[PolledMember]) -> String {
     let others = all.iter().filter(|other| {
         other.endpoint != member.endpoint && !other.endpoint.is_empty() && other.quarantine().is_none()
     });
-    let best = others.min_by_key(|other| other.answer.is_err()).map(|other| &other.endpoint);
+    let best = others.min_by_key(|other| other.response.is_err()).map(|other| &other.endpoint);
     cause.or(best).map_or("HOST:PORT".to_owned(), |address| quoted(address))
 }

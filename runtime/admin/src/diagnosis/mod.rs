@@ -181,7 +181,7 @@ pub fn diagnose(members: &[PolledMember]) -> Vec<Finding> {
         let mut add = |name, is_current, (description, advice): Diagnosis| {
             findings.push(Finding { is_current, ..Finding::new(name, Some(position), description, advice) });
         };
-        let report = match &member.answer {
+        let report = match &member.response {
             Ok(report) => report,
             Err(error) => {
                 add(MEMBER_DOWN, true, unresponsive(member, error, members));
@@ -225,7 +225,7 @@ impl Subject<'_> {
     /// The reports of all other members, whichever cluster they belong to, with their positions in `members`.
     fn all_others(&self) -> impl Iterator<Item = (usize, &Report)> {
         let answered =
-            self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.answer.as_ref().ok()?)));
+            self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.response.as_ref().ok()?)));
         answered.filter(|(index, other)| *index != self.position && other.quarantine.is_none())
     }
 
@@ -332,7 +332,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     } else if statuses(all).next().is_none() {
         // No member answers, so nothing more is known. The advice does not mention a lost disk, because a new disk
         // would have no cluster to join.
-    } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
+    } else if all.iter().any(|other| other.response.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
         advice.text +=
             " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
@@ -434,7 +434,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
     // Peers that get their own finding are not reported here: those that do not answer, cannot write, have no vote, or
     // belong to another cluster.
     let has_own_finding = |other: &PolledMember| {
-        other.answer.as_ref().map_or(true, |report| {
+        other.response.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
                 || report.host.storage != Storage::Writable
                 || matches!(report.status.role, Role::Learner | Role::Quarantined)
@@ -466,7 +466,7 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The skew is measured from the median of all clocks. The clock of this machine counts too, with an offset of 0.
     let mut offsets: Vec<i64> =
-        subject.members.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
+        subject.members.iter().filter(|other| other.response.is_ok()).map(|other| other.clock_offset_ns).collect();
     offsets.push(0);
     offsets.sort_unstable();
     let offset = subject.member.clock_offset_ns.saturating_sub(offsets[(offsets.len() - 1) / 2]);

@@ -30,7 +30,7 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
 /// leader without a quorum steps down.
 fn has_writable_leader(subject: &Subject<'_>) -> bool {
     let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.members, cluster));
-    let report: Option<&Report> = leader.and_then(|leader| leader.answer.as_ref().ok());
+    let report: Option<&Report> = leader.and_then(|leader| leader.response.as_ref().ok());
     report.is_some_and(|report| report.host.storage == Storage::Writable)
 }
 
@@ -152,7 +152,7 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
     let has_new_disk = |node| reports().any(|report| report.status.node == node && report.status.role == Role::Learner);
     let are_all_linked = reports().flat_map(|report| unreachable_peers(&report.status)).all(has_new_disk);
     // A member that hangs keeps its links.
-    let advice = if !are_all_linked || subject.members.iter().any(|member| member.answer.is_err()) {
+    let advice = if !are_all_linked || subject.members.iter().any(|member| member.response.is_err()) {
         "start the stopped members, because a leader needs a quorum; if they run, check the network between them"
     } else if reports().any(has_failing_disk) {
         "solve the problems of the disks first, because a leader needs a quorum of working disks"

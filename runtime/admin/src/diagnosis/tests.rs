@@ -81,7 +81,7 @@ fn every_finding_with_a_command_has_a_case_on_packaged_hosts() {
     let launch = &mut members[1].start.as_mut().unwrap().launch;
     (launch.start, launch.config, launch.data) =
         (package::RESTART.into(), package::CONFIG.into(), package::DATA.into());
-    let report = members[1].answer.as_ref().unwrap();
+    let report = members[1].response.as_ref().unwrap();
     let subject = Subject { position: 1, member: &members[1], report, status: &report.status, members: &members };
     let has_case = |check: &&Check| script.contains(&format!("\ncase_{}() {{", check.name()));
     for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).filter(|check| !has_case(check)) {
@@ -126,7 +126,7 @@ fn all_starts() -> Vec<Option<StartInfo>> {
 fn troubled_reports() -> Vec<Report> {
     let older = |expected| Box::new(Introduction { expected, ..Introduction::default() });
     let with_old_id = Some((NodeId(1), DiskNonce(1), Default::default()));
-    let mut base = member(1, |_| ()).answer.unwrap();
+    let mut base = member(1, |_| ()).response.unwrap();
     base.quarantine = Some(Quarantine::OldCopy);
     base.rejection = Some((NodeId(0), LinkRejection::Disk));
 
@@ -174,12 +174,12 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
     for start in all_starts() {
         for set_state in CLUSTER_STATES {
             let mut other = member(0, |report| set_state(&mut report.status));
-            let launches = &mut other.answer.as_mut().unwrap().launches;
+            let launches = &mut other.response.as_mut().unwrap().launches;
             launches.extend(start.iter().map(|start| (NodeId(1), start.launch.clone())));
             for mut report in troubled_reports() {
                 set_state(&mut report.status);
                 let troubled = PolledMember { start: start.clone(), ..member(1, |own| *own = report.clone()) };
-                let members = [member(0, |own| *own = other.answer.as_ref().unwrap().clone()), troubled];
+                let members = [member(0, |own| *own = other.response.as_ref().unwrap().clone()), troubled];
                 let subject = Subject {
                     position: 1,
                     member: &members[1],
@@ -197,9 +197,9 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
                 let takeover = crate::lost_quorum::takeover(&members[1..]);
                 takeover.into_iter().for_each(|it| check_advice("takeover", Advice::from("wait").with_last_resort(it)));
             }
-            other.answer.as_mut().unwrap().status.reachable = vec![NodeId(0)];
+            other.response.as_mut().unwrap().status.reachable = vec![NodeId(0)];
             let members = [other, PolledMember { start: start.clone(), ..silent(1) }];
-            let Err(error) = &members[1].answer else { unreachable!("it is silent") };
+            let Err(error) = &members[1].response else { unreachable!("it is silent") };
             check_advice(MEMBER_DOWN, unresponsive(&members[1], error, &members).1);
         }
     }
@@ -421,7 +421,7 @@ fn advice_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands(
     // A member of another cluster answers at member 1's address. Member 0 knows how the real member 1 was launched.
     let mut members = [member(0, |_| ()), member(1, other_cluster)];
     let expected_launch = members[1].start.clone().unwrap().launch;
-    members[0].answer.as_mut().unwrap().launches.insert(NodeId(1), expected_launch);
+    members[0].response.as_mut().unwrap().launches.insert(NodeId(1), expected_launch);
     members[1].start.as_mut().unwrap().launch.stop = "kill 999".to_owned();
     assert!(findings_for(&members)[0].1.ends_with("--replace"), "the same command would bring the same data back");
     members[1].start.as_mut().unwrap().launch.start = "ios serve --data /other".to_owned();

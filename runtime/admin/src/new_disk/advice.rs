@@ -9,7 +9,7 @@ use iosdb_config::{
 use iosdb_core::{Fault, OpenError, Nanos, journal::JournalError};
 use iosdb_engine_client::{
     Tls,
-    driver::{Target, ask_status},
+    driver::{Target, query_status},
 };
 use iosdb_server::{DirectoryError, ServerError};
 
@@ -94,7 +94,7 @@ fn replacement_advice(
 ) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
     let at = |address: &str| Target { address: address.into(), tls: tls.clone() };
-    let running_address = others.clone().find(|address| ask_status(at(address), STATUS_TIMEOUT).is_ok());
+    let running_address = others.clone().find(|address| query_status(at(address), STATUS_TIMEOUT).is_ok());
     let endpoint = quoted(running_address.or(others.next())?);
     if std::process::id() == 1 && file.replace == Replace::Auto {
         return Some("\nIf the data of this member is lost for good, start it with an empty volume".to_owned());

@@ -5,11 +5,11 @@ pub mod advice;
 
 use crate::{
     Cluster,
-    members::{PolledMember, ask_all, leader},
+    members::{PolledMember, query_all, leader},
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{NodeId, Nanos, lifecycle::Joiner};
-use iosdb_engine_client::{Operator, driver::ask_status};
+use iosdb_engine_client::{Operator, driver::query_status};
 use iosdb_server::lifecycle::Place;
 
 /// A timeout that suffices for members 2 s away, with TLS and a login.
@@ -18,20 +18,20 @@ const DISTANT_TIMEOUT: Nanos = Nanos::secs(30);
 /// Asks once. Without a leader, it doubles the timeout of `cluster`, because the members may merely be far away.
 /// `advice` is appended in that case.
 pub fn find_place(cluster: &mut Cluster, id: NodeId, advice: &str) -> Result<Place, ConfigError> {
-    let members = ask_all(cluster)?;
+    let members = query_all(cluster)?;
     // Any user may join, but a report needs the role `ios:monitor`.
     let status_of = |member: &PolledMember| match member.access_error() {
-        Some(_) => ask_status(cluster.at(member.route()), cluster.timeout).ok(),
+        Some(_) => query_status(cluster.at(member.route()), cluster.timeout).ok(),
         None => member.status().cloned(),
     };
     let answers: Vec<_> = members.iter().filter_map(|member| Some((member, status_of(member)?))).collect();
-    let without_report = answers.iter().find(|(member, status)| member.answer.is_err() && status.leader.is_some());
+    let without_report = answers.iter().find(|(member, status)| member.response.is_err() && status.leader.is_some());
     let leading = leader(&members).and_then(|leader| Some((leader, leader.status()?.cluster)));
     let Some((contact, cluster_id)) = leading.or(without_report.map(|(member, it)| (*member, it.cluster))) else {
         cluster.timeout = cluster.timeout.times(2).min(DISTANT_TIMEOUT).max(cluster.timeout);
         let others = members.iter().filter(|member| !member.waits_without_data());
         let errors =
-            others.filter_map(|member| Some(format!("; {}: {}", member.endpoint, member.answer.as_ref().err()?)));
+            others.filter_map(|member| Some(format!("; {}: {}", member.endpoint, member.response.as_ref().err()?)));
         return Ok(Err(match members.iter().find_map(PolledMember::access_error).filter(|_| answers.is_empty()) {
             Some(why) => format!("it cannot ask the others: {why}"),
             None => format!("no other member leads a cluster{}{advice}", errors.collect::<String>()),

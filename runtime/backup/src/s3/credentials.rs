@@ -82,12 +82,12 @@ pub fn replace(refused: &Key, network: &Network) -> Result<bool, NoKey> {
 fn find(network: &Network) -> Result<Current, NoKey> {
     for source in [Source::Variables, Source::WebIdentity, Source::Profile, Source::Container] {
         let files = ReadFiles::default();
-        if let Some(credential) = source.ask(network, &files).map_err(|why| NoKey::Failed(source, why))? {
+        if let Some(credential) = source.send_request(network, &files).map_err(|why| NoKey::Failed(source, why))? {
             return Ok(Current::new(credential, source, files));
         }
     }
     // Nothing on a machine says whether it is an instance, so a failure means that it is none.
-    let credential = Source::Instance.ask(network, &ReadFiles::default()).map_err(NoKey::NoSource)?;
+    let credential = Source::Instance.send_request(network, &ReadFiles::default()).map_err(NoKey::NoSource)?;
     let credential = credential.ok_or_else(|| NoKey::NoSource("AWS_EC2_METADATA_DISABLED is set".to_owned()))?;
     Ok(Current::new(credential, Source::Instance, ReadFiles::default()))
 }
@@ -107,7 +107,7 @@ impl Current {
     fn renew(&mut self, network: &Network) -> Result<(), NoKey> {
         let source = self.key.source;
         self.files = ReadFiles::default();
-        let answer = source.ask(network, &self.files).and_then(|found| found.ok_or("it has no key now".to_owned()));
+        let answer = source.send_request(network, &self.files).and_then(|found| found.ok_or("it has no key now".to_owned()));
         self.renew_at = Timestamp::now().as_second() + RETRY_SECONDS;
         *self = Self::new(answer.map_err(|why| NoKey::Failed(source, why))?, source, self.files.clone());
         Ok(())
@@ -135,11 +135,11 @@ impl fmt::Display for Source {
     }
 }
 
-type Answer = Result<Option<Credential>, String>;
+type CredentialResult = Result<Option<Credential>, String>;
 
 impl Source {
     /// `None` if this source is not configured. The chain of `reqsign` is not used, because it hides errors.
-    fn ask(self, network: &Network, files: &ReadFiles) -> Answer {
+    fn send_request(self, network: &Network, files: &ReadFiles) -> CredentialResult {
         let context = |route| host::context(files).with_http_send(Http(network.clone(), route));
         let is_set = |name| variable(name).is_some();
         let complete = |found: Option<Credential>| found.map(Some).ok_or("only one of them is set".to_owned());
@@ -161,7 +161,7 @@ impl Source {
     }
 }
 
-fn provide(provider: &impl ProvideCredential<Credential = Credential>, context: &Context) -> Answer {
+fn provide(provider: &impl ProvideCredential<Credential = Credential>, context: &Context) -> CredentialResult {
     host::run(provider.provide_credential(context))
 }
 
@@ -172,7 +172,7 @@ fn instance_provider() -> IMDSv2CredentialProvider {
     }
 }
 
-fn ask_profile(files: &ReadFiles, context: &Context) -> Answer {
+fn ask_profile(files: &ReadFiles, context: &Context) -> CredentialResult {
     let profile = read_profile(files)?;
     let has = |key| profile.get(key).is_some();
     if has("role_arn") {

@@ -29,7 +29,7 @@ type Result<T, E = Error> = std::result::Result<T, E>;
 /// A `credential_process` is ended after this long, so that it cannot stop an archive for good.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest answer of a source of credentials.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// An empty variable counts as unset.
 pub fn variable(name: &str) -> Option<String> {
@@ -98,7 +98,7 @@ impl HttpSend for Http {
         };
         let failed = |error| Error::unexpected(network.describe(&error));
         let (head, mut body) = response.map_err(failed)?.into_parts();
-        let body = body.with_config().limit(ANSWER_BYTES_MAX).read_to_vec().map_err(failed)?;
+        let body = body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec().map_err(failed)?;
         Ok(Response::from_parts(head, body.into()))
     }
 }
@@ -120,7 +120,7 @@ fn execute(command: &mut Command) -> io::Result<CommandOutput> {
     let id = Pid::from_child(&child);
     thread::Builder::new().name("credentials".to_owned()).spawn(move || {
         let mut output = Vec::new();
-        let read = pipe.take(ANSWER_BYTES_MAX).read_to_end(&mut output);
+        let read = pipe.take(RESPONSE_BYTES_MAX).read_to_end(&mut output);
         // A program may close its output and go on, so the timeout also covers its end.
         let await_end = || waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
         _ = rustix::io::retry_on_intr(await_end);

@@ -2,7 +2,7 @@
 
 use super::{Store, Watch, store::deleted_count};
 use crate::{
-    answer::Answer,
+    reply::EncodedReply,
     entry::{Entry, Page, entries},
     error::StoreError,
     history::{HistoryPage, PastChange},
@@ -158,7 +158,7 @@ impl Range {
 }
 
 /// The number of keys that a request with this `limit` has deleted, and whether more keys remain.
-fn deleted_in(answer: &Answer, limit: u32) -> Result<(u64, bool), StoreError> {
+fn deleted_in(answer: &EncodedReply, limit: u32) -> Result<(u64, bool), StoreError> {
     if answer.has_lost_results() {
         // The reply to a retry lacks its results only if they were too large for the reply cache. The reply to a delete
         // is that large only if it holds the key at which to continue. So the request must have deleted the maximum
@@ -228,7 +228,7 @@ mod tests {
     fn brief_reply_to_a_delete_keeps_the_count_and_whether_keys_remain() {
         let mut store = store::Store::default();
         let deleted =
-            |reply: &[u8]| deleted_in(&Answer { revision: Revision(0), reply: reply.to_vec().into() }, 1000).unwrap();
+            |reply: &[u8]| deleted_in(&EncodedReply { revision: Revision(0), reply: reply.to_vec().into() }, 1000).unwrap();
         let mut execute = |operation: Operation<'_>| {
             let (mut reply, mut brief) = (Vec::new(), Vec::new());
             let context =

@@ -5,7 +5,7 @@
 use super::{Election, HistoryPages, Lease, Lock, Range, Watch};
 use crate::{
     Tls,
-    answer::Answer,
+    reply::EncodedReply,
     entry::{LeaseInfo, Value},
     error::StoreError,
     history::{PastChange, unix_time},
@@ -185,7 +185,7 @@ impl Store {
     }
 
     /// Sends a request that the crate `iosdb-store` has encoded, such as a line of text commands or a step of an undo.
-    pub async fn send(&self, request: impl Into<Bytes>) -> Result<Answer, StoreError> {
+    pub async fn send(&self, request: impl Into<Bytes>) -> Result<EncodedReply, StoreError> {
         self.start(request.into())?.await
     }
 
@@ -385,24 +385,24 @@ impl Store {
     }
 
     /// Sends a request at once. The future waits for its answer.
-    fn start(&self, request: Bytes) -> Result<impl Future<Output = Result<Answer, StoreError>>, StoreError> {
+    fn start(&self, request: Bytes) -> Result<impl Future<Output = Result<EncodedReply, StoreError>>, StoreError> {
         enum Started<F> {
-            Answered(Answer),
+            Replied(EncodedReply),
             Sent(F),
         }
         let access = check(&request).map_err(|error| StoreError::Invalid(error.to_string()))?;
         let started = if let (Backend::State(state), Access::Read) = (&self.backend, access) {
             let mut reply = Vec::new();
             state.query(&request, &mut reply);
-            Started::Answered(Answer { revision: state.revision(), reply: reply.into() })
+            Started::Replied(EncodedReply { revision: state.revision(), reply: reply.into() })
         } else {
             let mode = if access == Access::Read { ExecutionMode::Read(self.read_mode) } else { ExecutionMode::Write };
             Started::Sent(self.worker()?.call(mode, request, self.timeout))
         };
         Ok(async {
             match started {
-                Started::Answered(answer) => Ok(answer),
-                Started::Sent(call) => Answer::of(call.await?),
+                Started::Replied(answer) => Ok(answer),
+                Started::Sent(call) => EncodedReply::of(call.await?),
             }
         })
     }
@@ -425,7 +425,7 @@ fn none_if_lease_not_found<T>(result: Result<T, StoreError>) -> Result<Option<T>
 }
 
 /// Decodes the answer to one operation. Fails if a range did not fit into the reply.
-fn complete_result(request: &[u8], answer: &Answer) -> Result<Executed, StoreError> {
+fn complete_result(request: &[u8], answer: &EncodedReply) -> Result<Executed, StoreError> {
     if is_truncated(List::new(request), &answer.outcomes()?) {
         return Err(StoreError::Refused(ExecutionError::TooLarge));
     }

@@ -5,7 +5,7 @@
 use super::{Election, HistoryPages, Lease, Lock, Range, Watch, block_on};
 use crate::{
     Tls,
-    answer::Answer,
+    reply::EncodedReply,
     asynchronous,
     entry::{LeaseInfo, Value},
     error::StoreError,
@@ -134,7 +134,7 @@ impl Store {
     }
 
     /// Sends a request that the crate `iosdb-store` has encoded, such as a line of text commands or a step of an undo.
-    pub fn send(&self, request: impl Into<Bytes>) -> Result<Answer, StoreError> {
+    pub fn send(&self, request: impl Into<Bytes>) -> Result<EncodedReply, StoreError> {
         block_on(self.0.send(request))
     }
 

@@ -23,7 +23,7 @@ macro_rules! machine {
             type Command = $type;
             type Reply = String;
             type Query = usize;
-            type Answer = String;
+            type EncodedReply = String;
 
             fn apply(&mut self, $command: $type, _: &Context) -> String {
                 let $state = self;
@@ -112,7 +112,7 @@ fn a_state_above_its_quota_may_only_shrink() {
         type Command = i64;
         type Reply = ();
         type Query = ();
-        type Answer = ();
+        type QueryReply = ();
 
         fn apply(&mut self, more: i64, _: &Context) {
             self.0 += more;

@@ -58,7 +58,7 @@ impl Process {
         Self(child, output)
     }
 
-    fn ask(&mut self, line: &str) -> String {
+    fn send_request(&mut self, line: &str) -> String {
         writeln!(self.0.stdin.as_ref().unwrap(), "{line}").unwrap();
         self.1.next().unwrap().unwrap()
     }
@@ -81,29 +81,29 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
     let ask = |member: &mut Option<Process>, line: &str| {
         // The bank has a short timeout, so this client waits for the election.
         client.query(0).unwrap();
-        member.as_mut().unwrap().ask(line)
+        member.as_mut().unwrap().send_request(line)
     };
     for [line, answer] in block("0 bootstrap").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
-        assert_eq!(ask(&mut members[0], line), *answer);
+        assert_eq!(send_request(&mut members[0], line), *answer);
     }
 
     let leader = usize::from(eventually(|| client.members().ok()?.leader).0);
     let disk = || client.members().unwrap().voters[&NodeId(leader as u8)].nonce;
     let (old_disk, other) = (disk(), (leader + 1) % 3);
     members[leader] = None;
-    assert_eq!(ask(&mut members[other], "1 2 5"), "balance 65");
+    assert_eq!(send_request(&mut members[other], "1 2 5"), "balance 65");
 
     fs::remove_dir_all(site.path(&format!("n{leader}"))).unwrap();
     members[leader] = Some(Process::start(&site, leader, "join"));
-    assert_eq!(ask(&mut members[leader], "2"), "balance 135");
+    assert_eq!(send_request(&mut members[leader], "2"), "balance 135");
     assert_ne!(disk(), old_disk);
     // Now every write needs the new disk.
     members[other] = None;
-    assert_eq!(ask(&mut members[leader], "1 2 5"), "balance 60");
+    assert_eq!(send_request(&mut members[leader], "1 2 5"), "balance 60");
 
     drop(members);
     let mut members = [leader, other].map(|id| Some(Process::start(&site, id, "restart")));
-    assert_eq!(ask(&mut members[1], "2"), "balance 140");
+    assert_eq!(send_request(&mut members[1], "2"), "balance 140");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_process_of_the_queue_waits_for_a_job_and_for_its_timeout() {
     let mut member = Process::start(&site, 0, "bootstrap");
     Client::<queue::Queue>::new(&site.config).unwrap().query(()).unwrap();
     for [line, answer] in block("take 1s").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
-        assert_eq!(member.ask(line), *answer);
+        assert_eq!(member.send_request(line), *answer);
     }
 
     // The replay after a kill has the timeout at the same place, and its check covers that.
@@ -140,7 +140,7 @@ impl StateMachine for Variant {
     type Command = bank::Order;
     type Reply = Result<u64, String>;
     type Query = u64;
-    type Answer = u64;
+    type QueryReply = u64;
 
     fn apply(&mut self, bank::Order::Transfer { from, to, amount }: bank::Order, _: &Context) -> Self::Reply {
         let rest = self.query(from).checked_sub(amount).ok_or("too poor")?;

@@ -49,7 +49,7 @@ impl<const MISTAKE: u8> StateMachine for Second<MISTAKE> {
     type Command = Command;
     type Reply = Reply;
     type Query = ();
-    type Answer = usize;
+    type QueryReply = usize;
 
     fn required_version(command: &Command) -> u32 {
         if matches!(command, Command::Pause(_)) && MISTAKE != EARLY_COMMAND { Self::VERSION } else { 1 }
@@ -273,7 +273,7 @@ impl<C: Serialize + DeserializeOwned> StateMachine for Sink<C> {
     type Command = C;
     type Reply = ();
     type Query = ();
-    type Answer = ();
+    type QueryReply = ();
 
     fn apply(&mut self, _: C, _: &Context) {}
 

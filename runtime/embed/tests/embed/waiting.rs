@@ -23,7 +23,7 @@ impl<const BUG: u8> StateMachine for Buggy<BUG> {
     type Command = Command;
     type Reply = Reply;
     type Query = ();
-    type Answer = usize;
+    type QueryReply = usize;
 
     fn apply(&mut self, command: Command, context: &Context) -> Reply {
         match command {
@@ -80,7 +80,7 @@ impl StateMachine for Metronome {
     type Command = Nanos;
     type Reply = (u64, Time);
     type Query = ();
-    type Answer = u64;
+    type QueryReply = u64;
 
     fn apply(&mut self, period: Nanos, context: &Context) -> (u64, Time) {
         self.next = Some((context.time + period, period));
@@ -129,11 +129,11 @@ fn a_deadline_that_does_not_advance_is_served_once_a_second() {
 
 /// Returns when the thread has seen an empty queue. It panics if it sees one again, as it would by polling.
 fn await_job(client: Client<Queue>) -> thread::JoinHandle<Result<Option<usize>, iosdb_embed::Error>> {
-    let (asked, has_asked) = mpsc::channel();
+    let (asked, has_requested) = mpsc::channel();
     let mut asked = Some(asked);
     let is_ready = move |ready: &usize| *ready > 0 || asked.take().expect("it polls").send(()).is_err();
     let waiter = thread::spawn(move || client.query_until((), LONG, is_ready));
-    has_asked.recv().unwrap();
+    has_requested.recv().unwrap();
     waiter
 }
 
@@ -169,19 +169,19 @@ fn waits_and_claims_outlast_a_failover_and_a_restore() {
 }
 
 #[test]
-fn a_change_just_after_an_answer_wakes_its_waiter_and_many_others() {
+fn a_change_just_after_a_response_wakes_its_waiter_and_many_others() {
     let site = Site::new(1, "");
     let member = site.start::<Queue>(0, Start::Bootstrap).unwrap();
     let push = || member.propose(Command::Push("job".into())).is_err();
     assert_eq!(member.query_until((), LONG, |ready| *ready > 0 || push()).unwrap(), Some(1));
 
-    let (tokio, (asked, has_asked)) = (tokio::runtime::Runtime::new().unwrap(), mpsc::channel());
+    let (tokio, (asked, has_requested)) = (tokio::runtime::Runtime::new().unwrap(), mpsc::channel());
     let wait = |_| {
         let (client, asked) = (member.clone(), asked.clone());
         tokio.spawn(async move { client.query_until_async((), |ready| *ready > 1 || asked.send(()).is_err()).await })
     };
     let waiters: Vec<_> = (0..500).map(wait).collect();
-    (0..500).for_each(|_| has_asked.recv_timeout(LONG).unwrap());
+    (0..500).for_each(|_| has_requested.recv_timeout(LONG).unwrap());
     push();
     waiters.into_iter().for_each(|waiter| assert_eq!(tokio.block_on(waiter).unwrap().unwrap(), 2));
 }

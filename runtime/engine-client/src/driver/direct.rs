@@ -1,7 +1,7 @@
 //! Sends a single request to one node over a new connection, without a session. A request that changes something is
 //! never repeated.
 //!
-//! [`ask`] accepts an answer from any node. Commands that change something use [`ask_member`], which first checks that
+//! [`ask`] accepts an answer from any node. Commands that change something use [`query_member`], which first checks that
 //! the node belongs to the intended cluster.
 
 use super::Race;
@@ -48,23 +48,23 @@ impl<A: Into<Address>> From<A> for Target {
 }
 
 /// Asks a node for its status.
-pub fn ask_status(target: impl Into<Target>, timeout: Nanos) -> Result<Status, MemberError> {
-    match ask(target, &ClientRequest::new(0, Admin::Status), timeout)? {
+pub fn query_status(target: impl Into<Target>, timeout: Nanos) -> Result<Status, MemberError> {
+    match send_request(target, &ClientRequest::new(0, Admin::Status), timeout)? {
         ClientResponse::Status { status, .. } => Ok(*status),
         other => Err(MemberError::from_response(other)),
     }
 }
 
 /// Asks a node for its status and for information about its machine.
-pub fn ask_report(target: impl Into<Target>, timeout: Nanos) -> Result<Report, MemberError> {
-    match ask(target, &ClientRequest::new(1, Admin::Report), timeout)? {
+pub fn query_report(target: impl Into<Target>, timeout: Nanos) -> Result<Report, MemberError> {
+    match send_request(target, &ClientRequest::new(1, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
         other => Err(MemberError::from_response(other)),
     }
 }
 
 /// Sends a request that needs no session, and returns the node's first response.
-pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Nanos) -> Result<ClientResponse, AskError> {
+pub fn send_request(target: impl Into<Target>, request: &ClientRequest, timeout: Nanos) -> Result<ClientResponse, RequestError> {
     let target = target.into();
     let is_query = |admin: &Admin| matches!(admin, Admin::Status | Admin::Report | Admin::Roster);
     let may_repeat = match &request.body {
@@ -74,9 +74,9 @@ pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Nanos) -
     };
     let request = request.clone();
     let attempt = move |timeout| {
-        DirectConnection::open(&target, timeout).map_err(AskError::NotDelivered)?.log_in_and_ask(&request)
+        DirectConnection::open(&target, timeout).map_err(RequestError::NotDelivered)?.log_in_and_ask(&request)
     };
-    let is_hang_up = |error: &AskError| matches!(error, AskError::NoAnswer(error) if error.is_hang_up());
+    let is_hang_up = |error: &RequestError| matches!(error, RequestError::NoResponse(error) if error.is_hang_up());
     if may_repeat { reconnecting(timeout, attempt, is_hang_up) } else { attempt(timeout) }
 }
 
@@ -103,13 +103,13 @@ fn reconnecting<T: Send + 'static, E: Send + 'static>(
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
-pub fn ask_member(
+pub fn query_member(
     cluster: ClusterId,
     target: impl Into<Target>,
     request: &ClientRequest,
     timeout: Nanos,
-) -> Result<ClientResponse, AskError> {
-    DirectConnection::to_member(cluster, &target.into(), timeout).map_err(AskError::NotDelivered)?.ask(request)
+) -> Result<ClientResponse, RequestError> {
+    DirectConnection::to_member(cluster, &target.into(), timeout).map_err(RequestError::NotDelivered)?.send_request(request)
 }
 
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. Waits for
@@ -146,7 +146,7 @@ fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Nanos) -> 
     let (mut choice, mut errors, mut awaits_bootstrap) =
         (ClusterChoice::new(addresses), MemberErrors::default(), false);
     let identify = move |address: &str| {
-        ask(Target { address: address.into(), tls: tls.clone() }, &ClientRequest::new(0, Body::Members), timeout)
+        send_request(Target { address: address.into(), tls: tls.clone() }, &ClientRequest::new(0, Body::Members), timeout)
     };
     for (ref address, answer) in Race::new(addresses.to_vec(), identify) {
         match answer {
@@ -226,30 +226,30 @@ impl DirectConnection {
 
     /// Sends the only request of a new connection. Skips the login if the request needs no authentication, so that
     /// probing an unknown port never leaks a password.
-    fn log_in_and_ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+    fn log_in_and_ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
         if super::login::has_default() && request.body.need() != Need::Nothing {
             // A failed login is reported as `NoAnswer` rather than `NotDelivered`, because the node has accepted the
             // connection.
-            self.handshake().map_err(AskError::NoAnswer)?;
+            self.handshake().map_err(RequestError::NoResponse)?;
         }
-        self.ask(request)
+        self.send_request(request)
     }
 
     /// Sends a request and returns the first response.
-    pub fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+    pub fn send_request(&mut self, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
         self.exchange(None, request)
     }
 
-    fn exchange(&mut self, login: Option<ClientRequest>, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+    fn exchange(&mut self, login: Option<ClientRequest>, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
         let frames = login.iter().chain([&request]).map(|request| encoder.encode(request).map(|frame| frame.concat()));
         let frames: Vec<_> =
-            frames.collect::<Result<_, _>>().map_err(|error| AskError::NotDelivered(MemberError::Frame(error)))?;
+            frames.collect::<Result<_, _>>().map_err(|error| RequestError::NotDelivered(MemberError::Frame(error)))?;
         self.send(&frames.concat())
             .map_err(MemberError::from)
             .and_then(|()| self.read_response())
-            .map_err(AskError::NoAnswer)
+            .map_err(RequestError::NoResponse)
     }
 
     /// Sends `plaintext` and any pending TLS records. The TLS session buffers `plaintext` until the TLS handshake is
@@ -328,16 +328,16 @@ fn connect_until(address: &Address, clock: &mut Clock, deadline: Time) -> io::Re
 /// Why a request has no answer.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub enum AskError {
+pub enum RequestError {
     /// The node has certainly not received the request.
     NotDelivered(MemberError),
     /// The node may have received and executed the request.
-    NoAnswer(MemberError),
+    NoResponse(MemberError),
 }
 
-impl From<AskError> for MemberError {
-    fn from(error: AskError) -> Self {
-        let (AskError::NotDelivered(error) | AskError::NoAnswer(error)) = error;
+impl From<RequestError> for MemberError {
+    fn from(error: RequestError) -> Self {
+        let (RequestError::NotDelivered(error) | RequestError::NoResponse(error)) = error;
         error
     }
 }

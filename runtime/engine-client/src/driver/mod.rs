@@ -31,7 +31,7 @@ mod routes;
 mod shared_connection;
 
 pub(crate) use direct::FIRST_TIMEOUT;
-pub use direct::{AskError, DirectConnection, Target, ask, ask_member, ask_report, ask_status, connect, find_cluster};
+pub use direct::{RequestError, DirectConnection, Target, send_request, query_member, query_report, query_status, connect, find_cluster};
 pub use login::{allow_plaintext_passwords, set_default_credentials};
 pub use race::Race;
 

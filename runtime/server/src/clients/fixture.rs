@@ -264,14 +264,14 @@ impl Fixture {
     }
 
     /// Sends these bytes on a new connection, and returns the whole response.
-    pub fn ask(&mut self, bytes: impl AsRef<[u8]>) -> String {
+    pub fn send_request(&mut self, bytes: impl AsRef<[u8]>) -> String {
         let mut socket = self.connect();
         socket.write_all(bytes.as_ref()).unwrap();
         self.read_to_end(&mut socket)
     }
 
     pub fn get(&mut self, path: &str) -> (u16, String) {
-        let response = self.ask(format!("GET {path} HTTP/1.0\r\n\r\n"));
+        let response = self.send_request(format!("GET {path} HTTP/1.0\r\n\r\n"));
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].parse().unwrap(), body.to_owned())
     }

@@ -21,7 +21,7 @@ impl Folder {
 
     pub(crate) fn metadata(&self) -> Metadata {
         let mut metadata = self.metadata_copies().into_iter().flatten().next().unwrap_or_default();
-        self.resume_if_asked(&mut metadata);
+        self.resume_if_requested(&mut metadata);
         metadata
     }
 
@@ -32,13 +32,13 @@ impl Folder {
     }
 
     /// Returns the quarantine that this lifts, if there is one.
-    pub(super) fn ask_to_resume(&self) -> Result<Option<Quarantine>, DirectoryError> {
+    pub(super) fn request_resume(&self) -> Result<Option<Quarantine>, DirectoryError> {
         let metadata = self.metadata();
         cause_of(&metadata).map_or(Ok(()), |cluster| self.replace(RESUMED, cluster.as_bytes()))?;
         Ok(metadata.quarantine)
     }
 
-    pub(crate) fn resume_if_asked(&self, metadata: &mut Metadata) {
+    pub(crate) fn resume_if_requested(&self, metadata: &mut Metadata) {
         if cause_of(metadata).is_some_and(|cluster| self.read_text(RESUMED).is_ok_and(|text| text == cluster)) {
             metadata.resume();
         }

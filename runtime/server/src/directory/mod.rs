@@ -199,7 +199,7 @@ impl Directory {
 
     /// Lifts a quarantine that is stored in the metadata, and returns it. The member may be running.
     pub fn resume(data: &Path) -> Result<Option<Quarantine>, DirectoryError> {
-        Self::of(data, with_disk(data)?, Access::READ_OK)?.folder.ask_to_resume()
+        Self::of(data, with_disk(data)?, Access::READ_OK)?.folder.request_resume()
     }
 
     /// The genesis configuration of this directory's cluster. `configured` is the configuration that the member was

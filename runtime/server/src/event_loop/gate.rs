@@ -38,8 +38,8 @@ impl<S: Service> Greeter for (&mut Gate, &Node<S>) {
         Some(self.0.greet(self.1, peer))
     }
 
-    fn answer(&self, caller: &Introduction) -> Option<Introduction> {
-        Some(self.0.answer(self.1, caller))
+    fn respond(&self, caller: &Introduction) -> Option<Introduction> {
+        Some(self.0.respond(self.1, caller))
     }
 
     fn admits(&mut self, other: &Introduction, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
@@ -52,7 +52,7 @@ impl<S: Service> EventLoop<S> {
     pub(super) fn update_gate(&mut self, now: Time) {
         let GateDriver { gate, folder, .. } = &mut self.gate;
         let refuser = gate.observe(&self.node, UnixTime::from_nanos(unix_ns()));
-        folder.resume_if_asked(&mut gate.metadata);
+        folder.resume_if_requested(&mut gate.metadata);
         self.peers.close_links(now, |peer| Some(peer) == refuser, &mut self.state.inputs);
         self.publish_metadata();
         self.log_way_back();

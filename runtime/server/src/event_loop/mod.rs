@@ -123,7 +123,7 @@ pub(crate) struct EventLoop<S> {
     relays: relays::Relays,
     round_trips: std::collections::BTreeMap<iosdb_core::NodeId, crate::recent::Recent<5>>,
     /// Survey questions that this member has received, but not answered yet.
-    questions: VecDeque<surveys::Question>,
+    pending_queries: VecDeque<surveys::PendingQuery>,
     /// Requests that the node has refused because of overload.
     overload_rejections: u64,
     state: LoopState,
@@ -220,7 +220,7 @@ impl<S: Service> EventLoop<S> {
             surveys: Surveys::new(unix_ns()),
             relays: relays::Relays::new(unix_ns()),
             round_trips: Default::default(),
-            questions: VecDeque::new(),
+            pending_queries: VecDeque::new(),
             overload_rejections: 0,
             state,
         }
@@ -247,7 +247,7 @@ impl<S: Service> EventLoop<S> {
                 None => {
                     self.leaders.observe(self.node.leader());
                     if let Some(reads) = &self.local_reads {
-                        reads.answer(&self.node);
+                        reads.respond(&self.node);
                     }
                     if self.first_service.is_some() && self.node.leader().is_some() {
                         self.check_first_service();
@@ -355,7 +355,7 @@ impl<S: Service> EventLoop<S> {
         if workers_need_diagnostics {
             self.workers.send_diagnostics(&self.clients, &self.diagnostics(now));
         }
-        self.answer_observers(now);
+        self.respond_to_observers(now);
         self.publish_status(now);
     }
 
@@ -372,7 +372,7 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// All that wait share one answer, so that busy callers cannot keep the loop here.
-    fn answer_observers(&self, now: Time) {
+    fn respond_to_observers(&self, now: Time) {
         let waiting = Vec::from_iter(self.observations.iter().flat_map(Observations::try_iter));
         if !waiting.is_empty() {
             let diagnostics = self.diagnostics(now);
@@ -566,7 +566,7 @@ impl<S: Service> EventLoop<S> {
                     }
                 }
                 Output::Newcomer { peer, start, rejection } => {
-                    self.peers.answer_newcomer(now, (peer, start), rejection.as_deref(), inputs);
+                    self.peers.respond_to_newcomer(now, (peer, start), rejection.as_deref(), inputs);
                 }
                 Output::Fence(fault) => return Some(End::Fenced(fault)),
                 Output::Stopped => return Some(End::Stopped),

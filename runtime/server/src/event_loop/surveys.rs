@@ -17,10 +17,10 @@ use iosdb_core::{
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 /// The maximum number of questions that wait for this member's worker threads. Further questions get no answer.
-const QUESTIONS_MAX: usize = 32;
+const QUERIES_MAX: usize = 32;
 
 /// A survey question that this member has received, but not answered yet.
-pub(super) struct Question {
+pub(super) struct PendingQuery {
     from: NodeId,
     number: u64,
     topic: Topic,
@@ -30,7 +30,7 @@ pub(super) struct Question {
     lists: Receiver<Vec<ConnectionStatus>>,
 }
 
-impl Question {
+impl PendingQuery {
     /// Collects the connection lists that workers have sent. Returns whether every worker that was asked has answered.
     fn collect_lists(&mut self) -> bool {
         loop {
@@ -105,7 +105,7 @@ impl<S: Service> EventLoop<S> {
     }
 
     pub(super) fn has_surveys(&self, now: Time) -> bool {
-        !self.questions.is_empty() || self.surveys.deadline().is_some() || self.overview.is_due(now)
+        !self.pending_queries.is_empty() || self.surveys.deadline().is_some() || self.overview.is_due(now)
     }
 
     /// Starts, answers and finishes the due surveys. The resulting messages and responses are appended to the node's
@@ -121,23 +121,23 @@ impl<S: Service> EventLoop<S> {
         {
             for member in members {
                 if member == me || self.node.is_linked(member) {
-                    self.send_survey(member, SurveyMessage::Question { number, topic, caller: caller.clone() });
+                    self.send_survey(member, SurveyMessage::Query { number, topic, caller: caller.clone() });
                 } else {
                     self.surveys.record(number, member, Err(Silence::NoLink));
                 }
             }
         }
-        while let Some(question) = self.questions.pop_front_if(Question::collect_lists) {
-            let Question { from, number, .. } = question;
+        while let Some(question) = self.pending_queries.pop_front_if(PendingQuery::collect_lists) {
+            let PendingQuery { from, number, .. } = question;
             let caller = question.caller.borrowed();
-            let may_answer = match question.topic {
+            let may_response = match question.topic {
                 Topic::Overview => true,
                 // The asking member may have a new disk, on which authentication is still off.
                 Topic::Events => self.node.service().authorize(caller, Action::Use(Right::Monitor)).is_ok(),
                 Topic::Top | Topic::Clients => self.node.knows_rights_of(caller),
             };
-            let part = may_answer.then(|| self.answer_survey(now, question));
-            self.send_survey(from, SurveyMessage::Answer { number, part });
+            let part = may_response.then(|| self.respond_to_survey(now, question));
+            self.send_survey(from, SurveyMessage::QueryReply { number, part });
         }
         while let Some((request, parts)) = self.surveys.take_finished(now) {
             self.finish_survey(now, request, parts);
@@ -163,19 +163,19 @@ impl<S: Service> EventLoop<S> {
     #[cold]
     fn receive_survey(&mut self, from: NodeId, message: SurveyMessage) {
         match message {
-            SurveyMessage::Question { .. } if self.questions.len() == QUESTIONS_MAX => {}
+            SurveyMessage::Query { .. } if self.pending_queries.len() == QUERIES_MAX => {}
             // The links handle these.
             SurveyMessage::Introduction(_)
             | SurveyMessage::RosterAsk
             | SurveyMessage::Roster(_)
             | SurveyMessage::Hints(_) => {}
-            SurveyMessage::Question { number, topic, caller } => {
+            SurveyMessage::Query { number, topic, caller } => {
                 let ((sender, lists), mut connections) = (channel(), Vec::new());
                 if topic == Topic::Clients {
                     connections = self.clients.list_connections(self.clock.now());
                     self.workers.list_connections(&sender);
                 }
-                self.questions.push_back(Question { from, number, topic, caller, connections, lists });
+                self.pending_queries.push_back(PendingQuery { from, number, topic, caller, connections, lists });
             }
             SurveyMessage::Ping(sent) => self.send_survey(from, SurveyMessage::Pong(sent)),
             SurveyMessage::Pong(sent) => self.round_trips.entry(from).or_default().record(self.clock.now().since(sent)),
@@ -183,14 +183,14 @@ impl<S: Service> EventLoop<S> {
             SurveyMessage::Response { number, response } => {
                 self.state.out.extend(self.relays.finish(from, number, &response))
             }
-            SurveyMessage::Answer { number, part } => {
+            SurveyMessage::QueryReply { number, part } => {
                 self.surveys.record(number, from, part.ok_or(Silence::StaleRights));
             }
         }
     }
 
     /// This member's answer to a survey.
-    fn answer_survey(&mut self, now: Time, question: Question) -> Vec<u8> {
+    fn respond_to_survey(&mut self, now: Time, question: PendingQuery) -> Vec<u8> {
         let (service, caller) = (self.node.service(), question.caller.borrowed());
         // With thousands of adjacent permissions, a check takes milliseconds. Keys beyond this work stay hidden.
         let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;

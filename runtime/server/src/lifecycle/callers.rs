@@ -35,7 +35,7 @@ impl Greeter for Exchange {
         self.own.clone()
     }
 
-    fn answer(&self, _: &Introduction) -> Option<Introduction> {
+    fn respond(&self, _: &Introduction) -> Option<Introduction> {
         self.own.clone()
     }
 
@@ -93,7 +93,7 @@ impl Callers {
     }
 
     /// Goes on answering while `work` runs.
-    pub(super) fn answer_during<T: Send>(mut self, work: impl FnOnce() -> T + Send) -> T {
+    pub(super) fn respond_during<T: Send>(mut self, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let worker = scope.spawn(work);
             if let Err(error) =

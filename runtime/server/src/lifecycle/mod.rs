@@ -9,7 +9,7 @@ pub use takeover::{Takeover, TakeoverError};
 use crate::{
     Directory, Found, ServerConfig, ServerError,
     links::markers::nobody_dials,
-    server::{answer_probes_during, bind_peers},
+    server::{serve_probes_during, bind_peers},
 };
 use callers::{Callers, local_addresses};
 use iosdb_core::{
@@ -73,7 +73,7 @@ pub fn prepare<P: Program>(program: &mut P, data: &Path, intent: Intent) -> Resu
         }
         Ok(next.0)
     };
-    answer_probes_during(&config, lacks_data, finish).map_err(|error| driver.program.failed(error))?
+    serve_probes_during(&config, lacks_data, finish).map_err(|error| driver.program.failed(error))?
 }
 
 struct Driver<'a, P> {

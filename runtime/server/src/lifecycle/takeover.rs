@@ -93,7 +93,7 @@ impl<S: Service + Default + Send> Takeover<S> {
     pub fn commit(self, is_forced: bool, add_ancestor: fn(&mut S, ClusterId)) -> Result<(), TakeoverError> {
         let Self { survivor, data, mut directory, callers } = self;
         let node = survivor.introduction.node;
-        Ok(callers.answer_during(|| {
+        Ok(callers.respond_during(|| {
             let (configuration, mut state, metadata) = survivor.into_successor();
             add_ancestor(state.service_mut(), metadata.ancestry.ancestors[0].0);
             let restoration = install::restoration(node, &configuration, state, RestoredLeases::Keep)?;

@@ -16,14 +16,14 @@ use std::{error::Error, net::SocketAddr, time::Duration};
 const TIMEOUT: Nanos = Nanos::secs(3);
 
 /// Asks `members` for their rosters. Also returns why the others gave none. Blocks.
-pub fn ask_for_rosters(
+pub fn request_rosters(
     members: &[Addresses],
     tls: Option<&TlsSettings>,
 ) -> Result<(Vec<Roster>, Vec<String>), TlsFileError> {
     let certificates = tls.map(|tls| Certificates::watch(tls.clone(), None)).transpose()?;
     let (mut rosters, mut failures) = (Vec::new(), Vec::new());
     for (peer, is_https) in members.iter().filter_map(|it| Some((it.peer.as_ref()?, it.is_https()))) {
-        match ask(peer, certificates.as_ref().filter(|it| it.dials_with_tls(peer, is_https))) {
+        match send_request(peer, certificates.as_ref().filter(|it| it.dials_with_tls(peer, is_https))) {
             Ok(Some(roster)) => rosters.push(*roster),
             Ok(None) => failures.push(format!("{peer} expects no member on the host of this peer certificate")),
             Err(why) => failures.push(format!("{peer}: {why}")),
@@ -35,9 +35,9 @@ pub fn ask_for_rosters(
     Ok((rosters, failures))
 }
 
-type Answer = Result<Option<Box<Roster>>, Box<dyn Error>>;
+type JoinReply = Result<Option<Box<Roster>>, Box<dyn Error>>;
 
-fn ask(peer: &str, certificates: Option<&Certificates>) -> Answer {
+fn send_request(peer: &str, certificates: Option<&Certificates>) -> JoinReply {
     let mut answer = Err("the name has no address".into());
     for address in Address::from(peer).find(Duration::from_nanos(TIMEOUT.0))? {
         answer = answer.or_else(|_| ask_at(peer, address, certificates));
@@ -45,7 +45,7 @@ fn ask(peer: &str, certificates: Option<&Certificates>) -> Answer {
     answer
 }
 
-fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) -> Answer {
+fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) -> JoinReply {
     let mut pipe = Pipe::new(TcpStream::connect(address)?);
     if let Some(certificates) = certificates {
         pipe = pipe.with_tls(certificates.session_to(peer)?);

@@ -122,7 +122,7 @@ impl Meter {
             Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } => return,
             Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::Survey(_)) => return,
             Body::Register
-            | Body::AskOffer
+            | Body::RequestOffer
             | Body::KeepAlive { .. }
             | Body::Close { .. }
             | Body::Admin(_)

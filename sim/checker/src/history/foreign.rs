@@ -13,7 +13,7 @@
 //! has an empty value. In all other models the store is empty.
 
 use super::{
-    Answer, Data, History, Outcome, Verb,
+    CommandReply, Data, History, Outcome, Verb,
     edn::{Edn, Reader},
     text::HistoryError,
 };
@@ -239,32 +239,32 @@ impl Event<'_> {
     }
 
     /// The answers of a completed operation, one for each verb.
-    fn answers(&self, function: &str, request: &[Verb]) -> Result<Vec<Answer>, HistoryError> {
-        let read_answer = |value: &Edn| match non_nil(value) {
-            Some(value) => Answer::Value { value, metadata: None },
-            None => Answer::Missing,
+    fn answers(&self, function: &str, request: &[Verb]) -> Result<Vec<CommandReply>, HistoryError> {
+        let read_response = |value: &Edn| match non_nil(value) {
+            Some(value) => CommandReply::Value { value, metadata: None },
+            None => CommandReply::Missing,
         };
         let mismatch = |what: &str| self.invalid(format!("expected {what}, found {:.60}", self.value.content()));
         Ok(vec![match function {
-            "read" | "get" => read_answer(self.value),
-            "write" | "put" | "append" => Answer::Written { modified: None },
-            "cas" | "acquire" => Answer::Swapped { modified: None },
-            "release" => Answer::Deleted { found: true },
+            "read" | "get" => read_response(self.value),
+            "write" | "put" | "append" => CommandReply::Written { modified: None },
+            "cas" | "acquire" => CommandReply::Swapped { modified: None },
+            "release" => CommandReply::Deleted { found: true },
             "delete" => match self.value {
-                Edn::Bool(found) => Answer::Deleted { found: *found },
-                _ => Answer::Unrecorded,
+                Edn::Bool(found) => CommandReply::Deleted { found: *found },
+                _ => CommandReply::Unrecorded,
             },
             "exists" => match self.value {
-                Edn::Bool(exists) => Answer::Exists { there: *exists, modified: None },
+                Edn::Bool(exists) => CommandReply::Exists { there: *exists, modified: None },
                 _ => return Err(mismatch("true or false")),
             },
-            "count" => Answer::Count(self.value.content().parse().map_err(|_| mismatch("a number of keys"))?),
+            "count" => CommandReply::Count(self.value.content().parse().map_err(|_| mismatch("a number of keys"))?),
             _ => {
                 let micro = self.micro_operations()?;
                 let has_same_length = request.len() == micro.len();
                 let answers = request.iter().zip(&micro).map(|(verb, (_, _, observed))| match verb {
-                    Verb::Get { .. } => read_answer(observed),
-                    _ => Answer::Written { modified: None },
+                    Verb::Get { .. } => read_response(observed),
+                    _ => CommandReply::Written { modified: None },
                 });
                 return if has_same_length {
                     Ok(answers.collect())
@@ -293,7 +293,7 @@ struct Builder {
     /// The names of all functions invoked so far, such as `read`.
     functions: BTreeSet<String>,
     /// Whether some `:get` has returned nil, which means that its key was missing.
-    has_missing_answer: bool,
+    has_missing_response: bool,
     /// Whether the input is a Jepsen log. There, a failed cas means that the value differed from the expected one.
     is_jepsen_log: bool,
 }
@@ -336,11 +336,11 @@ impl Builder {
         let outcome = match kind {
             "ok" => {
                 let answers = event.answers(function, &self.history.operations()[id].request)?;
-                self.has_missing_answer |= function == "get" && answers.contains(&Answer::Missing);
+                self.has_missing_response |= function == "get" && answers.contains(&CommandReply::Missing);
                 Outcome::Done { revision: None, answers }
             }
             "fail" if function == "cas" && self.is_jepsen_log => {
-                Outcome::Done { revision: None, answers: vec![Answer::NotSwapped { modified: None }] }
+                Outcome::Done { revision: None, answers: vec![CommandReply::NotSwapped { modified: None }] }
             }
             "fail" => Outcome::NotDone,
             _ => Outcome::Unknown,
@@ -369,7 +369,7 @@ impl Builder {
             Model::Lock
         } else if has(&["read", "write"]) || !has(&["get", "put", "append", "delete", "count", "exists"]) {
             Model::Register
-        } else if self.has_missing_answer || has(&["delete", "count", "exists", "cas"]) {
+        } else if self.has_missing_response || has(&["delete", "count", "exists", "cas"]) {
             Model::Kv
         } else {
             Model::KvAppend

@@ -1,7 +1,7 @@
 //! Some clients, such as those that use locks, are not recorded in a history. This module removes the effects of their
 //! changes from the recorded outcomes.
 
-use super::{Answer, Metadata, Outcome};
+use super::{CommandReply, Metadata, Outcome};
 
 /// The changes that a history leaves out. They still affect the revisions and key counts in recorded outcomes, so those
 /// numbers must be corrected.
@@ -54,16 +54,16 @@ impl LeftOut {
         };
         for answer in answers {
             match answer {
-                Answer::Value { metadata, .. } => metadata.iter_mut().for_each(renumber_metadata),
-                Answer::List { pairs, .. } => {
+                CommandReply::Value { metadata, .. } => metadata.iter_mut().for_each(renumber_metadata),
+                CommandReply::List { pairs, .. } => {
                     pairs.iter_mut().filter_map(|(.., metadata)| metadata.as_mut()).for_each(renumber_metadata);
                 }
-                Answer::Exists { modified, .. }
-                | Answer::Written { modified }
-                | Answer::Swapped { modified }
-                | Answer::NotSwapped { modified } => modified.iter_mut().for_each(renumber),
-                Answer::Count(count) => *count -= self.keys_at(*revision),
-                Answer::Missing | Answer::Omitted | Answer::Deleted { .. } | Answer::Error(_) | Answer::Unrecorded => {}
+                CommandReply::Exists { modified, .. }
+                | CommandReply::Written { modified }
+                | CommandReply::Swapped { modified }
+                | CommandReply::NotSwapped { modified } => modified.iter_mut().for_each(renumber),
+                CommandReply::Count(count) => *count -= self.keys_at(*revision),
+                CommandReply::Missing | CommandReply::Omitted | CommandReply::Deleted { .. } | CommandReply::Error(_) | CommandReply::Unrecorded => {}
             }
         }
         renumber(revision);
@@ -82,11 +82,11 @@ mod tests {
         left_out.add(2, false, true);
         left_out.add(4, true, false);
         let mut corrected = |revision| {
-            let answers = vec![Answer::Count(5), Answer::Written { modified: Some(revision) }];
+            let answers = vec![CommandReply::Count(5), CommandReply::Written { modified: Some(revision) }];
             let mut outcome = Outcome::Done { revision: Some(revision), answers };
             left_out.remove_from(&mut outcome);
             let Outcome::Done { revision, answers } = outcome else { panic!("{outcome:?}") };
-            let [Answer::Count(count), Answer::Written { modified }] = answers[..] else { panic!("{answers:?}") };
+            let [CommandReply::Count(count), CommandReply::Written { modified }] = answers[..] else { panic!("{answers:?}") };
             assert_eq!(revision, modified);
             (revision.unwrap(), count)
         };

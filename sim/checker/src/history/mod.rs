@@ -109,7 +109,7 @@ pub struct Metadata {
 /// The answer to one verb.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Answer {
+pub enum CommandReply {
     /// Get: the value.
     Value {
         value: Data,
@@ -153,10 +153,10 @@ pub enum Answer {
     Unrecorded,
 }
 
-impl Answer {
+impl CommandReply {
     /// Whether the answer shows that something was changed.
     pub fn changed(&self) -> bool {
-        matches!(self, Answer::Written { .. } | Answer::Swapped { .. } | Answer::Deleted { found: true })
+        matches!(self, CommandReply::Written { .. } | CommandReply::Swapped { .. } | CommandReply::Deleted { found: true })
     }
 }
 
@@ -168,7 +168,7 @@ pub enum Outcome {
         /// The revision that the operation created or read; `None` in foreign histories.
         revision: Option<u64>,
         /// One answer for each verb.
-        answers: Vec<Answer>,
+        answers: Vec<CommandReply>,
     },
     /// The operation never takes effect.
     NotDone,

@@ -6,7 +6,7 @@
 //! An empty store is at revision 1, but a history begins at revision 0. [`change_count`] converts the store's
 //! revisions to those of a history.
 
-use super::{Answer, Metadata, Outcome, Verb};
+use super::{CommandReply, Metadata, Outcome, Verb};
 use bytes::Bytes;
 use iosdb_core::{Revision, backup::RESTORE_GAP};
 use iosdb_store as store;
@@ -56,11 +56,11 @@ pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Res
     let revision = change_count(revision);
     let answers = match Reply::decode(reply)? {
         Reply::Outcomes(outcomes) if outcomes.len() == request.len() => {
-            let answers = request.iter().zip(&outcomes).map(|(verb, outcome)| convert_answer(verb, revision, outcome));
+            let answers = request.iter().zip(&outcomes).map(|(verb, outcome)| convert_response(verb, revision, outcome));
             answers.collect::<Option<_>>().ok_or(DecodeReplyError)?
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
-        Reply::Rejected(error) => vec![Answer::Error(error.to_string())],
+        Reply::Rejected(error) => vec![CommandReply::Error(error.to_string())],
         // A retry gets a brief reply if the original reply was too long to cache. A brief reply has no answers to
         // check.
         Reply::Brief(_) => return Ok(Outcome::Unknown),
@@ -68,32 +68,32 @@ pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Res
     Ok(Outcome::Done { revision: Some(revision), answers })
 }
 
-fn convert_answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Option<Answer> {
+fn convert_response(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Option<CommandReply> {
     Some(match (verb, outcome) {
         (Verb::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
-            Some(pair) => Answer::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) },
-            None if found.more => Answer::Omitted,
-            None => Answer::Missing,
+            Some(pair) => CommandReply::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) },
+            None if found.more => CommandReply::Omitted,
+            None => CommandReply::Missing,
         },
-        (Verb::Exists { .. }, store::OperationReply::Found(found)) if found.more => Answer::Omitted,
+        (Verb::Exists { .. }, store::OperationReply::Found(found)) if found.more => CommandReply::Omitted,
         (Verb::Exists { .. }, store::OperationReply::Found(found)) => {
-            Answer::Exists { there: found.count > 0, modified: modified(found) }
+            CommandReply::Exists { there: found.count > 0, modified: modified(found) }
         }
-        (Verb::Count, store::OperationReply::Found(found)) => Answer::Count(found.count),
+        (Verb::Count, store::OperationReply::Found(found)) => CommandReply::Count(found.count),
         (Verb::List { .. }, store::OperationReply::Found(found)) => {
             let pairs = found
                 .pairs
                 .items()
                 .map(|pair| (pair.key.into(), pair.value.into(), Some(convert_metadata(&pair.metadata))));
-            Answer::List { pairs: pairs.collect(), more: found.more }
+            CommandReply::List { pairs: pairs.collect(), more: found.more }
         }
-        (Verb::Put { .. }, store::OperationReply::Written { .. }) => Answer::Written { modified: Some(revision) },
-        (Verb::Delete { .. }, store::OperationReply::Deleted(found)) => Answer::Deleted { found: found.count > 0 },
+        (Verb::Put { .. }, store::OperationReply::Written { .. }) => CommandReply::Written { modified: Some(revision) },
+        (Verb::Delete { .. }, store::OperationReply::Deleted(found)) => CommandReply::Deleted { found: found.count > 0 },
         (Verb::Cas { .. }, store::OperationReply::Branch { succeeded: true, .. }) => {
-            Answer::Swapped { modified: Some(revision) }
+            CommandReply::Swapped { modified: Some(revision) }
         }
         (Verb::Cas { .. }, store::OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..] {
-            [store::OperationReply::Found(found)] => Answer::NotSwapped { modified: modified(found) },
+            [store::OperationReply::Found(found)] => CommandReply::NotSwapped { modified: modified(found) },
             _ => return None,
         },
         _ => return None,

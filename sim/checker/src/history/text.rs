@@ -12,7 +12,7 @@
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
 //! any clock. They are for information only: the order of the lines defines the order of events.
 
-use super::{Answer, Data, History, Moment, Operation, Outcome, Verb};
+use super::{CommandReply, Data, History, Moment, Operation, Outcome, Verb};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -38,7 +38,7 @@ enum Line {
         time: u64,
         #[serde(skip_serializing_if = "Option::is_none")]
         revision: Option<u64>,
-        answers: Vec<Answer>,
+        answers: Vec<CommandReply>,
     },
     Fail {
         id: usize,
@@ -177,15 +177,15 @@ mod tests {
             Verb::List { prefix: "".into(), limit: 3, from: "k".into(), keys_only: true },
         ];
         let transaction = history.invoke(11, 1, transaction);
-        history.end(12, put, Outcome::Done { revision: Some(1), answers: vec![Answer::Written { modified: Some(1) }] });
+        history.end(12, put, Outcome::Done { revision: Some(1), answers: vec![CommandReply::Written { modified: Some(1) }] });
         let lost = history.invoke(13, 0, vec![Verb::Delete { key: "k".into() }]);
         let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
         let value = || Data::from(&[0xff, 0][..]);
         let answers = vec![
-            Answer::Value { value: value(), metadata },
-            Answer::NotSwapped { modified: Some(1) },
-            Answer::List { pairs: vec![("k".into(), value(), metadata)], more: false },
-            Answer::List { pairs: vec![("k".into(), "".into(), metadata)], more: false },
+            CommandReply::Value { value: value(), metadata },
+            CommandReply::NotSwapped { modified: Some(1) },
+            CommandReply::List { pairs: vec![("k".into(), value(), metadata)], more: false },
+            CommandReply::List { pairs: vec![("k".into(), "".into(), metadata)], more: false },
         ];
         history.end(14, transaction, Outcome::Done { revision: Some(1), answers });
         history.invoke_stale(15, 2, vec![Verb::Count]);

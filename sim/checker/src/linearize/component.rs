@@ -8,7 +8,7 @@
 //! keys, and the verb `List` touches the keys that start with its prefix.
 
 use super::values::{Interner, Values};
-use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
 /// The space for values in one reply of the Ios store, in bytes. A history whose replies might need more is left
@@ -175,7 +175,7 @@ impl<'h> Keys<'h> {
     /// first key.
     fn add_operation(&mut self, operation: &'h Operation) -> Result<u32, String> {
         if let Outcome::Done { answers, .. } = &operation.outcome
-            && answers.iter().any(|answer| matches!(answer, Answer::Omitted))
+            && answers.iter().any(|answer| matches!(answer, CommandReply::Omitted))
         {
             return Err("an answer omits a large value".into());
         }
@@ -330,10 +330,10 @@ fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut 
         }
         let Outcome::Done { answers, .. } = &operation.outcome else { continue };
         match (verb, answers.get(at)) {
-            (Verb::Get { key }, Some(Answer::Value { value, .. })) => {
+            (Verb::Get { key }, Some(CommandReply::Value { value, .. })) => {
                 keys.position_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
             }
-            (Verb::List { keys_only: false, .. }, Some(Answer::List { pairs, .. })) => {
+            (Verb::List { keys_only: false, .. }, Some(CommandReply::List { pairs, .. })) => {
                 for (key, value, _) in pairs {
                     keys.position_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
                 }
@@ -367,7 +367,7 @@ impl<'h> Compiler<'_, 'h> {
             for (at, verb) in operation.request.iter().enumerate() {
                 let compiled_verb = self.compiled_verb(
                     verb,
-                    observed.map_or(&Answer::Unrecorded, |observed| &observed[at]),
+                    observed.map_or(&CommandReply::Unrecorded, |observed| &observed[at]),
                     is_optional,
                 );
                 self.verbs.push(compiled_verb);
@@ -392,43 +392,43 @@ impl<'h> Compiler<'_, 'h> {
         }
     }
 
-    fn compiled_verb(&mut self, verb: &'h Verb, answer: &'h Answer, is_optional: bool) -> CompiledVerb<'h> {
+    fn compiled_verb(&mut self, verb: &'h Verb, answer: &'h CommandReply, is_optional: bool) -> CompiledVerb<'h> {
         if let Verb::List { prefix, limit, from, keys_only } = verb {
             return self.list(prefix, *limit, from, *keys_only, answer);
         }
         let Some(key) = verb.key().map(|key| self.keys.position_of(key).expect("every key of a history is known"))
         else {
             return match answer {
-                Answer::Count(count) => CompiledVerb::Count(*count),
-                Answer::Unrecorded => CompiledVerb::Key(0, Action::Nothing),
+                CommandReply::Count(count) => CompiledVerb::Count(*count),
+                CommandReply::Unrecorded => CompiledVerb::Key(0, Action::Nothing),
                 _ => CompiledVerb::Key(0, Action::Impossible),
             };
         };
         let missing = Values::missing(key);
         let values = &mut self.values;
         let action = match (verb, answer) {
-            (Verb::Get { .. } | Verb::Exists { .. }, Answer::Unrecorded) => Action::Nothing,
-            (Verb::Get { .. }, Answer::Value { value, .. }) => Action::Expect(values.number(key, &value.0)),
-            (Verb::Get { .. }, Answer::Missing) => Action::Expect(missing),
-            (Verb::Exists { .. }, Answer::Exists { there: true, .. }) => Action::ExpectNot(missing),
-            (Verb::Exists { .. }, Answer::Exists { there: false, .. }) => Action::Expect(missing),
-            (Verb::Put { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => {
+            (Verb::Get { .. } | Verb::Exists { .. }, CommandReply::Unrecorded) => Action::Nothing,
+            (Verb::Get { .. }, CommandReply::Value { value, .. }) => Action::Expect(values.number(key, &value.0)),
+            (Verb::Get { .. }, CommandReply::Missing) => Action::Expect(missing),
+            (Verb::Exists { .. }, CommandReply::Exists { there: true, .. }) => Action::ExpectNot(missing),
+            (Verb::Exists { .. }, CommandReply::Exists { there: false, .. }) => Action::Expect(missing),
+            (Verb::Put { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => {
                 Action::Put(values.number(key, &value.0))
             }
-            (Verb::Append { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => Action::Append(&value.0),
-            (Verb::Delete { .. }, Answer::Unrecorded) => Action::Put(missing),
-            (Verb::Delete { .. }, Answer::Deleted { found: true }) => Action::Remove,
-            (Verb::Delete { .. }, Answer::Deleted { found: false }) => Action::Expect(missing),
+            (Verb::Append { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => Action::Append(&value.0),
+            (Verb::Delete { .. }, CommandReply::Unrecorded) => Action::Put(missing),
+            (Verb::Delete { .. }, CommandReply::Deleted { found: true }) => Action::Remove,
+            (Verb::Delete { .. }, CommandReply::Deleted { found: false }) => Action::Expect(missing),
             (Verb::Cas { expected, value, .. }, answer) => {
                 let expected = expected.as_ref().map_or(missing, |expected| values.number(key, &expected.0));
                 let value = values.number(key, &value.0);
                 match answer {
-                    Answer::Swapped { .. } => Action::Swap(expected, value),
-                    Answer::NotSwapped { .. } => Action::ExpectNot(expected),
+                    CommandReply::Swapped { .. } => Action::Swap(expected, value),
+                    CommandReply::NotSwapped { .. } => Action::ExpectNot(expected),
                     // A cas with an unknown outcome is treated as successful. If it failed, it changed nothing, and the
                     // search can simply leave it out.
-                    Answer::Unrecorded if is_optional => Action::Swap(expected, value),
-                    Answer::Unrecorded => Action::MaybeSwap(expected, value),
+                    CommandReply::Unrecorded if is_optional => Action::Swap(expected, value),
+                    CommandReply::Unrecorded => Action::MaybeSwap(expected, value),
                     _ => Action::Impossible,
                 }
             }
@@ -443,12 +443,12 @@ impl<'h> Compiler<'_, 'h> {
         limit: u32,
         first_key: &Data,
         keys_only: bool,
-        answer: &'h Answer,
+        answer: &'h CommandReply,
     ) -> CompiledVerb<'h> {
-        let Answer::List { pairs, more } = answer else {
+        let CommandReply::List { pairs, more } = answer else {
             return CompiledVerb::Key(
                 0,
-                if *answer == Answer::Unrecorded { Action::Nothing } else { Action::Impossible },
+                if *answer == CommandReply::Unrecorded { Action::Nothing } else { Action::Impossible },
             );
         };
         let group = self.keys.group[self.keys.names.find(0, &prefix.0).expect("prefixes are keys") as usize];

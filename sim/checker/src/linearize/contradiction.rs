@@ -18,7 +18,7 @@ use super::{
     naive,
     unseen::leave_out_unseen,
 };
-use crate::history::{Answer, History, Operation, Outcome};
+use crate::history::{CommandReply, History, Operation, Outcome};
 
 /// The budget of one attempt, in search steps.
 const STEPS_MAX: u64 = 20_000;
@@ -73,7 +73,7 @@ pub(super) enum Inclusion {
 fn weakened_inclusion(operation: &Operation) -> Inclusion {
     match &operation.outcome {
         Outcome::Done { answers, .. }
-            if answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded) =>
+            if answers.iter().any(|answer| answer.changed() || *answer == CommandReply::Unrecorded) =>
         {
             Inclusion::Unknown
         }

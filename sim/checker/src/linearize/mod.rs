@@ -47,7 +47,7 @@ mod visited;
 mod witness;
 mod zones;
 
-use crate::history::{Answer, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, History, Operation, Outcome, Verb};
 use model::{Change, Store, fits};
 use std::{collections::BTreeSet, fmt};
 
@@ -276,7 +276,7 @@ const REAL_TIME_VIOLATION: &str = "the second took effect after the first, yet e
 struct Replay<'a> {
     history: &'a History,
     store: Store,
-    answers: Vec<Answer>,
+    answers: Vec<CommandReply>,
     undo: Vec<Change>,
     /// The number of operations executed, including undone ones.
     steps: u64,
@@ -295,7 +295,7 @@ struct Savepoint {
 struct Mismatch {
     id: usize,
     revision: u64,
-    answers: Vec<Answer>,
+    answers: Vec<CommandReply>,
 }
 
 impl<'a> Replay<'a> {
@@ -366,7 +366,7 @@ impl Mismatch {
 /// Whether an operation has changed the store, or may have done so.
 fn may_have_changed_the_store(operation: &Operation) -> bool {
     match &operation.outcome {
-        Outcome::Done { answers, .. } => answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded),
+        Outcome::Done { answers, .. } => answers.iter().any(|answer| answer.changed() || *answer == CommandReply::Unrecorded),
         Outcome::Unknown => true,
         Outcome::NotDone => false,
     }

@@ -2,7 +2,7 @@
 //!
 //! It shares no code with the service that it checks. A register is modelled as a store with a single key.
 
-use crate::history::{Answer, Data, Metadata, Verb};
+use crate::history::{CommandReply, Data, Metadata, Verb};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -46,7 +46,7 @@ impl Store {
 
     /// Executes a request. Replaces the contents of `answers` with the request's answers, and appends the request's
     /// changes to `undo`.
-    pub fn perform(&mut self, request: &[Verb], answers: &mut Vec<Answer>, undo: &mut Vec<Change>) {
+    pub fn perform(&mut self, request: &[Verb], answers: &mut Vec<CommandReply>, undo: &mut Vec<Change>) {
         answers.clear();
         let revision = self.revision + 1;
         let mut bytes_left = REPLY_BYTES_MAX;
@@ -70,33 +70,33 @@ impl Store {
         self.revision = revision;
     }
 
-    fn perform_verb(&mut self, verb: &Verb, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> Answer {
+    fn perform_verb(&mut self, verb: &Verb, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> CommandReply {
         match verb {
             Verb::Get { key } => match self.entries.get(key) {
-                None => Answer::Missing,
+                None => CommandReply::Missing,
                 Some(KeyState { value, metadata }) if reserve(bytes_left, key.0.len() + value.0.len()) => {
-                    Answer::Value { value: value.clone(), metadata: Some(*metadata) }
+                    CommandReply::Value { value: value.clone(), metadata: Some(*metadata) }
                 }
-                Some(_) => Answer::Omitted,
+                Some(_) => CommandReply::Omitted,
             },
             Verb::Exists { key } => {
                 let modified = self.modified(key);
                 if modified.is_some() && !reserve(bytes_left, key.0.len()) {
-                    return Answer::Omitted;
+                    return CommandReply::Omitted;
                 }
-                Answer::Exists { there: modified.is_some(), modified }
+                CommandReply::Exists { there: modified.is_some(), modified }
             }
-            Verb::Count => Answer::Count(self.entries.len() as u64),
+            Verb::Count => CommandReply::Count(self.entries.len() as u64),
             Verb::List { prefix, limit, from, keys_only } => self.list(prefix, *limit, from, *keys_only, bytes_left),
             Verb::Put { key, value } => {
                 self.put(key, value, revision, undo);
-                Answer::Written { modified: Some(revision) }
+                CommandReply::Written { modified: Some(revision) }
             }
             Verb::Append { key, value } => {
                 let mut appended = self.entries.get(key).map_or(Vec::new(), |entry| entry.value.0.to_vec());
                 appended.extend_from_slice(&value.0);
                 self.put(key, &Data(appended.into()), revision, undo);
-                Answer::Written { modified: Some(revision) }
+                CommandReply::Written { modified: Some(revision) }
             }
             Verb::Delete { key } => {
                 let before = self.entries.remove(key);
@@ -104,16 +104,16 @@ impl Store {
                 if found {
                     undo.push(Change { key: key.clone(), before });
                 }
-                Answer::Deleted { found }
+                CommandReply::Deleted { found }
             }
             Verb::Cas { key, expected, value } => {
                 if self.entries.get(key).map(|entry| &entry.value) != expected.as_ref() {
-                    return Answer::NotSwapped {
+                    return CommandReply::NotSwapped {
                         modified: self.modified(key).filter(|_| reserve(bytes_left, key.0.len())),
                     };
                 }
                 self.put(key, value, revision, undo);
-                Answer::Swapped { modified: Some(revision) }
+                CommandReply::Swapped { modified: Some(revision) }
             }
         }
     }
@@ -130,17 +130,17 @@ impl Store {
         undo.push(Change { key: key.clone(), before });
     }
 
-    fn list(&self, prefix: &Data, limit: u32, from: &Data, keys_only: bool, bytes_left: &mut usize) -> Answer {
+    fn list(&self, prefix: &Data, limit: u32, from: &Data, keys_only: bool, bytes_left: &mut usize) -> CommandReply {
         let range = (Bound::Included(prefix.max(from)), Bound::Unbounded);
         let mut found = self.entries.range(range).take_while(|(key, _)| key.0.starts_with(&prefix.0));
         let mut pairs = Vec::new();
         loop {
             let Some((key, KeyState { value, metadata })) = found.next() else {
-                return Answer::List { pairs, more: false };
+                return CommandReply::List { pairs, more: false };
             };
             let value = if keys_only { Data::default() } else { value.clone() };
             if pairs.len() == limit as usize || !reserve(bytes_left, key.0.len() + value.0.len()) {
-                return Answer::List { pairs, more: true };
+                return CommandReply::List { pairs, more: true };
             }
             pairs.push((key.clone(), value, Some(*metadata)));
         }
@@ -163,33 +163,33 @@ fn reserve(bytes_left: &mut usize, payload: usize) -> bool {
 }
 
 /// Whether the recorded answers match those of the model. Revisions are compared only if `has_revisions` is set.
-pub fn fits(expected_answers: &[Answer], recorded: &[Answer], has_revisions: bool) -> bool {
+pub fn fits(expected_responses: &[CommandReply], recorded: &[CommandReply], has_revisions: bool) -> bool {
     if has_revisions {
-        return expected_answers == recorded;
+        return expected_responses == recorded;
     }
-    let is_equal = |(expected, recorded): (&Answer, &Answer)| {
-        *recorded == Answer::Unrecorded || without_revisions(expected) == without_revisions(recorded)
+    let is_equal = |(expected, recorded): (&CommandReply, &CommandReply)| {
+        *recorded == CommandReply::Unrecorded || without_revisions(expected) == without_revisions(recorded)
     };
-    expected_answers.len() == recorded.len() && expected_answers.iter().zip(recorded).all(is_equal)
+    expected_responses.len() == recorded.len() && expected_responses.iter().zip(recorded).all(is_equal)
 }
 
 /// An answer without its revisions.
-fn without_revisions(answer: &Answer) -> Answer {
+fn without_revisions(answer: &CommandReply) -> CommandReply {
     match answer {
-        Answer::Value { value, .. } => Answer::Value { value: value.clone(), metadata: None },
-        Answer::Exists { there, .. } => Answer::Exists { there: *there, modified: None },
-        Answer::Written { .. } => Answer::Written { modified: None },
-        Answer::Swapped { .. } => Answer::Swapped { modified: None },
-        Answer::NotSwapped { .. } => Answer::NotSwapped { modified: None },
-        Answer::List { pairs, more } => {
+        CommandReply::Value { value, .. } => CommandReply::Value { value: value.clone(), metadata: None },
+        CommandReply::Exists { there, .. } => CommandReply::Exists { there: *there, modified: None },
+        CommandReply::Written { .. } => CommandReply::Written { modified: None },
+        CommandReply::Swapped { .. } => CommandReply::Swapped { modified: None },
+        CommandReply::NotSwapped { .. } => CommandReply::NotSwapped { modified: None },
+        CommandReply::List { pairs, more } => {
             let pairs = pairs.iter().map(|(key, value, _)| (key.clone(), value.clone(), None)).collect();
-            Answer::List { pairs, more: *more }
+            CommandReply::List { pairs, more: *more }
         }
-        Answer::Missing
-        | Answer::Omitted
-        | Answer::Count(_)
-        | Answer::Deleted { .. }
-        | Answer::Error(_)
-        | Answer::Unrecorded => answer.clone(),
+        CommandReply::Missing
+        | CommandReply::Omitted
+        | CommandReply::Count(_)
+        | CommandReply::Deleted { .. }
+        | CommandReply::Error(_)
+        | CommandReply::Unrecorded => answer.clone(),
     }
 }

@@ -7,7 +7,7 @@
 //! process 2      |--put k=2-------- ?
 //! ```
 
-use crate::history::{Answer, Data, History, Metadata, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Metadata, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
 /// Maximum length of a label, in characters.
@@ -67,40 +67,40 @@ pub fn label(operation: &Operation) -> String {
 }
 
 /// A request with all that its answers say, because a contradiction may rest on any part.
-pub(super) fn full_label(request: &[Verb], answers: &[Answer]) -> String {
+pub(super) fn full_label(request: &[Verb], answers: &[CommandReply]) -> String {
     let revisions = |metadata: &Option<Metadata>| {
         let text =
             |it: &Metadata| format!(" (created {}, modified {}, version {})", it.created, it.modified, it.version);
         metadata.as_ref().map(text).unwrap_or_default()
     };
-    let rest = |answer: &Answer| match answer {
-        Answer::Value { metadata, .. } => revisions(metadata),
-        Answer::List { pairs, more } => {
+    let rest = |answer: &CommandReply| match answer {
+        CommandReply::Value { metadata, .. } => revisions(metadata),
+        CommandReply::List { pairs, more } => {
             let pairs = pairs.iter().map(|(key, value, metadata)| format!(", {key}={value:?}{}", revisions(metadata)));
             pairs.chain(more.then(|| ", and more".into())).collect()
         }
-        Answer::Exists { modified: Some(modified), .. }
-        | Answer::Written { modified: Some(modified) }
-        | Answer::Swapped { modified: Some(modified) }
-        | Answer::NotSwapped { modified: Some(modified) } => format!(" (modified {modified})"),
+        CommandReply::Exists { modified: Some(modified), .. }
+        | CommandReply::Written { modified: Some(modified) }
+        | CommandReply::Swapped { modified: Some(modified) }
+        | CommandReply::NotSwapped { modified: Some(modified) } => format!(" (modified {modified})"),
         _ => String::new(),
     };
     let verb = |(at, verb)| verb_label(verb, answers.get(at)) + &answers.get(at).map(rest).unwrap_or_default();
     request.iter().enumerate().map(verb).collect::<Vec<_>>().join("; ")
 }
 
-fn verb_label(verb: &Verb, answer: Option<&Answer>) -> String {
+fn verb_label(verb: &Verb, answer: Option<&CommandReply>) -> String {
     let observed = match answer {
-        None | Some(Answer::Unrecorded | Answer::Written { .. } | Answer::Swapped { .. }) => String::new(),
-        Some(Answer::Value { value, .. }) => format!(": {value:?}"),
-        Some(Answer::Missing) => ": none".into(),
-        Some(Answer::Omitted) => ": too large".to_string(),
-        Some(Answer::Exists { there, .. }) => format!(": {there}"),
-        Some(Answer::Count(count)) => format!(": {count}"),
-        Some(Answer::List { pairs, .. }) => format!(": {} keys", pairs.len()),
-        Some(Answer::Deleted { found }) => format!(": {found}"),
-        Some(Answer::NotSwapped { .. }) => ": no".into(),
-        Some(Answer::Error(why)) => format!(": {why}"),
+        None | Some(CommandReply::Unrecorded | CommandReply::Written { .. } | CommandReply::Swapped { .. }) => String::new(),
+        Some(CommandReply::Value { value, .. }) => format!(": {value:?}"),
+        Some(CommandReply::Missing) => ": none".into(),
+        Some(CommandReply::Omitted) => ": too large".to_string(),
+        Some(CommandReply::Exists { there, .. }) => format!(": {there}"),
+        Some(CommandReply::Count(count)) => format!(": {count}"),
+        Some(CommandReply::List { pairs, .. }) => format!(": {} keys", pairs.len()),
+        Some(CommandReply::Deleted { found }) => format!(": {found}"),
+        Some(CommandReply::NotSwapped { .. }) => ": no".into(),
+        Some(CommandReply::Error(why)) => format!(": {why}"),
     };
     let key_text = |key: &Data| if key.0.is_empty() { String::new() } else { format!(" {key}") };
     let verb_text = match verb {

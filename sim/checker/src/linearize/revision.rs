@@ -11,7 +11,7 @@
 //! contradicts the revisions cannot reproduce the answers either.
 
 use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
-use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Operation, Outcome, Verb};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The budget of the search for fillers, in replayed operations per position in the order.
@@ -59,7 +59,7 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
         if revision > highest.0 {
             highest = (revision, Some(id));
         }
-        if !answers.iter().any(Answer::changed) {
+        if !answers.iter().any(CommandReply::changed) {
             readers.push((revision, operation.earliest(), id));
         } else if let Some(other) = writers.insert(revision, id) {
             let why = format!("both claim to have made revision {revision}");
@@ -280,15 +280,15 @@ fn observed_values(history: &History) -> Option<BTreeSet<&Data>> {
         let answers = if let Outcome::Done { answers, .. } = outcome { &answers[..] } else { &[] };
         for (position, verb) in request.iter().enumerate() {
             match (verb, answers.get(position)) {
-                (Verb::Append { .. }, _) | (_, Some(Answer::Omitted)) => return None,
-                (Verb::List { limit, .. }, Some(Answer::List { pairs, more })) => {
+                (Verb::Append { .. }, _) | (_, Some(CommandReply::Omitted)) => return None,
+                (Verb::List { limit, .. }, Some(CommandReply::List { pairs, more })) => {
                     if *more && pairs.len() < *limit as usize {
                         return None;
                     }
                     observed.extend(pairs.iter().map(|(_, value, _)| value));
                 }
                 (Verb::Cas { expected, .. }, _) => observed.extend(expected),
-                (_, Some(Answer::Value { value, .. })) => _ = observed.insert(value),
+                (_, Some(CommandReply::Value { value, .. })) => _ = observed.insert(value),
                 _ => {}
             }
         }
@@ -346,15 +346,15 @@ fn collect_evidence<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &
     let Outcome::Done { answers, .. } = &operation.outcome else { return };
     for (verb, answer) in operation.request.iter().zip(answers) {
         match (verb, answer) {
-            (Verb::Get { key }, Answer::Value { value, metadata: Some(metadata) }) => {
+            (Verb::Get { key }, CommandReply::Value { value, metadata: Some(metadata) }) => {
                 report(metadata.modified, key, Some(value));
                 report(metadata.created, key, None);
             }
-            (Verb::Exists { key }, Answer::Exists { modified: Some(modified), .. })
-            | (Verb::Cas { key, .. }, Answer::NotSwapped { modified: Some(modified) }) => {
+            (Verb::Exists { key }, CommandReply::Exists { modified: Some(modified), .. })
+            | (Verb::Cas { key, .. }, CommandReply::NotSwapped { modified: Some(modified) }) => {
                 report(*modified, key, None);
             }
-            (Verb::List { keys_only, .. }, Answer::List { pairs, .. }) => {
+            (Verb::List { keys_only, .. }, CommandReply::List { pairs, .. }) => {
                 for (key, value, metadata) in pairs {
                     if let Some(metadata) = metadata {
                         report(metadata.modified, key, Some(value).filter(|_| !keys_only));

@@ -356,12 +356,12 @@ fn get() -> Verb {
 }
 
 fn written(revision: u64) -> Outcome {
-    Outcome::Done { revision: Some(revision), answers: vec![Answer::Written { modified: Some(revision) }] }
+    Outcome::Done { revision: Some(revision), answers: vec![CommandReply::Written { modified: Some(revision) }] }
 }
 
 fn value(text: &str, revision: u64, (created, modified, version): (u64, u64, u64)) -> Outcome {
     let metadata = Some(Metadata { created, modified, version });
-    Outcome::Done { revision: Some(revision), answers: vec![Answer::Value { value: text.into(), metadata }] }
+    Outcome::Done { revision: Some(revision), answers: vec![CommandReply::Value { value: text.into(), metadata }] }
 }
 
 fn illegal(history: &History) -> Illegal {
@@ -435,7 +435,7 @@ fn unknown_writes_of_unread_values_are_not_tried_in_every_order() {
 #[test]
 fn search_over_budget_is_undecided() {
     let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
-    let written = || done(Answer::Written { modified: None });
+    let written = || done(CommandReply::Written { modified: None });
     let history = history((0..30).map(|at| (at, Some(40 + at), put(["a", "b"][at as usize % 2]), written())).collect());
     assert!(check(&history).is_ok());
     let over_budget = blackbox::order(&history, blackbox::Method::Search, 3);
@@ -507,11 +507,11 @@ fn a_stale_read_sees_only_states_that_once_existed() {
     let put = |value: &str| vec![Verb::Put { key: "k".into(), value: value.into() }];
     let written = |revision| Outcome::Done {
         revision: Some(revision),
-        answers: vec![Answer::Written { modified: Some(revision) }],
+        answers: vec![CommandReply::Written { modified: Some(revision) }],
     };
     let saw = |revision, value: &str| {
         let metadata = Some(Metadata { created: 1, modified: revision, version: revision });
-        Outcome::Done { revision: Some(revision), answers: vec![Answer::Value { value: value.into(), metadata }] }
+        Outcome::Done { revision: Some(revision), answers: vec![CommandReply::Value { value: value.into(), metadata }] }
     };
     for (is_stale, read_before_second_put, outcome, is_legal) in [
         (true, false, saw(1, "a"), true),

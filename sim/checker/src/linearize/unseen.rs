@@ -15,7 +15,7 @@
 //! prefix of any observed value. A key with any other kind of operation keeps all its writes.
 
 use super::contradiction::Inclusion;
-use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Operation, Outcome, Verb};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An observed value longer than this many bytes is not searched. It is assumed to contain the bytes of every append.
@@ -70,7 +70,7 @@ pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
 fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, is_unknown: bool) -> Option<Access<'h>> {
     let observed = match &operation.outcome {
         Outcome::Done { answers, .. } if !is_unknown => answers.first()?,
-        _ => &Answer::Unrecorded,
+        _ => &CommandReply::Unrecorded,
     };
     let deadline = if is_unknown { u64::MAX } else { operation.deadline() };
     let began = operation.earliest();
@@ -85,14 +85,14 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, is_unknown: b
         appends: false,
     };
     match (verb, observed) {
-        (Verb::Get { .. }, Answer::Value { value, .. }) => Some(Access { observes: Some(Some(value)), ..base }),
-        (Verb::Get { .. }, Answer::Missing) => Some(Access { observes: Some(None), ..base }),
+        (Verb::Get { .. }, CommandReply::Value { value, .. }) => Some(Access { observes: Some(Some(value)), ..base }),
+        (Verb::Get { .. }, CommandReply::Missing) => Some(Access { observes: Some(None), ..base }),
         (Verb::Put { value, .. }, _) => Some(Access { writes: Some(value), ..base }),
         (Verb::Append { value, .. }, _) => Some(Access { writes: Some(value), appends: true, ..base }),
-        (Verb::Cas { expected, .. }, Answer::NotSwapped { .. }) => {
+        (Verb::Cas { expected, .. }, CommandReply::NotSwapped { .. }) => {
             Some(Access { observes: Some(expected.as_ref()), observes_mismatch: true, ..base })
         }
-        (Verb::Cas { expected, value, .. }, observed) if is_unknown || matches!(observed, Answer::Swapped { .. }) => {
+        (Verb::Cas { expected, value, .. }, observed) if is_unknown || matches!(observed, CommandReply::Swapped { .. }) => {
             Some(Access { observes: Some(expected.as_ref()), writes: Some(value), ..base })
         }
         _ => None,

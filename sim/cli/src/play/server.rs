@@ -62,7 +62,7 @@ impl<'p> Server<'p> {
         stream.set_read_timeout(Some(SILENCE_MAX))?;
         stream.set_write_timeout(Some(SILENCE_MAX))?;
         let service = service_fn(|request| async {
-            let (status, content_type, body) = match self.answer(request).await {
+            let (status, content_type, body) = match self.respond(request).await {
                 Ok((content_type, body)) => (StatusCode::OK, content_type, body),
                 Err((status, why)) => (status, "text/plain", why.to_string()),
             };
@@ -84,7 +84,7 @@ impl<'p> Server<'p> {
     }
 
     /// The type and the body of the response.
-    async fn answer(&self, request: Request<Incoming>) -> Result<(&'static str, String), (StatusCode, &'static str)> {
+    async fn respond(&self, request: Request<Incoming>) -> Result<(&'static str, String), (StatusCode, &'static str)> {
         const FORBIDDEN: (StatusCode, &str) = (StatusCode::FORBIDDEN, "Open the address that `sim play` has printed.");
         const NOT_FOUND: (StatusCode, &str) = (StatusCode::NOT_FOUND, "There is no such page.");
         let (head, mut body) = request.into_parts();

@@ -6,7 +6,7 @@
 
 use super::store::StoreOption;
 use crate::scenario::ClaimKind;
-use iosdb_checker::history::{Answer, Verb};
+use iosdb_checker::history::{CommandReply, Verb};
 use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown,
     client::ClientInput,
@@ -56,7 +56,7 @@ kinds! {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
-        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Ping Pong Challenge ChallengeAck Forked
+        Probe ProbeAck ForwardChange ChangeReply Progress Clock Ping Pong Challenge ChallengeAck Forked
     } never { Survey };
     ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
     // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
@@ -64,7 +64,7 @@ kinds! {
     Quarantine { OldCopy Forked Displaced TakenOver };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
-        Hello Members Register AskOffer KeepAlive Close Write Read Inquire Watch WatchCredit Unwatch Admin
+        Hello Members Register RequestOffer KeepAlive Close Write Read Inquire Watch WatchCredit Unwatch Admin
     } never { Login Relay };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock Survey };
     ClientResponse {
@@ -79,7 +79,7 @@ kinds! {
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The answers in the `never` list do not occur as long as replies stay below their size limit.
-    Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
+    CommandReply { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Sizes Compact RaiseRevision
         DescribeLeases PlanUndo AllowRewrites AllowLarge Alarm Backup Auth Changes RevisionAt
@@ -129,7 +129,7 @@ kinds! {
     Learned { Counted Chosen CommitIndex Fetched Recovered } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
-        NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
+        NotRunning Unverified Unsolicited OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { Stranger Impostor UnknownOp };
     // `State` is not a goal: a leader whose state has diverged stops only if so many members differ
     // from it that no majority can agree with it. A simulated learner is never `TooSmall`.

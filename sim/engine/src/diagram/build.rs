@@ -21,7 +21,7 @@ use crate::{
         trace_event::{MessageId, Reply, TraceEvent},
     },
 };
-use iosdb_checker::history::Outcome as Answer;
+use iosdb_checker::history::Outcome as CommandReply;
 use iosdb_core::{Index, NodeId, NodeSet, Note, OpId, Nanos as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
@@ -366,9 +366,9 @@ impl Builder {
                 operation.to = at;
                 operation.answer = truncated(&Reply(outcome, why.as_deref()).to_string());
                 operation.how = match outcome {
-                    Answer::Done { .. } => OperationStatus::Done,
-                    Answer::NotDone => OperationStatus::Refused,
-                    Answer::Unknown => OperationStatus::Unknown,
+                    CommandReply::Done { .. } => OperationStatus::Done,
+                    CommandReply::NotDone => OperationStatus::Refused,
+                    CommandReply::Unknown => OperationStatus::Unknown,
                 };
             }
             other => unreachable!("{other:?} is not an operation"),

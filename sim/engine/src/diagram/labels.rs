@@ -49,7 +49,7 @@ pub fn note_label(note: &Note) -> Label {
         Note::LeaseRead { index } => ("lease read", 2, None, Some(*index)),
         Note::QuorumReadConfirmed { high, .. } => ("quorum read", 2, None, Some(*high)),
         Note::Executed { index, .. } => ("executes", 3, None, Some(*index)),
-        Note::ReadQueued { index } | Note::ReadIndexAnswered { index, .. } => ("reads", 3, None, Some(*index)),
+        Note::ReadQueued { index } | Note::ReadIndexServed { index, .. } => ("reads", 3, None, Some(*index)),
         Note::ForwardProposed { index } | Note::Widened { index } | Note::Reassigned { index, .. } => {
             ("note", 3, None, Some(*index))
         }

@@ -35,7 +35,7 @@ const MOMENTS: &[(EventKind, u64)] = &[
 ];
 
 /// The messages that a member waits for.
-const ANSWERS: &[Kind] = &[
+const RESPONSES: &[Kind] = &[
     Kind::PreVoteReply,
     Kind::Promise,
     Kind::Batches,
@@ -79,7 +79,7 @@ fn timeouts(draw: &mut Draw, scenario: &mut Scenario) {
         Pause { node: Target::It, fault_duration: Some(timeout(draw, scenario)).into() }.into()
     });
     for _ in 0..draw.range(2, 12) {
-        let kind = if draw.one_in(4) { Kind::Response } else { *draw.pick(ANSWERS) };
+        let kind = if draw.one_in(4) { Kind::Response } else { *draw.pick(RESPONSES) };
         let (nth, effect) = (Some(draw.log_uniform(1, 32) as u32), Delivery::Delay(timeout(draw, scenario)));
         add_override(scenario, kind, nth, effect);
     }
@@ -105,7 +105,7 @@ fn new_views(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 fn late_messages(draw: &mut Draw, scenario: &mut Scenario) {
-    for &kind in ANSWERS.iter().chain(REQUESTS).filter(|_| draw.coin()) {
+    for &kind in RESPONSES.iter().chain(REQUESTS).filter(|_| draw.coin()) {
         scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action: Echo { kind }.into() });
     }
     // These do harm while no other handover is under way, so an echo would come at the wrong time.

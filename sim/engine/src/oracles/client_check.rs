@@ -262,7 +262,7 @@ impl ClientCheck {
             Body::Close { .. } => require(client.outstanding() == 0, "closes a session that it still needs")?,
             _ => {}
         }
-        if matches!(request.body, Body::Register | Body::AskOffer | Body::KeepAlive { .. })
+        if matches!(request.body, Body::Register | Body::RequestOffer | Body::KeepAlive { .. })
             && request.tag != self.session_request.0
         {
             self.session_request = (request.tag, now);

@@ -15,7 +15,7 @@ use crate::{
 };
 use iosdb_checker::{
     Illegal, Verdict as Checked, check, check_with_witness,
-    history::{self, Answer},
+    history::{self, CommandReply},
     picture, search,
 };
 use iosdb_core::{Index, Time, client::ExecutionMode};
@@ -158,9 +158,9 @@ fn describe_briefly(event: &Event<'_>, illegal: &Illegal) -> String {
     format!("no single store could have given these answers: {}", operations.join(", "))
 }
 
-fn reply_of(answer: &Answer) -> &[u8] {
+fn reply_of(answer: &CommandReply) -> &[u8] {
     match answer {
-        Answer::Value { value, .. } => &value.0,
+        CommandReply::Value { value, .. } => &value.0,
         other => unreachable!("{other:?} is not a reply of this service"),
     }
 }
@@ -177,11 +177,11 @@ mod tests {
             let mut fixture = Fixture::new("");
             let data = |text: &str| Data(text.to_string().into());
             let put = fixture.history.invoke(1, 0, vec![Verb::Put { key: data("k"), value: data("a") }]);
-            let answers = vec![Answer::Written { modified: Some(1) }];
+            let answers = vec![CommandReply::Written { modified: Some(1) }];
             fixture.history.end(2, put, Outcome::Done { revision: Some(1), answers });
             let get = fixture.history.invoke(3, 0, vec![Verb::Get { key: data("k") }]);
             let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
-            let answers = vec![Answer::Value { value: data(value), metadata }];
+            let answers = vec![CommandReply::Value { value: data(value), metadata }];
             fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers });
             let verdict = HistoryCheck { subject: None }.observe(&fixture.event(Kind::Ended));
             assert_eq!(violated(verdict), expected);

@@ -45,7 +45,7 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
     Some(match body {
         Body::Write { payload, .. } | Body::Read { payload, .. } => Action::Request(payload),
         Body::Watch { payload, .. } => Action::Watch(payload),
-        Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } => Action::Use(Right::User),
+        Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Action::Use(Right::User),
         Body::Admin(Admin::Status | Admin::Roster | Admin::Survey(_)) => Action::Use(Right::User),
         Body::Admin(Admin::Report) => Action::Use(Right::Monitor),
         Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(Right::Backup),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn detects_unauthorized_answer_and_wrongful_denial() {
+    fn detects_unauthorized_response_and_wrongful_denial() {
         let (get, payload, revision) = (encode(&[Operation::get(b"k0")]).unwrap(), Bytes::new(), Revision(1));
         let (session, sequence) = (SESSION, Sequence(1));
         for (body, answer) in [

@@ -12,7 +12,7 @@
 
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario};
-use iosdb_checker::history::{Answer, Outcome};
+use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{Configuration, Epoch, Fate, Index, Layout, NodeSet, Note, Progress, Time, View};
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ impl Survival {
             }
             Kind::WaitEnded { position, is_done: true } => {
                 let operation = &event.cluster.history().operations()[position];
-                if matches!(&operation.outcome, Outcome::Done { answers, .. } if answers.iter().any(Answer::changed)) {
+                if matches!(&operation.outcome, Outcome::Done { answers, .. } if answers.iter().any(CommandReply::changed)) {
                     return self.check_success(event, Time(operation.began.time), Progress::Stops, "a write is done");
                 }
             }
@@ -154,7 +154,7 @@ mod tests {
         lost.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Stops(NodeId(*id)))).unwrap());
         fixture.now = Time::ZERO + Nanos::secs(60);
         let position = fixture.history.invoke(1, 0, vec![Verb::Delete { key: Data::default() }]);
-        let answers = vec![Answer::Deleted { found: true }];
+        let answers = vec![CommandReply::Deleted { found: true }];
         fixture.history.end(2, position, Outcome::Done { revision: None, answers });
         fixture.ghost.begin_from_backup(Index(5), Time::ZERO, 0);
         let (id, view) = (NodeId(2), View { round: 1, node: NodeId(2) });

@@ -7,7 +7,7 @@ use super::{
     parse::{Words, node, duration, unknown_word},
     words::{has_client_quotes, quote, word_of},
 };
-use iosdb_checker::history::{Answer, Outcome};
+use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{NodeId, NodeSet, Nanos};
 use iosdb_store::{Keys, List, Operation, OperationReply, Part, Range, Reply, text::format_reply};
 use std::fmt;
@@ -130,14 +130,14 @@ impl Expected {
         Expected::Value(value.to_string().into_bytes())
     }
 
-    fn of_answer(answer: &Answer) -> Self {
+    fn of_response(answer: &CommandReply) -> Self {
         match answer {
-            Answer::Value { value, .. } => Expected::Value(value.0.to_vec()),
-            Answer::Missing => Expected::Missing,
-            Answer::Exists { there: is_true, .. } | Answer::Deleted { found: is_true } => Self::value(is_true),
-            Answer::Swapped { .. } => Self::value(true),
-            Answer::NotSwapped { .. } => Self::value(false),
-            Answer::Error(_) => Expected::NotDone,
+            CommandReply::Value { value, .. } => Expected::Value(value.0.to_vec()),
+            CommandReply::Missing => Expected::Missing,
+            CommandReply::Exists { there: is_true, .. } | CommandReply::Deleted { found: is_true } => Self::value(is_true),
+            CommandReply::Swapped { .. } => Self::value(true),
+            CommandReply::NotSwapped { .. } => Self::value(false),
+            CommandReply::Error(_) => Expected::NotDone,
             _ => Expected::Ok,
         }
     }
@@ -194,15 +194,15 @@ impl Observed {
             Outcome::Unknown => return Expected::Unknown.into(),
             Outcome::Done { answers, .. } => answers,
         };
-        let printed = |answer: &Answer| match answer {
-            Answer::Deleted { .. } => b"OK".into(),
-            Answer::Error(why) => format!("error: {why}").into(),
-            _ => Self::from(Expected::of_answer(answer)).text,
+        let printed = |answer: &CommandReply| match answer {
+            CommandReply::Deleted { .. } => b"OK".into(),
+            CommandReply::Error(why) => format!("error: {why}").into(),
+            _ => Self::from(Expected::of_response(answer)).text,
         };
         Self {
-            result: answers.last().map_or(Expected::Ok, Expected::of_answer),
+            result: answers.last().map_or(Expected::Ok, Expected::of_response),
             text: answers.iter().map(printed).collect::<Vec<_>>().join(&b"; "[..]),
-            is_ok: !answers.iter().any(|answer| matches!(answer, Answer::NotSwapped { .. } | Answer::Error(_))),
+            is_ok: !answers.iter().any(|answer| matches!(answer, CommandReply::NotSwapped { .. } | CommandReply::Error(_))),
         }
     }
 

@@ -157,7 +157,7 @@ impl Subject {
             PeerMessage::Forwarded { outcome: ForwardOutcome::Proposed { index, .. }, .. } => {
                 (MessageKind::Forwarded, None, Some(*index))
             }
-            PeerMessage::Forwarded { .. } | PeerMessage::ChangeAnswer { .. } => (MessageKind::Forwarded, None, None),
+            PeerMessage::Forwarded { .. } | PeerMessage::ChangeReply { .. } => (MessageKind::Forwarded, None, None),
             PeerMessage::AcceptDigest(accept) => (MessageKind::AcceptDigest, Some(accept.view), Some(accept.index)),
             PeerMessage::Missing { view, index, .. } => (MessageKind::Missing, Some(*view), Some(*index)),
             PeerMessage::BatchesAsk { view, .. } => (MessageKind::BatchesAsk, Some(*view), None),
@@ -346,7 +346,7 @@ impl EventKind {
             | Note::TransferAborted { .. }
             | Note::StateDiffers { .. }
             | Note::Slow { .. }
-            | Note::ReadIndexAnswered { .. }
+            | Note::ReadIndexServed { .. }
             | Note::DiskFull { .. }
             | Note::Shed
             | Note::LimitReached(_)

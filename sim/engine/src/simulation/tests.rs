@@ -111,7 +111,7 @@ fn simulate_correct_service(seeds: u64) {
     assert_eq!(simulation.find(0..seeds), None);
     let outcome = simulation.run(&"ios-scenario 1\nworkload ops=40\n".parse().unwrap());
     // The workload's operations, plus two final operations for each client.
-    assert_eq!(outcome.counters.get(crate::outcome::Counter::Answered), 44);
+    assert_eq!(outcome.counters.get(crate::outcome::Counter::Replied), 44);
     assert_eq!(outcome.checks.get(Oracle::Linearizability), 1);
 }
 

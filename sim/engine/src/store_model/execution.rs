@@ -70,7 +70,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the reply, and whether the request takes effect.
-    pub fn answer(&mut self, request: &[u8]) -> (Vec<u8>, bool) {
+    pub fn respond(&mut self, request: &[u8]) -> (Vec<u8>, bool) {
         match self.run_all(List::new(request)).and_then(|it| self.state.check_quotas(self.before).map(|()| it)) {
             Ok(outcomes) => ([&[0], &outcomes[..]].concat(), true),
             Err(error) => ([vec![1], encode_list(&[error])].concat(), false),

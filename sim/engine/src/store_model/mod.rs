@@ -306,7 +306,7 @@ impl StoreModel {
         execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
         (execution.index, execution.user) = (index, self.state.user_id(caller));
         execution.leases_max = self.state.limits_of(caller).leases.map(|limit| limit.get().into());
-        let (reply, takes_effect) = execution.answer(request);
+        let (reply, takes_effect) = execution.respond(request);
         if takes_effect {
             self.commit(execution.finish());
         }
@@ -315,7 +315,7 @@ impl StoreModel {
 
     /// The reply to a read in `state`, which is the current state or an earlier one.
     pub fn read(&self, state: &State, request: &[u8]) -> Vec<u8> {
-        Execution::new(self, state).answer(request).0
+        Execution::new(self, state).respond(request).0
     }
 
     /// Returns a second valid reply for a range read that continues an earlier page at a compacted revision, and `None`

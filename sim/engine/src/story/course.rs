@@ -28,7 +28,7 @@ pub struct Incident {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
-    Answered,
+    Replied,
     NotDone,
     Unknown,
 }
@@ -105,7 +105,7 @@ impl Course {
             }
             TraceEvent::OperationEnded { client, number, outcome, why } => {
                 let (ending, error) = match outcome {
-                    Outcome::Done { .. } => (Ending::Answered, None),
+                    Outcome::Done { .. } => (Ending::Replied, None),
                     Outcome::NotDone => (Ending::NotDone, why.clone()),
                     Outcome::Unknown => (Ending::Unknown, why.clone()),
                 };
@@ -140,13 +140,13 @@ impl Course {
     fn end_operation(&mut self, at: u64, key: (u8, u32), ending: Ending, error: Option<String>) {
         let Some(began) = self.pending.remove(&key) else { return };
         self.ends.push(OperationEnd { at, ending, waited: at - began.unwrap_or(at), error });
-        self.update_wait(at, began.is_some() && ending == Ending::Answered);
+        self.update_wait(at, began.is_some() && ending == Ending::Replied);
     }
 
-    fn update_wait(&mut self, at: u64, is_answer: bool) {
+    fn update_wait(&mut self, at: u64, is_response: bool) {
         let is_waiting =
             self.pending.iter().any(|((client, _), began)| began.is_some() && !self.paused.contains(client));
-        if let Some(since) = self.waiting_since.take_if(|_| is_answer || !is_waiting)
+        if let Some(since) = self.waiting_since.take_if(|_| is_response || !is_waiting)
             && at - since >= self.election_timeout
         {
             // The answer before a stall is not a part of it.

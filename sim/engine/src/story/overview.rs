@@ -130,7 +130,7 @@ impl Course {
             let later = &self.ends[self.ends.partition_point(|it| it.at < last.end)..];
             let mut between = later.iter().take_while(|it| it.at < next.start);
             let is_fruitless = next.start < last.end + self.election_timeout
-                && !between.any(|it| it.ending == Ending::Answered && it.waited > 0);
+                && !between.any(|it| it.ending == Ending::Replied && it.waited > 0);
             let is_same = last.start > 0 && (is_fruitless || next.start < last.end + self.election_timeout / 10);
             if is_same {
                 last.end = last.end.max(next.end);
@@ -145,7 +145,7 @@ impl Course {
         let (mut ends, mut waited) = ([0; 3], 0);
         for end in self.ends_in(&time) {
             ends[end.ending as usize] += 1;
-            if end.ending == Ending::Answered {
+            if end.ending == Ending::Replied {
                 waited = waited.max(end.waited);
             }
         }

@@ -13,7 +13,7 @@ pub struct News<M: StateMachine> {
     /// The time since the run began. Log time lags behind it.
     pub time: Time,
     pub replies: Vec<(M::Command, M::Reply)>,
-    pub answers: Vec<(M::Query, M::Answer)>,
+    pub answers: Vec<(M::Query, M::QueryReply)>,
 }
 
 /// A command that the log has executed, whether or not its client got the reply.

@@ -103,7 +103,7 @@ impl<M: StateMachine> StateMachine for Checked<M> {
     type Command = M::Command;
     type Reply = M::Reply;
     type Query = M::Query;
-    type Answer = M::Answer;
+    type QueryReply = M::QueryReply;
 
     fn apply(&mut self, command: M::Command, context: &Context) -> M::Reply {
         self.compare_with_old(Some(&command), context);
@@ -129,7 +129,7 @@ impl<M: StateMachine> StateMachine for Checked<M> {
         );
     }
 
-    fn query(&self, query: M::Query) -> M::Answer {
+    fn query(&self, query: M::Query) -> M::QueryReply {
         same_reply(self.restored().query(duplicate(&query)), self.state.query(query))
     }
 

@@ -57,7 +57,7 @@ impl Notation {
             reply: |access, bytes| match access {
                 Access::Write if bytes.is_empty() => "raised".into(),
                 Access::Write => reply_text::<M::Reply>(bytes),
-                Access::Read => reply_text::<M::Answer>(bytes),
+                Access::Read => reply_text::<M::QueryReply>(bytes),
             },
             raised_version: |bytes| match Request::<M>::decode(bytes) {
                 Ok(Request::Raise(version)) => Some(version),

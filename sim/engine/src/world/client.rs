@@ -127,7 +127,7 @@ pub fn apply_range_limit(
     history.limit_pages(position, range_keys as u32);
     match outcome {
         history::Outcome::Done { answers, .. }
-            if answers == [history::Answer::Error(ExecutionError::TooLarge.to_string())] =>
+            if answers == [history::CommandReply::Error(ExecutionError::TooLarge.to_string())] =>
         {
             history::Outcome::NotDone
         }

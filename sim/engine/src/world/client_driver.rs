@@ -623,7 +623,7 @@ impl World {
         };
         let record = &mut records[position];
         self.outcome.counters.count(match &outcome {
-            Outcome::Done { .. } => Counter::Answered,
+            Outcome::Done { .. } => Counter::Replied,
             Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Invalid(_) | Rejection::TooLarge { .. }) } => {
                 Counter::Invalid
             }

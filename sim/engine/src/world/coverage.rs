@@ -171,7 +171,7 @@ impl World {
     }
 
     /// Called when a node answers a client.
-    pub(super) fn mark_answer(&mut self, response: &ClientResponse) {
+    pub(super) fn mark_response(&mut self, response: &ClientResponse) {
         self.outcome.marks.record_variant(response);
         if let ClientResponse::Rejected { rejection, .. } = response {
             self.outcome.marks.record_variant(rejection);

@@ -365,7 +365,7 @@ impl World {
                 false
             }
             Output::Newcomer { peer, start, rejection } => {
-                self.answer_clone(id, (peer, start), rejection);
+                self.respond_to_clone(id, (peer, start), rejection);
                 true
             }
             Output::Stopped => {
@@ -479,7 +479,7 @@ impl World {
         }
         let now = self.now();
         self.ghost().on_reply(now, id, connection, &response);
-        self.mark_answer(&response);
+        self.mark_response(&response);
         self.mark_event_limits(id, &response);
         self.emit(Kind::Replied { id, connection, response: &response });
         if connection == OPERATOR {
@@ -760,7 +760,7 @@ fn distinguishing_number(message: &PeerMessage) -> u64 {
         PeerMessage::Hello(hello) => hello.incarnation.0,
         PeerMessage::Clock(reading) => u64::from(reading.sent.is_some()) << 1 | u64::from(reading.echo.is_some()),
         PeerMessage::ForwardChange(request) => request.nonce.0.0 << 32 ^ request.nonce.1,
-        PeerMessage::Forward { nonce, .. } | PeerMessage::ChangeAnswer { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
+        PeerMessage::Forward { nonce, .. } | PeerMessage::ChangeReply { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
         PeerMessage::Forwarded { nonce, outcome } => nonce.0.0 << 32 ^ nonce.1 ^ (outcome.range().0 as u64) << 48,
         PeerMessage::SnapshotAck { next: number, .. } | PeerMessage::SnapshotChunk { number, .. } => *number,
         _ => 0,

@@ -73,7 +73,7 @@ pub(super) fn counter_of(note: &Note) -> Option<Counter> {
         Note::ReadQueued { .. } => Counter::LeaderReads,
         Note::QuorumReadConfirmed { .. } => Counter::QuorumReads,
         Note::LeaseRead { .. } => Counter::LeaseReads,
-        Note::ReadIndexAnswered { .. } => Counter::ReadIndexes,
+        Note::ReadIndexServed { .. } => Counter::ReadIndexes,
         Note::LeaseExpired { .. } => Counter::ReadsAfterLeaseExpiry,
         Note::Repaired { .. } => Counter::EntriesRepaired,
         Note::Fetching { .. } => Counter::Fetches,

@@ -7,7 +7,7 @@ use crate::{
     scenario::Call,
     subject::{Random, Request, ServiceUnderTest},
 };
-use iosdb_checker::history::{self, Answer, Data, Verb};
+use iosdb_checker::history::{self, CommandReply, Data, Verb};
 use iosdb_core::{
     client::{ExecutionMode, Outcome},
     message::ReadMode,
@@ -61,7 +61,7 @@ impl World {
 }
 
 /// Converts the outcome of a request to the form used in the history. The history stores the reply as an
-/// `Answer::Value`.
+/// `CommandReply::Value`.
 pub(super) fn subject_history_outcome(
     subject: &ServiceUnderTest,
     mode: ExecutionMode,
@@ -71,7 +71,7 @@ pub(super) fn subject_history_outcome(
     match outcome {
         Outcome::Done { revision, reply } => {
             let answers =
-                vec![Answer::Value { value: Data((subject.notation.reply)(access, reply).into()), metadata: None }];
+                vec![CommandReply::Value { value: Data((subject.notation.reply)(access, reply).into()), metadata: None }];
             history::Outcome::Done { revision: Some(revision.0), answers }
         }
         Outcome::NotDone { .. } => history::Outcome::NotDone,

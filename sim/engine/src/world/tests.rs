@@ -29,7 +29,7 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
     assert!((1..=2).contains(&get(Counter::ViewChanges)));
     assert_eq!((get(Counter::StepDowns), get(Counter::OutcomeUnknown)), (0, 0));
     // The 40 generated operations, plus two per client in the liveness phase.
-    assert_eq!((outcome.operations, get(Counter::Answered)), (44, 44));
+    assert_eq!((outcome.operations, get(Counter::Replied)), (44, 44));
 }
 
 #[test]
@@ -559,7 +559,7 @@ fn members_reconnect_after_damaged_frames() {
     assert!(damaged > 20, "{damaged} frames");
     assert!(count(|event| matches!(event, TraceEvent::Link { up: false, .. })) > 10, "links break");
     assert!(count(|event| matches!(event, TraceEvent::ConnectionBroken { .. })) > 0, "connections break");
-    assert!(outcome.counters.get(Counter::Answered) > 200, "clients reconnect and get answers");
+    assert!(outcome.counters.get(Counter::Replied) > 200, "clients reconnect and get answers");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Random calls of the method `Maintenance/Alarm`.
 
 use super::{Driver, calls::Method};
-use crate::oracles::{Question, alarms::message_of};
+use crate::oracles::{Query, alarms::message_of};
 use iosdb_core::message::{Alarm, AlarmKind};
 use iosdb_gateway::messages::etcdserverpb::{AlarmRequest, AlarmResponse, alarm_request::AlarmAction};
 use iosdb_sim::Random;
@@ -24,10 +24,10 @@ impl Driver<'_> {
     fn change_alarm(&mut self, client: u8, alarm: Alarm, action: AlarmAction) {
         let message = message_of(alarm);
         let request = AlarmRequest { action: action.into(), member_id: message.member_id, alarm: message.alarm };
-        self.call::<AlarmResponse>(client, Method::unary(ALARM), &[request], Question::ChangeAlarm(alarm, action));
+        self.call::<AlarmResponse>(client, Method::unary(ALARM), &[request], Query::ChangeAlarm(alarm, action));
     }
 
     pub(super) fn list_alarms(&mut self, client: u8) {
-        self.call::<AlarmResponse>(client, Method::unary(ALARM), &[AlarmRequest::default()], Question::ListAlarms);
+        self.call::<AlarmResponse>(client, Method::unary(ALARM), &[AlarmRequest::default()], Query::ListAlarms);
     }
 }

@@ -6,7 +6,7 @@ use super::{
     watches::WATCH,
 };
 use crate::oracles::{
-    Question,
+    Query,
     auth::{ALLOWS, request_of},
 };
 use bytes::Bytes;
@@ -31,7 +31,7 @@ impl Driver<'_> {
                 #[allow(clippy::needless_update)]
                 let request = pb::$request { $($field: $field.to_owned().into(),)* ..Default::default() };
                 let method = Method { oracle: Oracle::Rights, ..Method::unary(concat!("/etcdserverpb.Auth/", $name)) };
-                self.call::<()>(0, method, &[request], Question::Manage(encoded.clone()))
+                self.call::<()>(0, method, &[request], Query::Manage(encoded.clone()))
             }};
         }
         use AuthRequest::*;
@@ -72,7 +72,7 @@ impl Driver<'_> {
         let headers: &[_] =
             if is_wrong { &[("authorization", WRONG_PASSWORD)] } else { &[("authorization", RIGHT_PASSWORD)] };
         let method = |path| Method { oracle: Oracle::Rights, headers, ..Method::unary(path) };
-        let question = || Question::WithPassword { is_wrong };
+        let query = || Query::WithPassword { is_wrong };
         if kind == 0 && !is_wrong {
             let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
             let method = Method { is_stream: true, timeout: Timeout::After(Nanos::millis(200)), ..method(WATCH) };
@@ -80,16 +80,16 @@ impl Driver<'_> {
                 client,
                 method,
                 &vec![pb::WatchRequest { request_union: Some(create) }; 2],
-                question(),
+                query(),
             );
         }
         for _ in 0..3 {
             if kind == 1 {
                 let grant = pb::LeaseGrantRequest { ttl: 1, id: 0 };
-                self.call::<()>(client, method("/etcdserverpb.Lease/LeaseGrant"), &[grant], question());
+                self.call::<()>(client, method("/etcdserverpb.Lease/LeaseGrant"), &[grant], query());
             } else {
                 let count = pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
-                self.call::<()>(client, method("/etcdserverpb.KV/Range"), &[count], question());
+                self.call::<()>(client, method("/etcdserverpb.KV/Range"), &[count], query());
             }
         }
     }

@@ -4,7 +4,7 @@
 //! retries a write of a key, so a write that takes effect twice is a bug in the gateway.
 
 use super::{Driver, EtcdStep, State, Timer, executed_revision, json, leases::LeaseHolder};
-use crate::oracles::{Context, EtcdEvent, Failure, Question, Reason, Reply, decode};
+use crate::oracles::{Context, EtcdEvent, Failure, Query, Reason, Reply, decode};
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
 use iosdb_core::{Index, Nanos, Time};
@@ -147,9 +147,9 @@ impl Driver<'_> {
         client: u8,
         method: Method,
         requests: &[impl Message + Debug],
-        question: Question,
+        query: Query,
     ) {
-        self.call_then::<R>(client, method, requests, question, |_, _| {});
+        self.call_then::<R>(client, method, requests, query, |_, _| {});
     }
 
     /// Starts a call. `then` sees each valid reply, or the failure of the call.
@@ -158,7 +158,7 @@ impl Driver<'_> {
         client: u8,
         method: Method,
         requests: &[impl Message + Debug],
-        question: Question,
+        query: Query,
         then: impl Fn(&mut Driver<'_>, Reply<R>) + 'static,
     ) {
         let text = self.world.is_traced().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join("; "));
@@ -183,7 +183,7 @@ impl Driver<'_> {
             }
         };
         let context = self.start_call(client, method, requests, text, Rc::new(on_reply));
-        self.report(EtcdEvent::Called { context, question });
+        self.report(EtcdEvent::Called { context, query });
     }
 
     fn start_call(

@@ -1,7 +1,7 @@
 //! Random calls of the services that Ios adds to etcd's, which the web console uses.
 
 use super::{Driver, calls::Method};
-use crate::oracles::{Question, console::Undo};
+use crate::oracles::{Query, console::Undo};
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, UnixTime};
 use iosdb_gateway::messages::iospb as pb;
@@ -34,13 +34,13 @@ impl Driver<'_> {
                 client,
                 Method::unary("/iospb.Holders/Locks"),
                 &[()],
-                Question::ListLocks,
+                Query::ListLocks,
             ),
             6 => self.call::<pb::WhoAmIResponse>(
                 client,
                 Method::unary("/iospb.Identity/WhoAmI"),
                 &[()],
-                Question::WhoAmI,
+                Query::WhoAmI,
             ),
             _ => self.call_undo(client, random),
         }
@@ -53,15 +53,15 @@ impl Driver<'_> {
         (path, request): (&'static str, impl Message + Debug),
         operation: Operation<'_>,
     ) {
-        let question = Question::Read { operation: encode_list(&[operation]), rows_max: u32::MAX };
-        self.call::<R>(client, Method::unary(path), &[request], question);
+        let query = Query::Read { operation: encode_list(&[operation]), rows_max: u32::MAX };
+        self.call::<R>(client, Method::unary(path), &[request], query);
     }
 
     fn call_changes(&mut self, client: u8, key: Bytes, limit: u32, random: &mut Random) {
         let (revision, mut end) = (self.request_generator(client, random).revision().cast_unsigned(), Vec::new());
         let (before_revision, cursor) = (*random.pick(&[0, revision]), *random.pick(&[0, 0, 0, 5]));
         let (prefix, value_bytes) = (!random.one_in(3), random.below(3) as u32);
-        let query = ChangeQuery {
+        let url_query = ChangeQuery {
             keys: if prefix { Keys::with_prefix(&key, b"", &mut end) } else { Keys::One(&key) },
             first: Revision(0),
             last: Revision(if before_revision == 0 { u64::MAX } else { before_revision - 1 }),
@@ -72,7 +72,7 @@ impl Driver<'_> {
             previous: true,
         };
         let request = pb::HistoryRequest { key: key.clone(), prefix, before_revision, cursor, limit, value_bytes };
-        self.call_read::<pb::HistoryResponse>(client, ("/iospb.History/Changes", request), Operation::Changes(query));
+        self.call_read::<pb::HistoryResponse>(client, ("/iospb.History/Changes", request), Operation::Changes(url_query));
     }
 
     fn call_sizes(&mut self, client: u8, prefix: Bytes, limit: u32, random: &mut Random) {
@@ -90,13 +90,13 @@ impl Driver<'_> {
     }
 
     fn describe_leases(&mut self, client: u8, limit: u32) {
-        let query = LeaseQuery { locks: None, from: LeaseCursor { lease: LeaseId::NONE, key: b"" } };
+        let url_query = LeaseQuery { locks: None, from: LeaseCursor { lease: LeaseId::NONE, key: b"" } };
         let (path, request) = ("/iospb.Holders/Leases", pb::LeasesRequest { limit: limit.into(), cursor: 0 });
-        let question = Question::Read {
-            operation: encode_list(&[Operation::DescribeLeases(query)]),
+        let query = Query::Read {
+            operation: encode_list(&[Operation::DescribeLeases(url_query)]),
             rows_max: or_default(limit, 1000),
         };
-        self.call::<pb::LeasesResponse>(client, Method::unary(path), &[request], question);
+        self.call::<pb::LeasesResponse>(client, Method::unary(path), &[request], query);
     }
 
     fn call_undo(&mut self, client: u8, random: &mut Random) {
@@ -107,16 +107,16 @@ impl Driver<'_> {
         let prefix = if workload.shared_keys && workload.random_clients > 0 { "~" } else { "etcd/k" };
         let (key, cursor, is_revert) = (Bytes::from(prefix), Bytes::new(), first > 1 && random.one_in(2));
         let last = if last_revision == 0 && !is_revert { first } else { last_revision };
-        let question = Question::Undo(Undo { prefix, first, last, is_dry_run: dry_run });
+        let query = Query::Undo(Undo { prefix, first, last, is_dry_run: dry_run });
         if is_revert {
             let to_revision = first - 1;
             let request = pb::RevertRequest { prefix: key, to_revision, last_revision, with_leases, dry_run, cursor };
-            self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Revert"), &[request], question);
+            self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Revert"), &[request], query);
         } else {
             let (revision, prefix, deleted) = (first, true, false);
             let request =
                 pb::UndoRequest { revision, last_revision, key, prefix, deleted, with_leases, dry_run, cursor };
-            self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Undo"), &[request], question);
+            self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Undo"), &[request], query);
         }
     }
 }

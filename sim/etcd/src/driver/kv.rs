@@ -1,7 +1,7 @@
 //! Random calls of the service `KV`.
 
 use super::{Driver, calls::Method, executed_revision, unusual::make_unusual};
-use crate::oracles::{Failure, Question, Reply, kv::header_of};
+use crate::oracles::{Failure, Query, Reply, kv::header_of};
 use bytes::Bytes;
 use iosdb_gateway::messages::etcdserverpb::{
     CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeStreamResponse,
@@ -171,7 +171,7 @@ impl Driver<'_> {
         // mutated write is invalid, and a run needs valid writes.
         let is_write = matches!(request, Request::RequestPut(_) | Request::RequestDeleteRange(_));
         match random.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, random)).flatten() {
-            Some(reason) => self.send_kv(client, &request, Method::unary, Question::Invalid(reason), |_, _| {}),
+            Some(reason) => self.send_kv(client, &request, Method::unary, Query::Invalid(reason), |_, _| {}),
             None => match request {
                 Request::RequestRange(range) if random.one_in(4) => self.call_range_stream(client, range),
                 request => self.call_kv_method(client, request, Method::unary, |_, _| {}),
@@ -183,8 +183,8 @@ impl Driver<'_> {
         let RangeRequest { key, range_end, limit, revision, serializable, keys_only, count_only, .. } = range;
         let range =
             RangeRequest { key, range_end, limit, revision, serializable, keys_only, count_only, ..Default::default() };
-        let question = Question::RangeStream(Request::RequestRange(range.clone()));
-        self.call::<RangeStreamResponse>(client, Method::stream("/etcdserverpb.KV/RangeStream"), &[range], question);
+        let query = Query::RangeStream(Request::RequestRange(range.clone()));
+        self.call::<RangeStreamResponse>(client, Method::stream("/etcdserverpb.KV/RangeStream"), &[range], query);
     }
 
     /// Sends `request` to the matching `KV` method. Then passes the revision and the reply, or
@@ -199,7 +199,7 @@ impl Driver<'_> {
         let with_revision =
             |mut response| (header_of(&mut response).take().expect("a valid reply has a header").revision, response);
         let then = move |driver: &mut Driver<'_>, reply: Reply<Response>| finish(driver, reply.map(with_revision));
-        self.send_kv(client, &request, method, Question::Kv(request.clone()), then);
+        self.send_kv(client, &request, method, Query::Kv(request.clone()), then);
     }
 
     pub(super) fn send_kv(
@@ -207,12 +207,12 @@ impl Driver<'_> {
         client: u8,
         request: &Request,
         method: impl FnOnce(&'static str) -> Method,
-        question: Question,
+        query: Query,
         then: impl Fn(&mut Driver<'_>, Reply<Response>) + 'static,
     ) {
         macro_rules! call {
             ($path:literal, $message:ident, $wrap:path) => {
-                self.call_then(client, method($path), std::slice::from_ref($message), question, move |driver, reply| {
+                self.call_then(client, method($path), std::slice::from_ref($message), query, move |driver, reply| {
                     then(driver, reply.map($wrap))
                 })
             };
@@ -230,6 +230,6 @@ impl Driver<'_> {
     fn call_compact(&mut self, client: u8, revision: i64) {
         let (method, request) =
             (Method::unary("/etcdserverpb.KV/Compact"), CompactionRequest { revision, physical: false });
-        self.call::<CompactionResponse>(client, method, &[request], Question::Compact(revision));
+        self.call::<CompactionResponse>(client, method, &[request], Query::Compact(revision));
     }
 }

@@ -6,7 +6,7 @@ use super::{
     calls::{Method, Timeout},
 };
 use crate::oracles::{
-    Failure, Question, Reply,
+    Failure, Query, Reply,
     leases::{TTL, queue_name},
 };
 use iosdb_core::Nanos;
@@ -80,7 +80,7 @@ impl Driver<'_> {
         let id = if random.one_in(3) { (1 << 62) + random.below(1 << 60) as i64 } else { 0 };
         let request = LeaseGrantRequest { ttl: TTL, id };
         let method = method("/etcdserverpb.Lease/LeaseGrant");
-        self.call_then(client, method, &[request], Question::Grant(id), move |driver, reply| {
+        self.call_then(client, method, &[request], Query::Grant(id), move |driver, reply| {
             if let Ok(LeaseGrantResponse { id, .. }) = reply {
                 let holder = &mut driver.etcd_client(client).holder;
                 (holder.lease, holder.lock_calls, holder.retries) = (id, 0, 0);
@@ -92,9 +92,9 @@ impl Driver<'_> {
     fn call_keep_alive(&mut self, client: u8, id: i64, random: &mut Random) {
         let others = self.state().check.leases.keys().copied().filter(|_| random.one_in(8)).take(2);
         let requests: Vec<_> = others.chain([id]).map(|id| LeaseKeepAliveRequest { id }).collect();
-        let question = Question::KeepAlive(requests.iter().map(|request| request.id).collect());
+        let query = Query::KeepAlive(requests.iter().map(|request| request.id).collect());
         let method = Method { is_stream: true, ..method("/etcdserverpb.Lease/LeaseKeepAlive") };
-        self.call_then(client, method, &requests, question, move |driver, reply: Reply<LeaseKeepAliveResponse>| {
+        self.call_then(client, method, &requests, query, move |driver, reply: Reply<LeaseKeepAliveResponse>| {
             driver.plan_retry(client, id, Repeatable::KeepAlive, reply.err().filter(|it| !it.is_end_of_call()));
         });
     }
@@ -106,7 +106,7 @@ impl Driver<'_> {
             client,
             method,
             &[request],
-            Question::Revoke(id),
+            Query::Revoke(id),
             move |driver, reply| {
                 driver.plan_retry(client, id, Repeatable::Revoke, reply.err());
             },
@@ -116,12 +116,12 @@ impl Driver<'_> {
     fn call_time_to_live(&mut self, client: u8, id: i64) {
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let method = method("/etcdserverpb.Lease/LeaseTimeToLive");
-        self.call::<LeaseTimeToLiveResponse>(client, method, &[request], Question::TimeToLive(id));
+        self.call::<LeaseTimeToLiveResponse>(client, method, &[request], Query::TimeToLive(id));
     }
 
     fn call_leases(&mut self, client: u8) {
         let method = method("/etcdserverpb.Lease/LeaseLeases");
-        self.call::<LeaseLeasesResponse>(client, method, &[LeaseLeasesRequest {}], Question::ListLeases);
+        self.call::<LeaseLeasesResponse>(client, method, &[LeaseLeasesRequest {}], Query::ListLeases);
     }
 
     // ---- Locks and elections.
@@ -140,7 +140,7 @@ impl Driver<'_> {
             let method = Method { timeout, ..method("/v3lockpb.Lock/Lock") };
             let request = LockRequest { name: queue_name(&self.world.scenario).into(), lease };
             let then = move |driver: &mut Driver<'_>, reply: Reply<LockResponse>| end(driver, reply.err());
-            return self.call_then(client, method, &[request], Question::Lock(lease), then);
+            return self.call_then(client, method, &[request], Query::Lock(lease), then);
         }
         let request = CampaignRequest {
             name: queue_name(&self.world.scenario).into(),
@@ -149,13 +149,13 @@ impl Driver<'_> {
         };
         let method = Method { timeout, ..method("/v3electionpb.Election/Campaign") };
         let then = move |driver: &mut Driver<'_>, reply: Reply<CampaignResponse>| end(driver, reply.err());
-        self.call_then(client, method, &[request], Question::Campaign(lease), then);
+        self.call_then(client, method, &[request], Query::Campaign(lease), then);
     }
 
     /// Takes a lock that no other call wants, and never releases it.
     pub(super) fn lock_without_lease(&mut self, client: u8, number: u32) {
         let request = LockRequest { name: format!("{ABANDONED_LOCKS}{client}.{number}").into(), lease: 0 };
-        self.call::<LockResponse>(client, method("/v3lockpb.Lock/Lock"), &[request], Question::Other);
+        self.call::<LockResponse>(client, method("/v3lockpb.Lock/Lock"), &[request], Query::Other);
     }
 
     fn plan_retry(&mut self, client: u8, lease: i64, call: Repeatable, failure: Option<Failure>) {
@@ -193,7 +193,7 @@ impl Driver<'_> {
     }
 
     fn release(&mut self, client: u8, leader: LeaderKey, random: &mut Random) {
-        let (question, lease) = (Question::Release(leader.clone()), leader.lease);
+        let (query, lease) = (Query::Release(leader.clone()), leader.lease);
         self.etcd_client(client).holder.open_releases += 1;
         let end = move |driver: &mut Driver<'_>, failure: Option<Failure>| {
             let retries = driver.world.scenario.workload.etcd.retries_leases;
@@ -207,11 +207,11 @@ impl Driver<'_> {
         if random.one_in(2) {
             let then = move |driver: &mut Driver<'_>, reply: Reply<UnlockResponse>| end(driver, reply.err());
             let request = UnlockRequest { key: leader.key };
-            self.call_then(client, method("/v3lockpb.Lock/Unlock"), &[request], question, then);
+            self.call_then(client, method("/v3lockpb.Lock/Unlock"), &[request], query, then);
         } else {
             let request = ResignRequest { leader: Some(leader) };
             let then = move |driver: &mut Driver<'_>, reply: Reply<ResignResponse>| end(driver, reply.err());
-            self.call_then(client, method("/v3electionpb.Election/Resign"), &[request], question, then);
+            self.call_then(client, method("/v3electionpb.Election/Resign"), &[request], query, then);
         }
     }
 
@@ -219,13 +219,13 @@ impl Driver<'_> {
         let value = self.etcd_client(client).unique_value(client);
         let request = ProclaimRequest { leader: Some(leader.clone()), value: value.clone() };
         let method = method("/v3electionpb.Election/Proclaim");
-        self.call::<ProclaimResponse>(client, method, &[request], Question::Proclaim(leader, value));
+        self.call::<ProclaimResponse>(client, method, &[request], Query::Proclaim(leader, value));
     }
 
     fn call_leader(&mut self, client: u8) {
         let request = LeaderRequest { name: queue_name(&self.world.scenario).into() };
         let method = method("/v3electionpb.Election/Leader");
-        self.call::<LeaderResponse>(client, method, &[request], Question::Leader);
+        self.call::<LeaderResponse>(client, method, &[request], Query::Leader);
     }
 
     fn call_observe(&mut self, client: u8, random: &mut Random) {
@@ -235,7 +235,7 @@ impl Driver<'_> {
             client,
             method,
             &[LeaderRequest { name: queue_name(&self.world.scenario).into() }],
-            Question::Observe,
+            Query::Observe,
         );
     }
 }

@@ -7,7 +7,7 @@ use super::{
     Driver,
     calls::{Method, Timeout},
 };
-use crate::oracles::{Question, Reason};
+use crate::oracles::{Query, Reason};
 use iosdb_core::{NodeSet, Nanos};
 use iosdb_gateway::messages::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest, MemberListResponse,
@@ -39,7 +39,7 @@ impl Driver<'_> {
                 client,
                 Method::unary("/etcdserverpb.Cluster/MemberAdd"),
                 &[MemberAddRequest::default()],
-                Question::Invalid(Reason::InvalidUrls),
+                Query::Invalid(Reason::InvalidUrls),
             ),
             1 => self.call_expecting_rejection(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
             2 => {
@@ -55,25 +55,25 @@ impl Driver<'_> {
             6 => self.call_status(client),
             7 => self.call_snapshot(client),
             8 => self.list_alarms(client),
-            9 => self.call::<()>(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], Question::Other),
+            9 => self.call::<()>(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], Query::Other),
             10 => self.call::<HashResponse>(
                 client,
                 Method::unary("/etcdserverpb.Maintenance/Hash"),
                 &[()],
-                Question::Hash,
+                Query::Hash,
             ),
             11..14 => {
                 let revision = self.request_generator(client, random).revision();
                 self.call_hash_kv(client, revision);
             }
             _ => {
-                self.call::<()>(client, Method::unary(SIMPLE_METHODS[random.below(5) as usize]), &[()], Question::Other)
+                self.call::<()>(client, Method::unary(SIMPLE_METHODS[random.below(5) as usize]), &[()], Query::Other)
             }
         }
     }
 
     fn call_expecting_rejection(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
-        self.call::<()>(client, Method::unary(path), &[request], Question::Invalid(Reason::UnknownMember));
+        self.call::<()>(client, Method::unary(path), &[request], Query::Invalid(Reason::UnknownMember));
     }
 
     /// Lets the first etcd client promote a member of `add` or remove a member of `remove`. Returns false if no call is
@@ -91,18 +91,18 @@ impl Driver<'_> {
         let method = |path| Method { timeout: Timeout::After(CHANGE_TIMEOUT), ..Method::unary(path) };
         if add.contains(node) {
             let method = method("/etcdserverpb.Cluster/MemberPromote");
-            self.call::<MemberPromoteResponse>(0, method, &[MemberPromoteRequest { id }], Question::Promote(node));
+            self.call::<MemberPromoteResponse>(0, method, &[MemberPromoteRequest { id }], Query::Promote(node));
         } else {
             let method = method("/etcdserverpb.Cluster/MemberRemove");
-            self.call::<MemberRemoveResponse>(0, method, &[MemberRemoveRequest { id }], Question::Remove(node));
+            self.call::<MemberRemoveResponse>(0, method, &[MemberRemoveRequest { id }], Query::Remove(node));
         }
         true
     }
 
     fn call_member_list(&mut self, client: u8, linearizable: bool) {
         let method = Method::unary("/etcdserverpb.Cluster/MemberList");
-        let question = Question::ListMembers { linearizable };
-        self.call::<MemberListResponse>(client, method, &[MemberListRequest { linearizable }], question);
+        let query = Query::ListMembers { linearizable };
+        self.call::<MemberListResponse>(client, method, &[MemberListRequest { linearizable }], query);
     }
 
     fn call_move_leader(&mut self, client: u8, random: &mut Random) {
@@ -111,22 +111,22 @@ impl Driver<'_> {
             client,
             Method::unary("/etcdserverpb.Maintenance/MoveLeader"),
             &[request],
-            Question::MoveLeader,
+            Query::MoveLeader,
         );
     }
 
     fn call_status(&mut self, client: u8) {
         let method = Method::unary("/etcdserverpb.Maintenance/Status");
-        self.call::<StatusResponse>(client, method, &[()], Question::Status);
+        self.call::<StatusResponse>(client, method, &[()], Query::Status);
     }
 
     fn call_snapshot(&mut self, client: u8) {
         let method = Method::stream("/etcdserverpb.Maintenance/Snapshot");
-        self.call::<SnapshotResponse>(client, method, &[()], Question::Snapshot);
+        self.call::<SnapshotResponse>(client, method, &[()], Query::Snapshot);
     }
 
     fn call_hash_kv(&mut self, client: u8, revision: i64) {
         let method = Method::unary("/etcdserverpb.Maintenance/HashKV");
-        self.call::<HashKvResponse>(client, method, &[HashKvRequest { revision }], Question::HashKv(revision));
+        self.call::<HashKvResponse>(client, method, &[HashKvRequest { revision }], Query::HashKv(revision));
     }
 }

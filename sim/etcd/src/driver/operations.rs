@@ -8,7 +8,7 @@ use super::{
 };
 use crate::oracles::Failure;
 use bytes::Bytes;
-use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
+use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, Verb, store::change_count};
 use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::messages::{
     etcdserverpb::{
@@ -83,7 +83,7 @@ fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
 
 /// The answer that the history records for this etcd response; `None` if the response has the wrong type.
 /// The history stores each revision as a [`change_count`], and `revision` is already in that form.
-fn answer_of(verb: &Verb, revision: u64, response: &Response) -> Option<Answer> {
+fn response_of(verb: &Verb, revision: u64, response: &Response) -> Option<CommandReply> {
     let changes_at = |revision: i64| change_count(Revision(revision.cast_unsigned()));
     let metadata = |entry: &KeyValue| {
         let version = entry.version.cast_unsigned();
@@ -91,22 +91,22 @@ fn answer_of(verb: &Verb, revision: u64, response: &Response) -> Option<Answer> 
     };
     let modified = |entries: &[KeyValue]| entries.first().map(|entry| changes_at(entry.mod_revision));
     Some(match (verb, response) {
-        (Verb::Get { .. }, Response::ResponseRange(range)) => range.kvs.first().map_or(Answer::Missing, |entry| {
-            Answer::Value { value: Data(entry.value.clone()), metadata: metadata(entry) }
+        (Verb::Get { .. }, Response::ResponseRange(range)) => range.kvs.first().map_or(CommandReply::Missing, |entry| {
+            CommandReply::Value { value: Data(entry.value.clone()), metadata: metadata(entry) }
         }),
         (Verb::Exists { .. }, Response::ResponseRange(range)) => {
-            Answer::Exists { there: range.count > 0, modified: modified(&range.kvs) }
+            CommandReply::Exists { there: range.count > 0, modified: modified(&range.kvs) }
         }
-        (Verb::Count, Response::ResponseRange(range)) => Answer::Count(range.count.cast_unsigned()),
+        (Verb::Count, Response::ResponseRange(range)) => CommandReply::Count(range.count.cast_unsigned()),
         (Verb::List { .. }, Response::ResponseRange(range)) => {
             let pair = |entry: &KeyValue| (Data(entry.key.clone()), Data(entry.value.clone()), metadata(entry));
-            Answer::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
+            CommandReply::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
         }
-        (Verb::Put { .. }, Response::ResponsePut(_)) => Answer::Written { modified: Some(revision) },
-        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => Answer::Deleted { found: delete.deleted > 0 },
+        (Verb::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
+        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
         (Verb::Cas { .. }, Response::ResponseTxn(reply)) => match reply.responses.first()?.response.as_ref()? {
-            Response::ResponseRange(range) => Answer::NotSwapped { modified: modified(&range.kvs) },
-            _ => Answer::Swapped { modified: Some(revision) },
+            Response::ResponseRange(range) => CommandReply::NotSwapped { modified: modified(&range.kvs) },
+            _ => CommandReply::Swapped { modified: Some(revision) },
         },
         _ => return None,
     })
@@ -121,7 +121,7 @@ fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
         _ => vec![response],
     };
     let answer = |(verb, response)| {
-        answer_of(verb, revision, response).unwrap_or_else(|| Answer::Error("a response of the wrong type".into()))
+        response_of(verb, revision, response).unwrap_or_else(|| CommandReply::Error("a response of the wrong type".into()))
     };
     Outcome::Done { revision: Some(revision), answers: verbs.iter().zip(responses).map(answer).collect() }
 }

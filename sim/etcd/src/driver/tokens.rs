@@ -5,7 +5,7 @@
 //! the new token at every member. The requests that a gateway passes to its node are checked like native requests.
 
 use super::{Driver, calls::Method};
-use crate::oracles::{Question, tokens::index_of_token};
+use crate::oracles::{Query, tokens::index_of_token};
 use iosdb_core::{ConnectionId, NodeId, Time};
 use iosdb_gateway::{
     PasswordJob, PasswordResult,
@@ -60,7 +60,7 @@ impl Driver<'_> {
         let (is_wrong, password) = (password.is_none(), password.unwrap_or_else(|| "wrong".into()));
         let method = Method { oracle: Oracle::Rights, ..Method::unary(AUTHENTICATE) };
         let request = AuthenticateRequest { name: name.into(), password };
-        self.call_then(client, method, &[request], Question::Login { is_wrong }, move |driver, reply| {
+        self.call_then(client, method, &[request], Query::Login { is_wrong }, move |driver, reply| {
             if let Ok(AuthenticateResponse { token, .. }) = reply {
                 driver.etcd_client(client).token = index_of_token(&token).map(|index| (token, index));
             }

@@ -11,7 +11,7 @@ use super::{
     kv::KEY_COUNT,
     watches::WATCH,
 };
-use crate::oracles::{Question, Reason};
+use crate::oracles::{Query, Reason};
 use bytes::Bytes;
 use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{
@@ -129,7 +129,7 @@ impl Driver<'_> {
             1 => {
                 let headers = *random.pick(&FOREIGN_PAGES);
                 let method = |path| Method { headers, is_json: true, ..Method::unary(path) };
-                self.send_kv(client, &put, method, Question::Invalid(Reason::Browser), |_, _| {});
+                self.send_kv(client, &put, method, Query::Invalid(Reason::Browser), |_, _| {});
             }
             2 if random.one_in(4) => {
                 let read = Request::RequestRange(RangeRequest { key: "k".into(), ..Default::default() });
@@ -137,7 +137,7 @@ impl Driver<'_> {
                     client,
                     &transaction_of(vec![read; 129]),
                     Method::unary,
-                    Question::Invalid(Reason::TooManyOperations),
+                    Query::Invalid(Reason::TooManyOperations),
                     |_, _| {},
                 );
             }
@@ -148,7 +148,7 @@ impl Driver<'_> {
             }
             _ if ranges.iter().any(|range| range.contains(&number)) => {
                 let request = transaction_of(deletions.chain([put]));
-                self.send_kv(client, &request, Method::unary, Question::Invalid(Reason::DuplicateKey), |_, _| {});
+                self.send_kv(client, &request, Method::unary, Query::Invalid(Reason::DuplicateKey), |_, _| {});
             }
             _ => self.call_kv_method(client, transaction_of(deletions.chain([put])), Method::unary, |_, _| {}),
         }
@@ -160,7 +160,7 @@ impl Driver<'_> {
         let create = WatchCreateRequest { key: key(1), range_end: key(end), start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let method = Method { timeout: Timeout::After(Nanos::millis(200)), ..Method::unary(WATCH) };
-        self.call::<WatchResponse>(client, method, &[request], Question::InvalidWatch);
+        self.call::<WatchResponse>(client, method, &[request], Query::InvalidWatch);
     }
 
     /// Sends an invalid request to a service other than `KV`.
@@ -171,7 +171,7 @@ impl Driver<'_> {
                 client,
                 method,
                 &[LeaseGrantRequest { ttl, id: 0 }],
-                Question::Invalid(Reason::TtlTooLarge),
+                Query::Invalid(Reason::TtlTooLarge),
             );
         }
         let (url, reason) = *random.pick(&[
@@ -185,7 +185,7 @@ impl Driver<'_> {
             client,
             Method::unary("/etcdserverpb.Cluster/MemberAdd"),
             &[request],
-            Question::Invalid(reason),
+            Query::Invalid(reason),
         );
     }
 }

@@ -4,7 +4,7 @@ use super::{
     Driver,
     calls::{Method, Timeout},
 };
-use crate::oracles::{EtcdEvent, Question, Reply, watches::Watch};
+use crate::oracles::{EtcdEvent, Query, Reply, watches::Watch};
 use iosdb_core::Nanos;
 use iosdb_gateway::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -93,7 +93,7 @@ impl Driver<'_> {
         let state = &self.state().check.streams[usize::from(client)];
         let requests: Vec<WatchRequest> = state.watches.iter().map(create).collect();
         let method = Method { oracle: Oracle::Watch, timeout: Timeout::Never, ..Method::stream(WATCH) };
-        self.call_then(client, method, &requests, Question::Watch, move |driver, reply: Reply<WatchResponse>| {
+        self.call_then(client, method, &requests, Query::Watch, move |driver, reply: Reply<WatchResponse>| {
             let stream = &driver.state().check.streams[usize::from(client)];
             if reply.is_err() {
                 let resume_at = (!stream.watches.is_empty()).then_some(driver.world.now() + RESUME_DELAY);

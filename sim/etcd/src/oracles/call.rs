@@ -18,7 +18,7 @@ pub type Reply<R> = Result<R, Failure>;
 
 /// What a call asks for, as far as the check of its replies depends on that. Numbers are revisions or lease ids.
 #[derive(Clone)]
-pub enum Question {
+pub enum Query {
     Kv(Request),
     RangeStream(Request),
     Compact(i64),

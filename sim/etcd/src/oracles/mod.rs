@@ -18,7 +18,7 @@ pub mod retention;
 pub mod tokens;
 pub mod watches;
 
-pub use call::{Context, Failure, Question, Reply, decode, revision_of};
+pub use call::{Context, Failure, Query, Reply, decode, revision_of};
 pub use reason::Reason;
 
 use bytes::Bytes;
@@ -45,7 +45,7 @@ use std::collections::BTreeMap;
 pub enum EtcdEvent {
     /// What a gateway learns of its member. The store's history begins at `oldest`.
     GatewayTurned { id: NodeId, has_leader: bool, is_learner: bool, is_available: bool, oldest: Revision },
-    Called { context: Context, question: Question },
+    Called { context: Context, query: Query },
     Replied { context: Context, reply: Reply<Bytes> },
     /// Follows a `Sample` for each call whose client runs, and on whose connection nothing is under way.
     Awaited(Context),
@@ -74,7 +74,7 @@ pub struct EtcdCheck {
 
 /// A call, and what its stream has delivered so far.
 struct Call {
-    question: Question,
+    query: Query,
     replies: usize,
     /// How many samples since the last reply have found the gateway idle.
     idle_samples: u8,
@@ -150,7 +150,7 @@ impl EtcdCheck {
                 let watches = &mut self.streams[usize::from(client)].watches;
                 watches.iter_mut().for_each(|watch| watch.is_canceled |= watch.id == Some(id));
             }
-            EtcdEvent::Called { ref context, ref question } => self.on_call(context, question.clone()),
+            EtcdEvent::Called { ref context, ref query } => self.on_call(context, query.clone()),
             EtcdEvent::Replied { context: ref context @ Context { client, path, node, .. }, ref reply } => {
                 if let Err((oracle, why)) = self.check_reply(event, context, reply) {
                     return event.violation(oracle, format!("c{client} calls {path} at {node}: {why}"));
@@ -165,15 +165,15 @@ impl EtcdCheck {
         self.streams[usize::from(client)].is_lagging(&self.revisions, last)
     }
 
-    fn on_call(&mut self, context: &Context, question: Question) {
-        match &question {
-            Question::Revoke(id) => self.lease(*id).is_revocation_sent = true,
-            Question::Lock(id) | Question::Campaign(id) => self.lease(*id).lock_calls += 1,
-            Question::Release(leader) => self.lease(leader.lease).held_key = None,
+    fn on_call(&mut self, context: &Context, query: Query) {
+        match &query {
+            Query::Revoke(id) => self.lease(*id).is_revocation_sent = true,
+            Query::Lock(id) | Query::Campaign(id) => self.lease(*id).lock_calls += 1,
+            Query::Release(leader) => self.lease(leader.lease).held_key = None,
             _ => {}
         }
         let call = Call {
-            question,
+            query,
             replies: 0,
             idle_samples: 0,
             rejection_due: None,
@@ -201,7 +201,7 @@ impl EtcdCheck {
                 alarms::check_corrupt_alarm_was_active(event, context).map_err(|why| (Oracle::Model, why))?;
             }
         }
-        let is_own_user = !matches!(self.calls[&(context.client, context.id)].question, Question::WithPassword { .. });
+        let is_own_user = !matches!(self.calls[&(context.client, context.id)].query, Query::WithPassword { .. });
         if is_own_user && context.is_tenant {
             self.check_etcd_rights(event, context, reply.as_ref().err()).map_err(|why| (Oracle::Rights, why))?;
         } else if is_own_user && reply.as_ref().is_err_and(Failure::is_denial) {
@@ -226,52 +226,52 @@ impl EtcdCheck {
         call: &mut Call,
         reply: &Reply<Bytes>,
     ) -> Verdict {
-        match &call.question {
-            Question::Kv(request) => self.check_kv(event, context, request, reply),
-            Question::RangeStream(request) => self.check_chunk(event, context, request, &mut call.pairs, decode(reply)),
-            Question::Compact(revision) => self.check_compaction(context, *revision, decode(reply)),
-            Question::Grant(id) => self.check_grant(event, context, *id, decode(reply)),
-            Question::KeepAlive(ids) => {
+        match &call.query {
+            Query::Kv(request) => self.check_kv(event, context, request, reply),
+            Query::RangeStream(request) => self.check_chunk(event, context, request, &mut call.pairs, decode(reply)),
+            Query::Compact(revision) => self.check_compaction(context, *revision, decode(reply)),
+            Query::Grant(id) => self.check_grant(event, context, *id, decode(reply)),
+            Query::KeepAlive(ids) => {
                 self.check_keep_alive(event, context, ids.get(call.replies).copied(), decode(reply))
             }
-            Question::Revoke(id) => self.check_revocation(event, context, *id, decode(reply)),
-            Question::TimeToLive(id) => self.check_time_to_live(event, context, *id, decode(reply)),
-            Question::ListLeases => self.check_lease_list(event, context, decode(reply)),
-            Question::Lock(lease) => self.check_lock(event, context, *lease, decode(reply)),
-            Question::Campaign(lease) => self.check_campaign(event, context, *lease, decode(reply)),
-            Question::Release(leader) => self.check_release(event, context, leader, decode(reply)),
-            Question::Proclaim(leader, value) => self.check_proclamation(event, leader, value, decode(reply)),
-            Question::Leader => self.check_leader_reply(event, context, decode(reply)),
-            Question::Observe => self.check_observed(event, context, &mut call.last_modified, decode(reply)),
-            Question::ChangeAlarm(alarm, action) => {
+            Query::Revoke(id) => self.check_revocation(event, context, *id, decode(reply)),
+            Query::TimeToLive(id) => self.check_time_to_live(event, context, *id, decode(reply)),
+            Query::ListLeases => self.check_lease_list(event, context, decode(reply)),
+            Query::Lock(lease) => self.check_lock(event, context, *lease, decode(reply)),
+            Query::Campaign(lease) => self.check_campaign(event, context, *lease, decode(reply)),
+            Query::Release(leader) => self.check_release(event, context, leader, decode(reply)),
+            Query::Proclaim(leader, value) => self.check_proclamation(event, leader, value, decode(reply)),
+            Query::Leader => self.check_leader_reply(event, context, decode(reply)),
+            Query::Observe => self.check_observed(event, context, &mut call.last_modified, decode(reply)),
+            Query::ChangeAlarm(alarm, action) => {
                 self.check_alarm_change(event, context, *alarm, *action, decode(reply))
             }
-            Question::ListAlarms => self.check_alarm_list(event, context, decode(reply)),
-            Question::Login { is_wrong } => tokens::check_login(event, context, *is_wrong, decode(reply)),
-            Question::ListMembers { linearizable } => {
+            Query::ListAlarms => self.check_alarm_list(event, context, decode(reply)),
+            Query::Login { is_wrong } => tokens::check_login(event, context, *is_wrong, decode(reply)),
+            Query::ListMembers { linearizable } => {
                 self.check_member_list(event, context, *linearizable, decode(reply))
             }
-            Question::Promote(node) => self.check_promotion(event, *node, decode(reply)),
-            Question::Remove(node) => self.check_removal(event, *node, decode(reply)),
-            Question::Status => self.check_status(event, decode(reply)),
-            Question::Snapshot => self.check_snapshot(context, &mut call.remaining_bytes, decode(reply)),
-            Question::Hash => self.check_latest_hash(decode(reply)),
-            Question::HashKv(revision) => self.check_hash_kv(*revision, decode(reply)),
-            Question::Watch => match decode(reply) {
+            Query::Promote(node) => self.check_promotion(event, *node, decode(reply)),
+            Query::Remove(node) => self.check_removal(event, *node, decode(reply)),
+            Query::Status => self.check_status(event, decode(reply)),
+            Query::Snapshot => self.check_snapshot(context, &mut call.remaining_bytes, decode(reply)),
+            Query::Hash => self.check_latest_hash(decode(reply)),
+            Query::HashKv(revision) => self.check_hash_kv(*revision, decode(reply)),
+            Query::Watch => match decode(reply) {
                 Ok(response) => self.check_watch_response(event, context, response),
                 Err(failure) => self.end_watch_stream(event, context.client, &failure),
             },
             // A transfer may be refused with many different messages. The ghost checks the transfer itself.
-            Question::MoveLeader => Ok(()),
-            Question::Manage(request) => auth::check_management(event, context, request, reply),
-            Question::WithPassword { is_wrong } => auth::check_password(event, context, *is_wrong, reply),
-            Question::Read { operation, rows_max } => console::check_read(event, context, operation, *rows_max, reply),
-            Question::ListLocks => self.check_lock_list(event, context, decode(reply)),
-            Question::WhoAmI => console::check_identity(context, decode(reply)),
-            Question::Undo(undo) => self.check_undo(event, context, *undo, decode(reply)),
-            Question::InvalidWatch => check_rejected_watch(decode(reply)),
-            Question::Invalid(reason) => check_rejected(*reason, decode(reply)),
-            Question::Other => decode(reply).or_else(|failure| failure.check()),
+            Query::MoveLeader => Ok(()),
+            Query::Manage(request) => auth::check_management(event, context, request, reply),
+            Query::WithPassword { is_wrong } => auth::check_password(event, context, *is_wrong, reply),
+            Query::Read { operation, rows_max } => console::check_read(event, context, operation, *rows_max, reply),
+            Query::ListLocks => self.check_lock_list(event, context, decode(reply)),
+            Query::WhoAmI => console::check_identity(context, decode(reply)),
+            Query::Undo(undo) => self.check_undo(event, context, *undo, decode(reply)),
+            Query::InvalidWatch => check_rejected_watch(decode(reply)),
+            Query::Invalid(reason) => check_rejected(*reason, decode(reply)),
+            Query::Other => decode(reply).or_else(|failure| failure.check()),
         }
     }
 

@@ -6,7 +6,7 @@
 //! - A gateway calls the cluster unavailable only if its member has given it a reason during the call.
 //! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
 
-use super::{Call, Context, EtcdCheck, Failure, Question, Reason, leases::queue_name};
+use super::{Call, Context, EtcdCheck, Failure, Query, Reason, leases::queue_name};
 use iosdb_core::{NodeId, Nanos, Time, client::ClientOptions, message::Rejection, service::Watchable};
 use iosdb_gateway::REQUEST_TIMEOUT;
 use iosdb_sim::{
@@ -59,7 +59,7 @@ impl EtcdCheck {
         let &Context { client, id, node, path, began_at, .. } = context;
         let call = self.calls.get_mut(&(client, id)).expect("an awaited call has begun");
         let leaderless_since = self.setbacks.get(&node).and_then(|setbacks| setbacks.leaderless_since);
-        let may_wait = !matches!(call.question, Question::Kv(_))
+        let may_wait = !matches!(call.query, Query::Kv(_))
             || limits_resources(event.scenario)
             || event.availability().undisturbed_since(node) >= event.now;
         let Some((_, local_since)) = leaderless_since.filter(|(since, _)| *since < began_at && !may_wait) else {
@@ -96,7 +96,7 @@ impl EtcdCheck {
         let Some(member) = event.cluster.node(node) else { return Ok(()) };
         let call = &self.calls[&(client, id)];
         // A new watch stream waits until its member has caught up, or until it is rejected.
-        let is_new_watch = matches!(call.question, Question::Watch) && call.replies == 0;
+        let is_new_watch = matches!(call.query, Query::Watch) && call.replies == 0;
         let is_excused = is_new_watch && self.setbacks.get(&node).is_some_and(|setbacks| setbacks.is_unavailable)
             || limits_resources(event.scenario)
             || availability.undisturbed_since(node) >= event.now
@@ -118,15 +118,15 @@ impl EtcdCheck {
     /// The oracle that demands a reply, if the call's member is at `revision`.
     fn owed(&self, event: &Event<'_>, client: u8, call: &Call, revision: i64) -> Option<Oracle> {
         let head = || self.head_of_queue(event, revision);
-        let has_news = match call.question {
-            Question::Watch => self.streams[usize::from(client)].awaits_response(&self.revisions, revision),
-            Question::Lock(lease) | Question::Campaign(lease) => {
+        let has_news = match call.query {
+            Query::Watch => self.streams[usize::from(client)].awaits_response(&self.revisions, revision),
+            Query::Lock(lease) | Query::Campaign(lease) => {
                 head().is_some_and(|head| head.key == format!("{}/{lease:x}", queue_name(event.scenario)))
             }
-            Question::Observe => head().is_some_and(|it| (it.create_revision, it.mod_revision) > call.last_modified),
+            Query::Observe => head().is_some_and(|it| (it.create_revision, it.mod_revision) > call.last_modified),
             // A late release pauses between its attempts.
-            Question::Release(_) => false,
-            _ => return (!has_own_timers(&call.question)).then_some(Oracle::Availability),
+            Query::Release(_) => false,
+            _ => return (!has_own_timers(&call.query)).then_some(Oracle::Availability),
         };
         has_news.then_some(Oracle::Wakeup)
     }
@@ -138,11 +138,11 @@ impl EtcdCheck {
         let shipped = GatewayLimits::default();
         let capacity = |it: GatewayLimits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
         let (Failure::Rejected(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
-        match (reason, &call.question) {
-            (Reason::CallEnded, Question::KeepAlive(ids)) => call.replies == ids.len(),
-            (Reason::CallEnded, Question::Watch) => false,
+        match (reason, &call.query) {
+            (Reason::CallEnded, Query::KeepAlive(ids)) => call.replies == ids.len(),
+            (Reason::CallEnded, Query::Watch) => false,
             (Reason::Learner, _) => setbacks.is_some_and(|it| it.learner_at >= began_at),
-            _ if has_own_timers(&call.question) || setbacks.is_some_and(|it| it.at >= began_at) => true,
+            _ if has_own_timers(&call.query) || setbacks.is_some_and(|it| it.at >= began_at) => true,
             // The oracle `availability` checks that a healthy member does not stay unavailable.
             (Reason::NoLeader | Reason::RetryElsewhere, _) => {
                 !self.had_leader(context) || setbacks.is_some_and(|setbacks| setbacks.unavailable_at >= began_at)
@@ -160,7 +160,7 @@ impl EtcdCheck {
 }
 
 /// Whether the gateway polls its member for this call, or delays it to slow down the guessing of passwords.
-fn has_own_timers(question: &Question) -> bool {
-    use Question::*;
-    matches!(question, Snapshot | Promote(_) | Remove(_) | MoveLeader | Login { .. } | WithPassword { .. } | Other)
+fn has_own_timers(query: &Query) -> bool {
+    use Query::*;
+    matches!(query, Snapshot | Promote(_) | Remove(_) | MoveLeader | Login { .. } | WithPassword { .. } | Other)
 }

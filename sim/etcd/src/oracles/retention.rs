@@ -1,7 +1,7 @@
 //! A part of the oracle `etcd`: a gateway with memory to spare compacts only revisions that are older than its
 //! retention time.
 
-use super::{EtcdEvent, Question};
+use super::{EtcdEvent, Query};
 use iosdb_core::{Revision, Nanos, Time, message::Body};
 use iosdb_sim::{
     Oracle, Violation,
@@ -26,7 +26,7 @@ pub struct RetentionCheck {
 
 impl RetentionCheck {
     pub fn observe_etcd(&mut self, etcd_event: &EtcdEvent) {
-        if let EtcdEvent::Called { question: Question::Compact(revision), .. } = etcd_event {
+        if let EtcdEvent::Called { query: Query::Compact(revision), .. } = etcd_event {
             self.requested.insert(Revision(revision.cast_unsigned()));
         }
     }

@@ -24,7 +24,7 @@ struct Called {
 }
 
 impl Called {
-    fn new(path: &'static str, question: &Question) -> Self {
+    fn new(path: &'static str, query: &Query) -> Self {
         let mut fixture = Fixture::new("");
         fixture.scenario.workload.etcd.clients = 1;
         let requests = [
@@ -49,7 +49,7 @@ impl Called {
             number: None,
         };
         let mut called = Self { oracle: EtcdCheck::new(&fixture.scenario), fixture, context };
-        assert_eq!(called.is_told(EtcdEvent::Called { context, question: question.clone() }), None);
+        assert_eq!(called.is_told(EtcdEvent::Called { context, query: query.clone() }), None);
         called
     }
 
@@ -77,22 +77,22 @@ impl Called {
     }
 }
 
-fn accepts(path: &'static str, question: &Question, reply: impl Message) -> bool {
-    Called::new(path, question).gets(Ok(reply.encode_to_vec().into())).is_none()
+fn accepts(path: &'static str, query: &Query, reply: impl Message) -> bool {
+    Called::new(path, query).gets(Ok(reply.encode_to_vec().into())).is_none()
 }
 
 #[test]
 fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
-    let refused = || Called::new("", &Question::ListLeases).gets_rejection(Rejection::Expired);
+    let refused = || Called::new("", &Query::ListLeases).gets_rejection(Rejection::Expired);
     assert_eq!([refused().waits(500), refused().waits(501)], [None, Some(Oracle::Availability)]);
-    let mut watching = Called::new("", &Question::Watch);
+    let mut watching = Called::new("", &Query::Watch);
     watching.is_told(EtcdEvent::WatchRequested { client: 0, request: Default::default() });
-    assert_eq!([Called::new("", &Question::Watch).waits(1), watching.waits(1)], [None, Some(Oracle::Wakeup)]);
+    assert_eq!([Called::new("", &Query::Watch).waits(1), watching.waits(1)], [None, Some(Oracle::Wakeup)]);
 }
 
 #[test]
 fn a_failure_needs_a_cause() {
-    let called = || Called::new("", &Question::KeepAlive(vec![1]));
+    let called = || Called::new("", &Query::KeepAlive(vec![1]));
     for reason in [Reason::NoLeader, Reason::RetryElsewhere, Reason::TooManyRequests, Reason::TimedOut] {
         let failure = || Err(Failure::Unknown(reason, String::new()));
         assert_eq!(called().gets(failure()), Some(Oracle::Availability));
@@ -101,7 +101,7 @@ fn a_failure_needs_a_cause() {
     assert_eq!(called().gets(Err(Failure::call_ended())), Some(Oracle::Availability));
     for (is_wrong, expected) in [(true, None), (false, Some(Oracle::Etcd))] {
         let failure = Err(Failure::Error(Reason::WrongPassword, String::new()));
-        assert_eq!(Called::new("", &Question::Login { is_wrong }).gets(failure), expected);
+        assert_eq!(Called::new("", &Query::Login { is_wrong }).gets(failure), expected);
     }
 }
 
@@ -110,7 +110,7 @@ fn a_shortened_stall_timeout_justifies_an_earlier_timeout() {
     for (stall_millis, age_millis, expected) in
         [(900, 1000, None), (900, 400, Some(Oracle::Availability)), (300_000, 1000, Some(Oracle::Availability))]
     {
-        let mut called = Called::new("", &Question::KeepAlive(vec![1]));
+        let mut called = Called::new("", &Query::KeepAlive(vec![1]));
         called.fixture.scenario.cluster.gateway_limits.stall_timeout = Nanos::millis(stall_millis);
         called.fixture.now = Time::ZERO + Nanos::millis(age_millis);
         assert_eq!(called.gets(Err(Failure::Unknown(Reason::TimedOut, String::new()))), expected);
@@ -119,21 +119,21 @@ fn a_shortened_stall_timeout_justifies_an_earlier_timeout() {
 
 #[test]
 fn a_range_must_be_fresh_and_agree_with_the_store() {
-    let question = &Question::Kv(Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() }));
+    let query = &Query::Kv(Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() }));
     for (revision, count, is_right) in [(1, 0, true), (0, 0, false), (2, 0, false), (1, 1, false)] {
         let header = Some(pb::ResponseHeader { member_id: 1, revision, ..Default::default() });
         let reply = pb::RangeResponse { header, count, ..Default::default() };
-        assert_eq!(accepts("/etcdserverpb.KV/Range", question, reply), is_right);
+        assert_eq!(accepts("/etcdserverpb.KV/Range", query, reply), is_right);
     }
 }
 
 #[test]
 fn users_and_passwords_must_agree_with_the_model() {
-    let (path, manage) = ("/etcdserverpb.Auth", |it| Question::Manage(encode_list(&[Operation::Auth(it)]).into()));
+    let (path, manage) = ("/etcdserverpb.Auth", |it| Query::Manage(encode_list(&[Operation::Auth(it)]).into()));
     for (name, is_right) in [(ROOT, true), ("ada", false)] {
         let reply = pb::AuthUserListResponse { header: None, users: vec![name.into()] };
         assert_eq!(accepts(path, &manage(AuthRequest::Users), reply), is_right);
-        assert_eq!(accepts(path, &Question::WithPassword { is_wrong: !is_right }, ()), is_right);
+        assert_eq!(accepts(path, &Query::WithPassword { is_wrong: !is_right }, ()), is_right);
     }
     assert!(!accepts(path, &manage(AuthRequest::AddRole { name: "never added" }), ()));
 }
@@ -141,8 +141,8 @@ fn users_and_passwords_must_agree_with_the_model() {
 #[test]
 fn the_console_must_not_be_told_of_what_does_not_exist() {
     let query = SizeQuery { prefix: b"", measure: Measure::Children, cursor: b"", limit: 9 };
-    let sizes = Question::Read { operation: encode_list(&[Operation::Sizes(query)]), rows_max: 9 };
-    let undo = Question::Undo(console::Undo { prefix: "", first: 1, last: 1, is_dry_run: false });
+    let sizes = Query::Read { operation: encode_list(&[Operation::Sizes(query)]), rows_max: 9 };
+    let undo = Query::Undo(console::Undo { prefix: "", first: 1, last: 1, is_dry_run: false });
     for (count, is_right) in [(0, true), (1, false)] {
         let reply = iospb::SizesResponse { rows: vec![Default::default(); count], ..Default::default() };
         assert_eq!(accepts("/iospb", &sizes, reply), is_right);
@@ -150,8 +150,8 @@ fn the_console_must_not_be_told_of_what_does_not_exist() {
         assert_eq!(accepts("/iospb", &undo, reply), is_right);
         let mut reply = iospb::LocksResponse { locks: vec![Default::default()], ..Default::default() };
         (reply.locks[0].permits, reply.locks[0].holders) = (1, vec![Default::default(); count]);
-        assert_eq!(accepts("/iospb", &Question::ListLocks, reply), is_right);
+        assert_eq!(accepts("/iospb", &Query::ListLocks, reply), is_right);
         let reply = iospb::WhoAmIResponse { member: format!("n{count}"), ..Default::default() };
-        assert_eq!(accepts("/iospb", &Question::WhoAmI, reply), is_right);
+        assert_eq!(accepts("/iospb", &Query::WhoAmI, reply), is_right);
     }
 }

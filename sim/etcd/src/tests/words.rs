@@ -17,7 +17,7 @@ use iosdb_sim::{
 };
 
 #[test]
-fn messages_of_etcd_read_as_commands_and_answers() {
+fn messages_of_etcd_read_as_commands_and_responses() {
     let put = PutRequest { key: "k".into(), value: "\"}, 0\\".into(), prev_kv: true, ..Default::default() };
     let request = TxnRequest {
         compare: vec![Compare { key: "k".into(), target_union: Some(TargetUnion::Version(0)), ..Default::default() }],

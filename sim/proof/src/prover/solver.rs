@@ -37,7 +37,7 @@ impl Solver {
         writeln!(self.input, "{commands}").map_err(|error| format!("cannot write to z3: {error}"))
     }
 
-    fn ask(&mut self, command: &str) -> Result<String, String> {
+    fn send_request(&mut self, command: &str) -> Result<String, String> {
         self.tell(&format!("{command} (echo \"end\")"))?;
         let mut answer = String::new();
         for line in (&mut self.output).lines() {
@@ -51,7 +51,7 @@ impl Solver {
 
     /// Whether the assertions so far are satisfiable. Returns an error if the solver gives up.
     pub fn is_satisfiable(&mut self) -> Result<bool, String> {
-        match self.ask(&format!("(set-option :rlimit {WORK_MAX}) (check-sat) (set-option :rlimit 0)"))?.as_str() {
+        match self.send_request(&format!("(set-option :rlimit {WORK_MAX}) (check-sat) (set-option :rlimit 0)"))?.as_str() {
             "sat" => Ok(true),
             "unsat" => Ok(false),
             answer => Err(format!("z3 answers `{answer}`")),
@@ -60,7 +60,7 @@ impl Solver {
 
     /// The Boolean constants among `names` that are true in the last solution.
     pub fn true_among(&mut self, names: &[String]) -> Result<BTreeSet<String>, String> {
-        let answer = self.ask(&format!("(get-value ({}))", names.join(" ")))?;
+        let answer = self.send_request(&format!("(get-value ({}))", names.join(" ")))?;
         Ok(answer.split(['(', ')']).filter_map(|pair| pair.strip_suffix(" true")).map(str::to_owned).collect())
     }
 }

@@ -99,7 +99,7 @@ impl Member {
     }
 
     /// Takes turns with the member until neither has anything to do. So the client is as slow a reader as can be.
-    fn settle(&self, name: &str, exchange: &mut Exchange, needs_answers: bool) {
+    fn settle(&self, name: &str, exchange: &mut Exchange, needs_responses: bool) {
         let mut clock = Clock::default();
         let start = clock.now();
         while exchange.received_bytes < (self.stage.scene.size * READ_BYTES).max(64 << 10) {
@@ -108,10 +108,10 @@ impl Member {
             if gauge::is_idle() {
                 if gauge::together(|| exchange.turn()) {
                     continue;
-                } else if !needs_answers || exchange.is_answered() {
+                } else if !needs_responses || exchange.has_response() {
                     return;
                 }
-            } else if needs_answers && waited > PATIENCE {
+            } else if needs_responses && waited > PATIENCE {
                 return;
             }
             pause(Nanos(waited.0 / 16).min(Nanos::millis(2)));

@@ -86,7 +86,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
 fn ensure_no_quorum_runs(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let (node, cluster) = (identity.node, identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster));
     ensure_members_listed(global, identity)?;
-    let members = members::ask_all(&global.cluster())?;
+    let members = members::query_all(&global.cluster())?;
     if let Some(why) = members.iter().find_map(PolledMember::access_error) {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
     }
@@ -424,7 +424,7 @@ fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: Nod
 
 /// Fails if a member of the old cluster might still be running.
 fn ensure_cluster_is_down(global: &Global, cluster: Option<ClusterId>) -> Result<(), CommandError> {
-    for member in members::ask_all(&global.cluster())? {
+    for member in members::query_all(&global.cluster())? {
         if let Some(why) = member.access_error() {
             return Err(CommandError::new(
                 Exit::NotDone,
@@ -434,7 +434,7 @@ fn ensure_cluster_is_down(global: &Global, cluster: Option<ClusterId>) -> Result
         let is_of_cluster = member.status().is_some_and(|status| cluster.is_none() || status.cluster == cluster);
         // A hung member accepts connections without answering, so that counts as running too. A member without data
         // cannot vote, and no leader is left that could give it a vote.
-        if is_of_cluster || member.answer.is_err() && member.is_connected && !member.waits_without_data() {
+        if is_of_cluster || member.response.is_err() && member.is_connected && !member.waits_without_data() {
             let message = format!(
                 "nothing was written: {} at {} still runs. Stop it, seal its disk and add that disk, which reduces \
                  or avoids the loss. If its directory is empty, only stop it",

@@ -12,7 +12,7 @@ use crate::{
     process::output::{data, line, notice},
 };
 use clap::Args;
-use iosdb_admin::{members::ask_all, survival::Situation};
+use iosdb_admin::{members::query_all, survival::Situation};
 use iosdb_core::{Fate, Layout, NodeId, NodeSet, Progress, Nanos};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub fn run(global: &Global, arguments: &Quorum) -> Result<Exit, CommandError> {
     let situation = match &arguments.plan {
         Some(plan) => plan::situation(plan, arguments)?,
         None => {
-            let members = ask_all(&global.cluster())?;
+            let members = query_all(&global.cluster())?;
             check_access(&members)?;
             let silence = "no member answers; see `ios doctor`, or judge a plan with `ios quorum FILE`";
             Situation::of(&members).ok_or_else(|| CommandError::new(Exit::Unreachable, silence))?

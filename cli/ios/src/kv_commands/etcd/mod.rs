@@ -461,7 +461,7 @@ impl Import<'_> {
                 Ok(Some(equal)) => {
                     for request in self.users.requests(self.store, login)? {
                         self.sync_leases()?;
-                        users::ask(self.store, &request)?;
+                        users::send_request(self.store, &request)?;
                     }
                     return Ok(equal);
                 }

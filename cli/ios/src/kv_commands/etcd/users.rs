@@ -56,7 +56,7 @@ impl Users {
         for (role, permissions) in roles {
             if !old_roles.contains(role) {
                 push(AuthRequest::AddRole { name: role });
-            } else if let AuthReply::Permissions(old) = ask(store, &AuthRequest::ShowRole { name: role }.to_bytes())? {
+            } else if let AuthReply::Permissions(old) = send_request(store, &AuthRequest::ShowRole { name: role }.to_bytes())? {
                 for Permission { key, end, .. } in old.iter().filter(|old| !permissions.contains(old)) {
                     push(AuthRequest::RevokePermission { role, key, end });
                 }
@@ -106,17 +106,17 @@ fn download(etcd: &mut EtcdClient) -> Result<Access, CopyError> {
 }
 
 pub fn is_protected(store: &Store) -> Result<bool, CopyError> {
-    Ok(matches!(ask(store, &AuthRequest::Status.to_bytes())?, AuthReply::Status(status) if status.is_enabled))
+    Ok(matches!(send_request(store, &AuthRequest::Status.to_bytes())?, AuthReply::Status(status) if status.is_enabled))
 }
 
 fn names(store: &Store, request: AuthRequest<'_>) -> Result<Vec<String>, CopyError> {
-    match ask(store, &request.to_bytes())? {
+    match send_request(store, &request.to_bytes())? {
         AuthReply::Names(names) => Ok(names),
         _ => Err(StoreError::UnexpectedReply.into()),
     }
 }
 
-pub fn ask(store: &Store, request: &[u8]) -> Result<AuthReply, CopyError> {
+pub fn send_request(store: &Store, request: &[u8]) -> Result<AuthReply, CopyError> {
     let reply = AuthReply::from_reply(&store.send(request.to_vec())?.reply).ok_or(StoreError::UnexpectedReply)?;
     reply.map_err(|why| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("users cannot be copied: {why}"))))
 }

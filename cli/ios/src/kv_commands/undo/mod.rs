@@ -18,7 +18,7 @@ use crate::{
     process::output::notice,
 };
 use bytes::Bytes;
-use iosdb_client::{Answer, Store, StoreError};
+use iosdb_client::{EncodedReply, Store, StoreError};
 use iosdb_core::{Revision, client::WhyNotDone, message::Rejection};
 use iosdb_store::{
     ExecutionError, Keys, List, ReplyError,
@@ -162,7 +162,7 @@ fn plan_from_source(cluster: &Store, source: &Store, mut merge: Merge) -> Result
 
 /// Sends a read, and retries it after a timeout, so that the pages already in `plan` are not lost. While `plan` is
 /// still empty, a timeout fails at once.
-fn read(store: &Store, request: &Bytes, plan: &Spool) -> Result<Answer, CommandError> {
+fn read(store: &Store, request: &Bytes, plan: &Spool) -> Result<EncodedReply, CommandError> {
     let mut failures = 0;
     loop {
         match store.send(request.clone()).map_err(|error| CommandError::from(error).into_preparation_error()) {
@@ -220,7 +220,7 @@ fn apply(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError>
     let (mut applier, mut failures) = (Applier::new(page), 0);
     while let Some((_, request)) = applier.request() {
         match writer.store().send(request) {
-            Ok(Answer { revision, reply }) => {
+            Ok(EncodedReply { revision, reply }) => {
                 failures = 0;
                 applier.on_reply(revision, &reply)?;
                 applier.revision().into_iter().try_for_each(|revision| writer.on_written(revision))?;

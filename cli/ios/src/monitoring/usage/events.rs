@@ -32,7 +32,7 @@ pub fn run(
         Some(_) => Err(CommandError::new(Exit::Usage, "events have no revisions; give an age such as 15m, or a time")),
     });
     let times = from?.unwrap_or(0)..=to?.unwrap_or(u64::MAX);
-    let EventsResponse { mut events, missing } = Surveyor::new(global)?.ask(Topic::Events)?;
+    let EventsResponse { mut events, missing } = Surveyor::new(global)?.send_request(Topic::Events)?;
     if only_errors {
         let mut open = BTreeSet::new();
         events.retain(|MemberEvent { member, kind, level, .. }| {

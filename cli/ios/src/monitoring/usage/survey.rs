@@ -37,7 +37,7 @@ impl Surveyor {
         Ok(Self { cluster, endpoints, connection: None, timeout: global.timeout })
     }
 
-    pub fn ask<R: Message + Default>(&mut self, topic: Topic) -> Result<R, CommandError> {
+    pub fn send_request<R: Message + Default>(&mut self, topic: Topic) -> Result<R, CommandError> {
         let (cluster, timeout, mut errors) = (self.cluster, self.timeout, MemberErrors::default());
         let connect = move |endpoint: &str| DirectConnection::to_member(cluster, &at(endpoint), timeout);
         let open = self.connection.take().map(|(endpoint, connection)| (endpoint, Ok(connection)));
@@ -59,11 +59,11 @@ impl Surveyor {
 
     fn ask_on(&mut self, connection: &mut DirectConnection, topic: Topic) -> Result<ClientResponse, MemberError> {
         connection.set_timeout(self.timeout);
-        if let ClientResponse::Members { mut members, .. } = connection.ask(&ClientRequest::new(0, Body::Members))? {
+        if let ClientResponse::Members { mut members, .. } = connection.send_request(&ClientRequest::new(0, Body::Members))? {
             members.retain(|_, address| !self.endpoints.contains(address));
             self.endpoints.extend(members.into_values());
         }
-        Ok(connection.ask(&ClientRequest::new(0, Admin::Survey(topic)))?)
+        Ok(connection.send_request(&ClientRequest::new(0, Admin::Survey(topic)))?)
     }
 }
 

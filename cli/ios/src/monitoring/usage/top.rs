@@ -25,7 +25,7 @@ const RESERVED_LINES: usize = 8;
 /// once.
 pub fn run(global: &Global, interval: Option<Nanos>, rows_max: usize) -> Result<Exit, CommandError> {
     let mut surveyor = Surveyor::new(global)?;
-    let top: TopResponse = surveyor.ask(Topic::Top)?;
+    let top: TopResponse = surveyor.send_request(Topic::Top)?;
     match interval.filter(|_| terminal_size().is_some()) {
         _ if is_json(global) => line(to_json(&top, rows_max))?,
         Some(interval) => return keep_redrawing(surveyor, top, interval, rows_max),
@@ -56,7 +56,7 @@ fn keep_redrawing(
         };
         redraw(&format!("Traffic of all members in the last 5 to 10 seconds. Press Ctrl-C to quit.\n{text}"))?;
         std::thread::sleep(interval.into());
-        answer = surveyor.ask(Topic::Top);
+        answer = surveyor.send_request(Topic::Top);
     }
 }
 

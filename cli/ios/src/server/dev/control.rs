@@ -69,7 +69,7 @@ fn typed_line() -> Option<String> {
     Some(String::from_utf8_lossy(&bytes[..length]).into_owned())
 }
 
-pub fn answer(mut sender: UnixStream, result: &Result<String, String>) {
+pub fn respond(mut sender: UnixStream, result: &Result<String, String>) {
     // The sender may have gone.
     let _ = sender.write_all(&serde_json::to_vec(result).expect("texts encode"));
 }

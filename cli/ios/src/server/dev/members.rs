@@ -2,7 +2,7 @@
 
 use super::words::{MemberFault, Target, Verb};
 use crate::{exit::CommandError, process::output::notice, server::fault_variable};
-use iosdb_client::driver::ask;
+use iosdb_client::driver::send_request;
 use iosdb_core::{
     Nanos, Time,
     message::{Body, ClientRequest, ClientResponse},
@@ -27,7 +27,7 @@ use std::{
 
 /// How long a fault waits for a leader, or for a member that it has started.
 const WAIT_MAX: Nanos = Nanos::secs(20);
-const ANSWER_TIMEOUT: Nanos = Nanos::millis(500);
+const RESPONSE_TIMEOUT: Nanos = Nanos::millis(500);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How the members are run.
@@ -136,7 +136,7 @@ impl Members {
 
     /// Whom a member follows, if it answers. Unlike a request for the status, this needs no login.
     fn leader_of(&self, id: u8) -> Option<Option<u8>> {
-        match ask(self.cluster.get(id).target(), &ClientRequest::new(1, Body::Hello), ANSWER_TIMEOUT) {
+        match send_request(self.cluster.get(id).target(), &ClientRequest::new(1, Body::Hello), RESPONSE_TIMEOUT) {
             Ok(ClientResponse::Welcome { leader, .. }) => Some(leader.map(|leader| leader.0)),
             _ => None,
         }

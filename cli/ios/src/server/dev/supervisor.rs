@@ -149,7 +149,7 @@ impl Supervisor<'_> {
         if let Some(Request { line, sender }) = self.control.next() {
             let result = self.inject(&line);
             match (sender, result) {
-                (Some(sender), result) => control::answer(sender, &result),
+                (Some(sender), result) => control::respond(sender, &result),
                 (None, Err(why)) => notice(why),
                 (None, Ok(_)) => {}
             }

@@ -3,7 +3,7 @@
 use super::{CLIENT_TLS, Hosts};
 use crate::fixture::{
     IOS, Process, clean, code_and_text, eventually,
-    http::{ask, get},
+    http::{send_request, get},
 };
 use iosdb_core::Addresses;
 use rcgen::{
@@ -49,9 +49,9 @@ impl Hosts {
         eventually(why, || self.log(member).lines().any(is_rejection));
     }
 
-    fn answers_peers_in_plaintext(&self, member: usize) -> bool {
+    fn responds_to_peers_in_plaintext(&self, member: usize) -> bool {
         let addresses = Addresses { peer: Some(format!("{}:7100", self.hosts[member])), ..Addresses::default() };
-        !iosdb_server::ask_for_rosters(&[addresses], None).unwrap().0.is_empty()
+        !iosdb_server::request_rosters(&[addresses], None).unwrap().0.is_empty()
     }
 
     fn plain_peer_flags(&self, member: usize) -> String {
@@ -115,7 +115,7 @@ fn generated_certificates_encrypt_and_the_doctor_says_that_they_identify_nobody(
     hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(1)));
     let second = hosts.start(1, &[0, 1], &format!("{AUTO_TLS} --initial-cluster-state existing"));
     eventually("the member votes", || get(hosts.plain(1), "/readyz").0 == 200);
-    assert!(!hosts.answers_peers_in_plaintext(0));
+    assert!(!hosts.responds_to_peers_in_plaintext(0));
     fs::copy(hosts.path("m0.etcd/fixtures/client/cert.pem"), hosts.path("pinned")).unwrap();
     drop(first);
     let _first = hosts.start(0, &[0], AUTO_TLS);
@@ -193,11 +193,11 @@ fn peers_move_to_tls_one_by_one() {
     for member in [2, 1, 0] {
         let update = format!(r#"{{"ID": {}, "peerURLs": ["{}"]}}"#, member + 1, hosts.peer_url(member));
         hosts.call(member, "cluster/member/update", &update);
-        assert!(hosts.answers_peers_in_plaintext(member));
+        assert!(hosts.responds_to_peers_in_plaintext(member));
         members[member] = None;
         members[member] = start(member, "");
         (0..3).for_each(|member| hosts.write(member));
-        assert!(!hosts.answers_peers_in_plaintext(member));
+        assert!(!hosts.responds_to_peers_in_plaintext(member));
     }
 }
 
@@ -216,7 +216,7 @@ fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
     let (hosts, root) = (Hosts::new(), r#"{"name": "root", "password": "secret"}"#);
     let start = |ttl| hosts.start(0, &[], &format!("--auth-token jwt,priv-key=key,sign-method=ES256,ttl={ttl}"));
     let log_in = || hosts.call(0, "auth/authenticate", root)["token"].as_str().unwrap().to_owned();
-    let read = |token: &str| ask(hosts.plain(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY).0;
+    let read = |token: &str| send_request(hosts.plain(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY).0;
     let member = start("1h");
     hosts.call(0, "auth/user/add", root);
     hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
@@ -239,7 +239,7 @@ fn rules_for_http_apply_and_one_port_serves_two_schemes() {
     assert_eq!(code_and_text(&mut hosts.command(&format!("put a 1 --endpoints {plain} {CLIENT_TLS}"))).0, 0);
     assert_eq!(get(plain, "/keys/a").0, 421);
     let from = |method: &str, origin: &str| {
-        let (status, head, _) = ask(plain, &format!("{method} /v3/kv/range"), &format!("Origin: {origin}\r\n"), KEY);
+        let (status, head, _) = send_request(plain, &format!("{method} /v3/kv/range"), &format!("Origin: {origin}\r\n"), KEY);
         (status, head.to_lowercase().contains(&format!("access-control-allow-origin: {origin}")))
     };
     assert_eq!(["OPTIONS", "POST"].map(|method| from(method, "http://app.example")), [(200, true); 2]);
@@ -248,7 +248,7 @@ fn rules_for_http_apply_and_one_port_serves_two_schemes() {
     let _member = hosts.start(0, &[], "--enable-grpc-gateway=false");
     eventually("the member is ready", || get(plain, "/readyz").0 == 200);
     let lines = ["POST /v3/kv/range", "PUT /keys/a", "POST /request"];
-    assert_eq!(lines.map(|line| ask(plain, line, "", KEY).0), [404; 3]);
+    assert_eq!(lines.map(|line| send_request(plain, line, "", KEY).0), [404; 3]);
     assert_eq!(hosts.put(0, CLIENT_TLS).0, 0);
 }
 

@@ -6,7 +6,7 @@ use crate::fixture::{
     IOS, Process, TIMEOUT,
     certificates::write_certificates,
     clean, code_and_text, eventually,
-    http::{ask, get, serves_no_data},
+    http::{send_request, get, serves_no_data},
     unique_loopback_address,
 };
 use crate::{inspect::find, takeover::quoted_command};
@@ -114,7 +114,7 @@ impl Hosts {
     fn call(&self, member: usize, path: &str, body: &str) -> serde_json::Value {
         let mut reply = Default::default();
         eventually(path, || {
-            reply = ask(self.plain(member), &format!("POST /v3/{path}"), "", body.as_bytes());
+            reply = send_request(self.plain(member), &format!("POST /v3/{path}"), "", body.as_bytes());
             reply.0 == 200
         });
         serde_json::from_slice(&reply.2).unwrap()
@@ -194,7 +194,7 @@ fn a_member_says_that_it_is_ready_only_once_it_serves() {
     for _ in 0..2 {
         let start = |member| hosts.start(member, &[0, 1], "--election-timeout 3000");
         let _first = start(0);
-        eventually("the member answers", || ask(hosts.plain(0), "POST /v3/maintenance/status", "", b"{}").0 == 200);
+        eventually("the member answers", || send_request(hosts.plain(0), "POST /v3/maintenance/status", "", b"{}").0 == 200);
         assert!(!hosts.log(0).contains(READY) && !is_told());
         let _second = start(1);
         (0..2).for_each(serves_after_the_line);
@@ -212,7 +212,7 @@ fn a_new_voter_is_ready_once_it_votes_and_a_learner_once_it_has_caught_up() {
         let process = hosts.start(member, &[0, member], "--initial-cluster-state existing");
         hosts.await_log(member, READY);
         let read = format!(r#"{{"key": "YQ==", "serializable": {is_learner}}}"#);
-        let (status, _, body) = ask(hosts.plain(member), "POST /v3/kv/range", "", read.as_bytes());
+        let (status, _, body) = send_request(hosts.plain(member), "POST /v3/kv/range", "", read.as_bytes());
         assert!(status == 200 && String::from_utf8_lossy(&body).contains("kvs"), "{status}");
         process
     });
@@ -328,7 +328,7 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
     });
     hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
     let update = format!(r#"{{"ID": 1, "peerURLs": ["{}"]}}"#, hosts.peer_url(0));
-    let rejection = ask(hosts.plain(0), "POST /v3/cluster/member/update", "", update.as_bytes()).2;
+    let rejection = send_request(hosts.plain(0), "POST /v3/cluster/member/update", "", update.as_bytes()).2;
     assert!(String::from_utf8_lossy(&rejection).contains("without TLS"));
     drop(before);
     let _members = [0, 1].map(|member| hosts.start(member, &[], ""));
@@ -506,7 +506,7 @@ fn high_limits_are_lowered_and_a_login_sets_the_lifetime_of_tokens() {
     let (hosts, root) = (Hosts::new(), r#"{"name": "root", "password": "secret"}"#);
     let _member = hosts.start(0, &[], "--auth-token-ttl 7 --max-request-bytes=33554432 --max-txn-ops=32768");
     assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#).get("kvs"), None);
-    assert_eq!(ask(hosts.plain(0), "PUT /keys/a", "", &vec![0; 3 << 20]).0 / 100, 2);
+    assert_eq!(send_request(hosts.plain(0), "PUT /keys/a", "", &vec![0; 3 << 20]).0 / 100, 2);
     assert!(hosts.log(0).contains("--max-txn-ops: lowered to 10000"));
     hosts.call(0, "auth/user/add", root);
     hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);

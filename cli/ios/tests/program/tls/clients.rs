@@ -8,7 +8,7 @@ use crate::fixture::{
     Cluster,
     certificates::write_certificates,
     code_and_text, connect, eventually,
-    http::{ask, get},
+    http::{send_request, get},
     unique_loopback_address,
 };
 use iosdb_core::message::{Body, ClientRequest};
@@ -111,7 +111,7 @@ fn plaintext_clients_are_served_and_counted_until_tls_is_required() {
         let address = cluster.client_address(cluster.leader());
         assert!(is_served_in_plain(address, &native()) && try_protocol(&cluster, address, &native(), None).is_none());
         assert!(get(address, "/metrics").1.contains("\nios_client_plaintext_connections_total 2\n"));
-        let members = ask(address, "POST /v3/cluster/member/list", "", b"{}").2;
+        let members = send_request(address, "POST /v3/cluster/member/list", "", b"{}").2;
         assert!(String::from_utf8(members).unwrap().contains(&format!("{scheme}://{}", cluster.etcd_address(0))));
     }
 }

@@ -5,7 +5,7 @@ use super::{ROOT_FILES, relay, run, run_as_root, secure, start_secure};
 use crate::fixture::{
     Cluster, TIMEOUT, assert_success, code_and_text,
     dev::Dev,
-    doctor::{SLOW_ELECTIONS, ask},
+    doctor::{SLOW_ELECTIONS, send_request},
     eventually, eventually_within,
 };
 use iosdb_client::{
@@ -217,7 +217,7 @@ fn doctor_reports_insecure_settings() {
     secure(&mut cluster);
     cluster.start_member(0);
     cluster.leader();
-    let (checks, code) = ask(&cluster, &["doctor", "--security"]);
+    let (checks, code) = send_request(&cluster, &["doctor", "--security"]);
     assert!(code == 8 && checks[0]["check"] == "authentication is on" && checks[0]["result"] == "error", "{checks:?}");
     run_as_root(&cluster, "ios user add root; ios auth enable");
     cluster.kill(0);
@@ -226,7 +226,7 @@ fn doctor_reports_insecure_settings() {
         cluster.start_member_with_setup(0, &format!("cd '{}'; {setup}", cluster.root.path().display()));
         // Without `client_ca`, clients can authenticate only by password.
         cluster.ios(&["health", "--wait", "--user", "root:marker"]);
-        let (checks, code) = ask(&cluster, &["doctor", "--security", "--user", "root:marker"]);
+        let (checks, code) = send_request(&cluster, &["doctor", "--security", "--user", "root:marker"]);
         cluster.kill(0);
         let failed = checks.iter().filter(|check| check["result"] != "ok").map(|check| check["cis"].as_str().unwrap());
         let mut failed: Vec<&str> = failed.collect();
@@ -245,6 +245,6 @@ fn doctor_reports_insecure_settings() {
     cluster.start_member(0);
     cluster.ios(&["health", "--wait", "--user", "root:marker"]);
     cluster.ios(&["member", "reserve", "3", "--peer", "host:1", "--user", "root:marker"]);
-    let (checks, _) = ask(&cluster, &["doctor", "--security", "--user", "root:marker"]);
+    let (checks, _) = send_request(&cluster, &["doctor", "--security", "--user", "root:marker"]);
     assert!(checks.iter().any(|check| check["why"].as_str().unwrap().ends_with("ios member remove 3")));
 }

@@ -1,7 +1,7 @@
 //! Calls every method of every API in three ways: without credentials, with wrong ones, and as a user without rights.
 
 use super::{as_root, basic, protected, token};
-use crate::fixture::{connect, eventually, http::ask, pages};
+use crate::fixture::{connect, eventually, http::send_request, pages};
 use bytes::Bytes;
 use iosdb_core::{
     Credentials, Index, Revision, Sequence, Nanos,
@@ -123,8 +123,8 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
     let (cluster, leader) = protected(3);
     let address = cluster.etcd_address((leader + 1) % 3);
     let root = basic("root");
-    assert_eq!(ask(address, "POST /v3/lease/grant", &root, br#"{"ID": 7, "TTL": 600}"#).0, 200);
-    assert_eq!(ask(address, "POST /v3/kv/put", &root, br#"{"key": "aw==", "value": "MQ==", "lease": 7}"#).0, 200);
+    assert_eq!(send_request(address, "POST /v3/lease/grant", &root, br#"{"ID": 7, "TTL": 600}"#).0, 200);
+    assert_eq!(send_request(address, "POST /v3/kv/put", &root, br#"{"key": "aw==", "value": "MQ==", "lease": 7}"#).0, 200);
     let (eve, paths) = (token(cluster.etcd_address(leader), "eve"), json_paths());
     assert!(paths.len() >= METHODS.len() - 4, "only the health checks and RangeStream may lack a path");
     let forged = format!("{}.1", "0".repeat(32));
@@ -142,17 +142,17 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
     }
     let routes = ["GET /keys/k", "HEAD /keys/k", "PUT /keys/k", "DELETE /keys/k", "GET /request/get/k", "GET /metrics"];
     for (header, status) in [("", 401), ("Authorization: x\r\n", 401), (&basic("eve"), 403), (&root, 200)] {
-        routes.iter().for_each(|route| assert_eq!(ask(address, route, header, b"").0, status, "{route} {header}"));
-        assert_eq!(ask(address, "GET /overview", header, b"").0, status);
-        assert_eq!(ask(address, "POST /request", header, b"put k 2").0, status);
-        assert_eq!(ask(address, "PUT /keys/long", header, &[0; 100_000]).0, status);
-        let unparsable = ask(address, "POST /request", header, b"no such command").0;
+        routes.iter().for_each(|route| assert_eq!(send_request(address, route, header, b"").0, status, "{route} {header}"));
+        assert_eq!(send_request(address, "GET /overview", header, b"").0, status);
+        assert_eq!(send_request(address, "POST /request", header, b"put k 2").0, status);
+        assert_eq!(send_request(address, "PUT /keys/long", header, &[0; 100_000]).0, status);
+        let unparsable = send_request(address, "POST /request", header, b"no such command").0;
         assert_eq!(unparsable, if status == 401 { 401 } else { 400 }, "only a user's line is parsed");
         for open in ["GET /livez", "GET /readyz", "GET /health", "GET /version", "GET /ui/", "GET /openapi.json"] {
-            assert_eq!(ask(address, open, header, b"").0, 200, "{open}");
+            assert_eq!(send_request(address, open, header, b"").0, 200, "{open}");
         }
     }
-    assert_eq!(ask(address, "POST /v3/maintenance/alarm", &basic("eve"), br#"{"action": 1, "alarm": 2}"#).0, 403);
+    assert_eq!(send_request(address, "POST /v3/maintenance/alarm", &basic("eve"), br#"{"action": 1, "alarm": 2}"#).0, 403);
     as_root(&cluster, &["user", "passwd", "eve"]);
     assert_eq!(grpc(cluster.etcd_address(leader), "/etcdserverpb.KV/Range", Some(&eve)), INVALID_TOKEN);
 }
@@ -166,7 +166,7 @@ impl Native {
         if let Some((user, password)) = login {
             native.send(Body::Login(Box::new(Credentials { user: user.into(), password: password.into() })));
         }
-        assert!(matches!(native.ask(Body::Members), ClientResponse::Members { .. }));
+        assert!(matches!(native.send_request(Body::Members), ClientResponse::Members { .. }));
         native
     }
 
@@ -174,7 +174,7 @@ impl Native {
         self.0.write_all(&Encoder::default().encode(&ClientRequest::new(0, body)).unwrap().concat()).unwrap();
     }
 
-    fn ask(&mut self, body: impl Into<Body>) -> ClientResponse {
+    fn send_request(&mut self, body: impl Into<Body>) -> ClientResponse {
         self.send(body.into());
         self.receive()
     }
@@ -190,7 +190,7 @@ impl Native {
     }
 
     fn register(&mut self) -> iosdb_core::SessionId {
-        let ClientResponse::Registered { session, .. } = self.ask(Body::Register) else { panic!("no session") };
+        let ClientResponse::Registered { session, .. } = self.send_request(Body::Register) else { panic!("no session") };
         session
     }
 }
@@ -213,7 +213,7 @@ fn every_native_request_checks_its_caller() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), login);
     let (mut eve, mut root) = (open(Some(("eve", "marker-eve"))), open(Some(("root", "marker-root"))));
-    let ClientResponse::Roster { roster, .. } = root.ask(Admin::Roster) else { panic!("no roster") };
+    let ClientResponse::Roster { roster, .. } = root.send_request(Admin::Roster) else { panic!("no roster") };
     let (session, get) = (eve.register(), encode(&[Operation::get(b"k")]).unwrap());
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 1, checksum: 0 };
     let read = |mode, payload| Body::Read { mode, payload };
@@ -236,20 +236,20 @@ fn every_native_request_checks_its_caller() {
         Admin::Survey(Topic::Clients).into(),
         Admin::Roster.into(),
         Body::Register,
-        Body::AskOffer,
+        Body::RequestOffer,
         Body::KeepAlive { session },
         Body::Close { session },
     ];
     for (login, denial) in [(None, Denial::NoUser), (Some(("root", "wrong")), Denial::Credentials)] {
         let mut stranger = open(login);
         for body in privileged.iter().chain(&for_all_users) {
-            assert_eq!(rejection(stranger.ask(body.clone())), Some(Rejection::Denied(denial.clone())), "{body:?}");
+            assert_eq!(rejection(stranger.send_request(body.clone())), Some(Rejection::Denied(denial.clone())), "{body:?}");
         }
     }
     let forbidden = Some(Rejection::Denied(Denial::Forbidden));
-    privileged.iter().for_each(|body| assert_eq!(rejection(eve.ask(body.clone())), forbidden, "{body:?}"));
-    for_all_users.iter().for_each(|body| assert_eq!(rejection(eve.ask(body.clone())), None, "{body:?}"));
-    assert_eq!(rejection(root.ask(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))), forbidden);
+    privileged.iter().for_each(|body| assert_eq!(rejection(eve.send_request(body.clone())), forbidden, "{body:?}"));
+    for_all_users.iter().for_each(|body| assert_eq!(rejection(eve.send_request(body.clone())), None, "{body:?}"));
+    assert_eq!(rejection(root.send_request(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))), forbidden);
 }
 
 #[test]
@@ -259,11 +259,11 @@ fn only_the_owner_can_use_a_session_and_revoking_a_right_cancels_a_watch() {
     let (mut eve, mut root) = (open(("eve", "marker-eve")), open(("root", "marker-root")));
     let session = root.register();
     let secret = write(session, encode(&[Operation::get(b"secret")]).unwrap());
-    assert_eq!(rejection(root.ask(secret.clone())), None);
+    assert_eq!(rejection(root.send_request(secret.clone())), None);
     for body in [secret.clone(), Body::KeepAlive { session }, Body::Close { session }] {
-        assert_eq!(rejection(eve.ask(body)), Some(Rejection::Expired));
+        assert_eq!(rejection(eve.send_request(body)), Some(Rejection::Expired));
     }
-    assert_eq!(rejection(root.ask(secret)), None);
+    assert_eq!(rejection(root.send_request(secret)), None);
 
     // HTTP requests share a session of the gateway. That session belongs to the member, even if eve's write is the
     // first to use it. So when eve tries to close every earlier session, the gateway's session stays open, and root's
@@ -271,15 +271,15 @@ fn only_the_owner_can_use_a_session_and_revoking_a_right_cancels_a_watch() {
     as_root(&cluster, &["role", "add", "r"]);
     as_root(&cluster, &["role", "grant", "r", "readwrite", "other"]);
     as_root(&cluster, &["user", "grant", "eve", "r"]);
-    assert_eq!(ask(cluster.http_address(0), "PUT /keys/other", &basic("eve"), b"").0, 200);
+    assert_eq!(send_request(cluster.http_address(0), "PUT /keys/other", &basic("eve"), b"").0, 200);
     let last = eve.register().index.0;
     for index in 1..last {
-        eve.ask(Body::Close { session: iosdb_core::SessionId { index: Index(index), position: 0 } });
+        eve.send_request(Body::Close { session: iosdb_core::SessionId { index: Index(index), position: 0 } });
     }
-    assert_eq!(ask(cluster.http_address(0), "PUT /keys/other", &basic("root"), b"").0, 200);
+    assert_eq!(send_request(cluster.http_address(0), "PUT /keys/other", &basic("root"), b"").0, 200);
 
     as_root(&cluster, &["role", "grant", "r", "read", "k"]);
-    assert_eq!(rejection(eve.ask(watch())), None);
+    assert_eq!(rejection(eve.send_request(watch())), None);
     as_root(&cluster, &["role", "revoke", "r", "k"]);
     assert_eq!(rejection(eve.receive()), Some(Rejection::Denied(Denial::Forbidden)));
 }
@@ -290,11 +290,11 @@ fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
     let open = |login| Native::open(cluster.client_address(leader), login);
     let [mut stranger, mut eve, mut root] =
         [None, Some(("eve", "marker-eve")), Some(("root", "marker-root"))].map(open);
-    (0..200).for_each(|_| _ = stranger.ask(Admin::Report));
-    eve.ask(watch());
+    (0..200).for_each(|_| _ = stranger.send_request(Admin::Report));
+    eve.send_request(watch());
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 9, checksum: 0 };
-    (1..9).for_each(|number| _ = root.ask(Admin::SnapshotBlock { meta, number }));
-    let why = rejection(root.ask(Admin::Transfer { to: None })).unwrap().to_string();
+    (1..9).for_each(|number| _ = root.send_request(Admin::SnapshotBlock { meta, number }));
+    let why = rejection(root.send_request(Admin::Transfer { to: None })).unwrap().to_string();
     as_root(&cluster, &["cluster", "set", "window=9"]);
     let count = |parts: &[&str]| {
         cluster.log(leader).lines().filter(|line| parts.iter().all(|part| line.contains(part))).count()

@@ -8,7 +8,7 @@ use crate::fixture::{
     Cluster, IOS,
     archive::{Archive, moment},
     assert_success, backups, clean, code_and_text, eventually,
-    http::ask,
+    http::send_request,
     pages::{script, transcript},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -52,7 +52,7 @@ fn protected(members: u8) -> (Cluster, u8) {
     let leader = cluster.leader();
     as_root(&cluster, &["auth", "enable"]);
     for id in 0..cluster.client_addresses().len() as u8 {
-        eventually("the member checks its callers", || ask(cluster.http_address(id), "GET /metrics", "", b"").0 == 401);
+        eventually("the member checks its callers", || send_request(cluster.http_address(id), "GET /metrics", "", b"").0 == 401);
     }
     (cluster, leader)
 }
@@ -64,7 +64,7 @@ fn basic(user: &str) -> String {
 
 fn token(address: SocketAddr, user: &str) -> String {
     let login = format!(r#"{{"name": "{user}", "password": "marker-{user}"}}"#);
-    let (_, _, reply) = ask(address, "POST /v3/auth/authenticate", "", login.as_bytes());
+    let (_, _, reply) = send_request(address, "POST /v3/auth/authenticate", "", login.as_bytes());
     serde_json::from_slice::<serde_json::Value>(&reply).unwrap()["token"].as_str().unwrap().to_owned()
 }
 
@@ -116,7 +116,7 @@ fn a_user_with_one_prefix_lists_a_lease_that_exceeds_one_reply() {
     ada.put("ada/4", "has no lease").unwrap();
     assert!(ada.lease(lease).unwrap().unwrap().keys == keys);
     let query = br#"{"ID": 7, "keys": true}"#;
-    assert_eq!(ask(cluster.etcd_address(leader), "POST /v3/lease/timetolive", &basic("ada"), query).0, 200);
+    assert_eq!(send_request(cluster.etcd_address(leader), "POST /v3/lease/timetolive", &basic("ada"), query).0, 200);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
     let backup = cluster.root.path().join("backup").display().to_string();
     let secret = token(cluster.etcd_address(leader), "eve")[..32].to_owned();
     let new_user = br#"{"name": "bob", "password": "marker-bob"}"#;
-    assert_eq!(ask(cluster.etcd_address(leader), "POST /v3/auth/user/add", &basic("root"), new_user).0, 200);
+    assert_eq!(send_request(cluster.etcd_address(leader), "POST /v3/auth/user/add", &basic("root"), new_user).0, 200);
     for (role, command) in [
         ("ios:monitor", &["health"][..]),
         ("ios:backup", &["backup", &backup]),
@@ -140,7 +140,7 @@ fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
         as_root(&cluster, &["user", "grant", "bob", role]);
         eventually(role, || command_of(&cluster, "bob", command).output().unwrap().status.success());
     }
-    assert_eq!(ask(cluster.http_address(leader), "PUT /keys/k", &basic("bob"), b"").0, 403);
+    assert_eq!(send_request(cluster.http_address(leader), "PUT /keys/k", &basic("bob"), b"").0, 403);
     (1..3).for_each(|offset| cluster.kill((leader + offset) % 3));
     let (_, text) = code_and_text(command_of(&cluster, "root", &["get", "a", "--read", "stale"]).arg("-ojson"));
     assert!(!text.contains("not done"), "a login needs no quorum: {text}");
@@ -167,7 +167,7 @@ fn an_unused_token_ends_after_the_lifetime_that_root_has_set() {
     let header = format!("token: {}\r\n", token(cluster.etcd_address(leader), "root"));
     eventually("the token ends", || {
         std::thread::sleep(Duration::from_secs(3));
-        ask(cluster.http_address(leader), "GET /keys/k", &header, b"").0 == 401
+        send_request(cluster.http_address(leader), "GET /keys/k", &header, b"").0 == 401
     });
 }
 
@@ -202,7 +202,7 @@ fn restored_cluster_keeps_users_but_drops_tokens() {
     restored.start_member(0);
     let mut put = command_of(&restored, "root", &["put", "k", "1", "--ttl", "500ms"]);
     eventually("the put completes before its lease expires", || put.output().unwrap().status.success());
-    let status = |header: &str| ask(restored.http_address(0), "GET /keys/k", header, b"").0;
+    let status = |header: &str| send_request(restored.http_address(0), "GET /keys/k", header, b"").0;
     assert_eq!([status(""), status(&format!("token: {token}\r\n")), status(&basic("eve"))], [401, 401, 403]);
     eventually("the lease expires", || status(&basic("root")) == 404);
 }
@@ -221,7 +221,7 @@ fn new_disk_joins_with_operator_credentials() {
         &["--join", &endpoint, "--replace"],
     );
     eventually("the new disk votes", || command_of(&cluster, "ops", &["health"]).output().unwrap().status.success());
-    assert_eq!(ask(cluster.http_address(lost), "GET /keys/k", "", b"").0, 401);
+    assert_eq!(send_request(cluster.http_address(lost), "GET /keys/k", "", b"").0, 401);
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn a_denial_names_the_missing_right_but_no_hidden_key() {
     let assert_logged = |why: &str| eventually(why, || audit_lines(&cluster, &[&why.replace('"', "\\\"")]) > 0);
     // These use up the rate limit of the audit log.
     for _ in 0..30 {
-        let reply = ask(cluster.etcd_address(0), "POST /v3/kv/put", &basic("ada"), br#"{"key": "eA=="}"#).2;
+        let reply = send_request(cluster.etcd_address(0), "POST /v3/kv/put", &basic("ada"), br#"{"key": "eA=="}"#).2;
         assert!(String::from_utf8_lossy(&reply).contains(r#""etcdserver: permission denied""#));
     }
     assert_logged(r#"ada lacks the right to write "x""#);
@@ -331,7 +331,7 @@ fn a_failed_login_names_only_an_account_that_exists() {
     let (cluster, _) = protected(1);
     for user in ["mistyped", "eve", "eve", "eve", "eve"] {
         let login = format!(r#"{{"name": "{user}", "password": "wrong"}}"#);
-        assert_eq!(ask(cluster.etcd_address(0), "POST /v3/auth/authenticate", "", login.as_bytes()).0, 400);
+        assert_eq!(send_request(cluster.etcd_address(0), "POST /v3/auth/authenticate", "", login.as_bytes()).0, 400);
     }
     eventually("the last failure is logged", || audit_lines(&cluster, &[r#""failures":4"#]) == 1);
     assert_eq!([r#""user":"eve""#, "mistyped"].map(|part| audit_lines(&cluster, &[part])), [3, 0]);

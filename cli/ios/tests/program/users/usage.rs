@@ -1,7 +1,7 @@
 //! Tests what `ios top`, `ios clients` and `ios du` show to a user about the clients and keys of other users.
 
 use super::{as_root, basic, command_of, protected};
-use crate::fixture::{code_and_text, connect, eventually, http::ask, usage::has_row};
+use crate::fixture::{code_and_text, connect, eventually, http::send_request, usage::has_row};
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -22,8 +22,8 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
         outputs
     };
     eventually("each user sees only the requests that it may see", || {
-        ask(cluster.http_address(1), "PUT /keys/secret/k", &(basic("root") + "User-Agent: vault\r\n"), b"");
-        ask(cluster.http_address(1), "PUT /keys/ada/k", &basic("ada"), b"");
+        send_request(cluster.http_address(1), "PUT /keys/secret/k", &(basic("root") + "User-Agent: vault\r\n"), b"");
+        send_request(cluster.http_address(1), "PUT /keys/ada/k", &basic("ada"), b"");
         let [ada, eve, root] = outputs_by_user("top");
         has_row(&ada["clients"], json!({"user": "ada", "key": "ada/k"}))
             && has_row(&ada["prefixes"], json!({"prefix": "ada/"}))

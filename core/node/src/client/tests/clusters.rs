@@ -38,10 +38,10 @@ fn chosen_cluster(endpoints: &[(&str, Endpoint)]) -> Result<u128, String> {
                 match endpoints[endpoint].1 {
                     Down => _ = harness.down(endpoint),
                     Silent => _ = harness.connect(endpoint),
-                    NotBootstrapped => _ = harness.connect(endpoint).answer_members(endpoint, 0, None, vec![]),
+                    NotBootstrapped => _ = harness.connect(endpoint).respond_with_members(endpoint, 0, None, vec![]),
                     Member(node, cluster, prefix) => {
                         let members = (0..cluster.members).map(|node| (node, format!("{prefix}{node}"))).collect();
-                        harness.connect(endpoint).answer_members(endpoint, node, Some(cluster), members);
+                        harness.connect(endpoint).respond_with_members(endpoint, node, Some(cluster), members);
                     }
                 }
             }
@@ -128,7 +128,7 @@ fn cluster_is_chosen_through_aliases_of_its_addresses_if_a_quorum_answers() {
 }
 
 #[test]
-fn cluster_with_a_small_phase2_quorum_is_chosen_after_fewer_answers() {
+fn cluster_with_a_small_phase2_quorum_is_chosen_after_fewer_responses() {
     let five = ClusterInfo { members: 5, quorum: 2, ..OWN_CLUSTER };
     let alias = |node| Member(node, five, "10.0.0.");
     let down = ["n2", "n3", "n4"].map(|name| (name, Down));
@@ -167,20 +167,20 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
     harness.receive(0, "o1 read", answer);
     let (node, cluster, members) = (NodeId(0), Some(OWN_CLUSTER), Default::default());
     harness.receive(0, "members, unasked", ClientResponse::Members { tag: 1, node, cluster, members, offer: None });
-    harness.answer_members(0, 0, Some(FOREIGN_CLUSTER), owned(&[(0, "a0"), (1, "trap")]));
+    harness.respond_with_members(0, 0, Some(FOREIGN_CLUSTER), owned(&[(0, "a0"), (1, "trap")]));
     harness
         .connect(1)
-        .answer_members(1, 1, Some(OWN_CLUSTER), owned(&[(0, "a0"), (1, "a1"), (2, "a2")]))
-        .answer_read(1, 1);
+        .respond_with_members(1, 1, Some(OWN_CLUSTER), owned(&[(0, "a0"), (1, "a1"), (2, "a2")]))
+        .respond_to_read(1, 1);
     harness.check(expect![[r#"
         > submit o1 Read
           connect e0
         > e0 is up
           e0 <- members (2)
         > e0 says o1 read
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e0 says members, unasked
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e0 says n0 of cluster 9 of 1
           disconnect e0
           (Moved { to: EndpointId(1), redirected: false })
@@ -202,12 +202,12 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
 #[test]
 fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address() {
     let mut harness = Harness::new(2);
-    harness.read(0).up(0).answer_read(0, 0);
+    harness.read(0).up(0).respond_to_read(0, 0);
     // n0 dies, n1 is down, and a cluster with one member is bootstrapped at n0's address.
     harness.down(0);
     harness.script.clear();
     harness.submit(1, Access::Read, Nanos::millis(300));
-    harness.await_connect(1).down(1).await_connect(0).connect(0).answer_members(
+    harness.await_connect(1).down(1).await_connect(0).connect(0).respond_with_members(
         0,
         0,
         Some(FOREIGN_CLUSTER),
@@ -219,7 +219,7 @@ fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address
     assert!(harness.script.contains("(OtherCluster {") && !harness.script.contains("e0 <- read"), "{}", harness.script);
     // n0 returns, and the client finds it at its old address.
     harness.script.clear();
-    harness.read(2).await_connect(1).down(1).await_and_accept(0).answer_read(0, 2);
+    harness.read(2).await_connect(1).down(1).await_and_accept(0).respond_to_read(0, 2);
     harness.check(expect![[r#"
         > submit o2 Read
           connect e1
@@ -239,7 +239,7 @@ fn client_keeps_the_first_cluster_that_is_passed_to_join() {
     let mut harness = Harness::without_cluster(addresses(1), options());
     harness.client.join(OWN_CLUSTER.id);
     harness.client.join(FOREIGN_CLUSTER.id);
-    harness.read(1).connect(0).answer_members(0, 0, Some(FOREIGN_CLUSTER), vec![]);
+    harness.read(1).connect(0).respond_with_members(0, 0, Some(FOREIGN_CLUSTER), vec![]);
     assert_eq!(harness.client.cluster(), Some(OWN_CLUSTER.id));
     assert!(harness.sent.iter().all(|(_, request)| is_members_request(request)), "{}", harness.script);
 }

@@ -10,7 +10,7 @@ use expect_test::expect;
 fn redirect_moves_all_operations_to_the_leader() {
     let mut harness = Harness::new(3);
     // The client learns that n2 is at e1. Later e2 redirects the client to n2.
-    harness.read(1).up(0).down(0).wake().wake().up_as(1, 2).answer_read(1, 1).down(1).read(2).read(3).wake().up(2);
+    harness.read(1).up(0).down(0).wake().wake().up_as(1, 2).respond_to_read(1, 1).down(1).read(2).read(3).wake().up(2);
     harness.script.clear();
     harness.reject_read(2, 2, leader_is(2)).up(1).read(4).reject_read(2, 3, leader_is(2));
     harness.check(expect![[r#"
@@ -52,7 +52,7 @@ fn rejections_until_leader(answers: &[Option<Rejection>], leader: usize) -> usiz
                         harness.members(endpoint, &[]);
                     }
                     _ if endpoint == leader => {
-                        harness.answer_read(endpoint, 1);
+                        harness.respond_to_read(endpoint, 1);
                     }
                     (Some(rejection), _) => {
                         rejections += 1;
@@ -182,7 +182,7 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
           (Ignored(BadAddress))
           e0 <- read (1): p1
         > e0 says n0 of cluster 1 of 3
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e0 is down
           (Moved { to: EndpointId(1), redirected: false })
         > wake
@@ -237,7 +237,7 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     // The leader n1 is reachable at e1, not at its reported address.
     harness.reject_read(0, 1, leader_is(1));
     assert_eq!(harness.client.links.current(), EndpointId(3));
-    harness.down(3).await_and_accept(1).answer_read(1, 1);
+    harness.down(3).await_and_accept(1).respond_to_read(1, 1);
     harness.script.clear();
     // From now on n1's endpoint is known, and the ring skips the reported address.
     harness.read(2).reject_read(1, 2, NO_LEADER).await_and_accept(0).wake();
@@ -368,7 +368,7 @@ fn attempt_timeout_grows_for_a_slow_node() {
         timeouts.push(attempt_timeout);
         if attempt_timeout > Nanos::millis(700) {
             harness.now = sent_at + Nanos::millis(700);
-            harness.answer_read(0, 1);
+            harness.respond_to_read(0, 1);
         } else {
             // Wait for the timeout, then for the backoffs before connecting and before the next attempt.
             while harness.script.matches(": p1\n").count() == timeouts.len() {
@@ -383,14 +383,14 @@ fn attempt_timeout_grows_for_a_slow_node() {
     // The timeout is now twice the latency of this answer.
     harness.read(2);
     assert_eq!(timeout(&harness), Nanos::millis(1400));
-    harness.answer_read(0, 2).read(3);
+    harness.respond_to_read(0, 2).read(3);
     assert_eq!(timeout(&harness), Nanos::millis(700));
 }
 
 #[test]
 fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() {
     let mut harness = Harness::with_options(2, ClientOptions { try_timeout: Nanos::millis(100), ..options() });
-    harness.read(0).up(0).answer_read(0, 0);
+    harness.read(0).up(0).respond_to_read(0, 0);
     harness.script.clear();
     for operation in 1..=3 {
         harness.submit(operation, Access::Read, Nanos::millis(40)).advance_time(Nanos::millis(40));

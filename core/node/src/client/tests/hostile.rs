@@ -241,7 +241,7 @@ impl World {
         }
     }
 
-    fn answer(&mut self, endpoint: usize, connection_id: u64, response: ClientResponse) {
+    fn respond(&mut self, endpoint: usize, connection_id: u64, response: ClientResponse) {
         if let Some(connection) =
             self.connections.get_mut(&endpoint).filter(|connection| connection.connection_id == connection_id)
         {
@@ -252,7 +252,7 @@ impl World {
     fn serve(&mut self, endpoint: usize, connection_id: u64, request: ClientRequest) {
         if let ClientRequest { body: Body::Inquire { request }, .. } = request {
             let is_pending = self.log.iter().any(|pending| pending.request.key() == request);
-            self.answer(endpoint, connection_id, ClientResponse::Progress { request, is_pending });
+            self.respond(endpoint, connection_id, ClientResponse::Progress { request, is_pending });
             return;
         }
         if let ClientRequest { tag, body: Body::Members, .. } = request {
@@ -264,7 +264,7 @@ impl World {
                 Some(connection) if connection.is_foreign => (FOREIGN_CLUSTER, [(node, "trap".to_string())].into()),
                 _ => (OWN_CLUSTER, members),
             };
-            self.answer(
+            self.respond(
                 endpoint,
                 connection_id,
                 ClientResponse::Members { tag, node, cluster: Some(cluster), members, offer: None },
@@ -285,7 +285,7 @@ impl World {
             None
         };
         if let Some(rejection) = rejection {
-            self.answer(endpoint, connection_id, ClientResponse::Rejected { request: request.key(), rejection });
+            self.respond(endpoint, connection_id, ClientResponse::Rejected { request: request.key(), rejection });
         } else if !self.one_in(30) {
             let delay = if self.now < HOSTILE_UNTIL { random_below(&mut self.rng, 40) } else { 2 };
             self.log.push(PendingRequest { at: self.now + Nanos::millis(delay), endpoint, connection_id, request });
@@ -299,7 +299,7 @@ impl World {
         for mut pending in core::mem::take(&mut self.log) {
             if self.one_in(2) {
                 let (request, rejection) = (pending.request.key(), Rejection::Deposed { leader: None });
-                self.answer(pending.endpoint, pending.connection_id, ClientResponse::Rejected { request, rejection });
+                self.respond(pending.endpoint, pending.connection_id, ClientResponse::Rejected { request, rejection });
             }
             if self.one_in(2) {
                 pending.at = pending.at + Nanos::millis(random_below(&mut self.rng, 100));
@@ -318,7 +318,7 @@ impl World {
         }
         for pending in self.log.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
             let response = self.apply(&pending.request);
-            self.answer(pending.endpoint, pending.connection_id, response);
+            self.respond(pending.endpoint, pending.connection_id, response);
         }
     }
 
@@ -328,7 +328,7 @@ impl World {
         let refused = |rejection| ClientResponse::Rejected { request: request.key(), rejection };
         let tag = &request.tag;
         match &request.body {
-            Body::Register | Body::AskOffer => {
+            Body::Register | Body::RequestOffer => {
                 self.revision += 1;
                 let session = SessionId { index: Index(self.revision), position: 0 };
                 self.sessions.insert(session, ServerSession { last_active: now, ..ServerSession::default() });
@@ -411,8 +411,8 @@ fn outcomes_are_correct_under_random_faults() {
                 ClientNote::GaveUpSession { expired: true, .. } => "sessions expired",
                 ClientNote::GaveUpSession { expired: false, .. } => "sessions given up",
                 ClientNote::Moved { redirected: true, .. } => "redirects",
-                ClientNote::Ignored(IgnoredAnswer::AbandonedAttempt) => "refusals of abandoned attempts",
-                ClientNote::Ignored(IgnoredAnswer::Unasked) => "late answers",
+                ClientNote::Ignored(IgnoredResponse::AbandonedAttempt) => "refusals of abandoned attempts",
+                ClientNote::Ignored(IgnoredResponse::Unsolicited) => "late answers",
                 _ => "other notes",
             };
             *counts.entry(kind).or_default() += 1;

@@ -147,7 +147,7 @@ impl Harness {
         self.connect(endpoint);
         if is_connecting {
             let members = self.reported_members.clone();
-            self.answer_members(endpoint, node, Some(OWN_CLUSTER), members);
+            self.respond_with_members(endpoint, node, Some(OWN_CLUSTER), members);
             let greeting = self.script.split_off(start);
             let identified = format!("  (Identified {{ endpoint: EndpointId({endpoint}), node: n{node} }})\n");
             self.script += &match greeting.split_once(&identified) {
@@ -197,11 +197,11 @@ impl Harness {
 
     /// Answers the last request for the members' addresses. The responder's id equals the endpoint's number.
     fn members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
-        self.answer_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), owned(members))
+        self.respond_with_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), owned(members))
     }
 
     /// A member reports its id, its cluster and the members' addresses.
-    fn answer_members(
+    fn respond_with_members(
         &mut self,
         endpoint: usize,
         node: u8,
@@ -223,7 +223,7 @@ impl Harness {
 
     fn registered(&mut self, endpoint: usize, session: u64) -> &mut Self {
         let tag = self.last_tag(endpoint, |request| match request {
-            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. } => Some(*tag),
+            ClientRequest { tag, body: Body::Register | Body::RequestOffer, .. } => Some(*tag),
             _ => None,
         });
         let response = ClientResponse::Registered { tag, session: id(session), ttl: TTL };
@@ -232,7 +232,7 @@ impl Harness {
 
     fn session_request_tag(&self, endpoint: usize) -> u64 {
         self.last_tag(endpoint, |request| match request {
-            ClientRequest { tag, body: Body::Register | Body::AskOffer, .. }
+            ClientRequest { tag, body: Body::Register | Body::RequestOffer, .. }
             | ClientRequest { tag, body: Body::KeepAlive { .. }, .. }
             | ClientRequest { tag, body: Body::Close { .. }, .. } => Some(*tag),
             _ => None,
@@ -252,7 +252,7 @@ impl Harness {
         self.receive(endpoint, &format!("written {session} #{sequence}"), response)
     }
 
-    fn answer_read(&mut self, endpoint: usize, operation: u64) -> &mut Self {
+    fn respond_to_read(&mut self, endpoint: usize, operation: u64) -> &mut Self {
         let tag = self.read_tag(endpoint, operation);
         let response = ClientResponse::Read { tag, revision: Revision(9), payload: Bytes::from_static(b"v") };
         self.receive(endpoint, &format!("o{operation} read"), response)
@@ -363,7 +363,7 @@ fn script_line(output: &ClientOutput) -> String {
         ClientOutput::Send { endpoint, request: ClientRequest { tag, body, .. } } => match body {
             Body::Hello => format!("{endpoint} <- hello ({tag})"),
             Body::Register => format!("{endpoint} <- register ({tag})"),
-            Body::AskOffer => format!("{endpoint} <- ask for an offer ({tag})"),
+            Body::RequestOffer => format!("{endpoint} <- ask for an offer ({tag})"),
             Body::Write { session, sequence, acked, payload, .. } => {
                 format!("{endpoint} <- write {session} #{sequence} acked {acked}: {}", as_text(payload))
             }

@@ -58,7 +58,7 @@ fn run(seed: u64) {
         let new = reused.filter(|_| below(2) == 0).unwrap_or(address(number));
         network.members.insert(if below(4) == 0 { old } else { NodeId(number) }, new);
         for endpoint in network.connections.clone().into_keys() {
-            network.answer(endpoint, ClientRequest::new(ANNOUNCEMENT, Body::Members));
+            network.respond(endpoint, ClientRequest::new(ANNOUNCEMENT, Body::Members));
         }
     }
 }
@@ -108,7 +108,7 @@ impl Network {
                 self.connections.remove(&endpoint);
                 self.inputs.retain(|(other, _)| *other != endpoint);
             }
-            ClientOutput::Send { endpoint, request } => self.answer(endpoint, request),
+            ClientOutput::Send { endpoint, request } => self.respond(endpoint, request),
             ClientOutput::Complete { outcome: Outcome::NotDone { why }, .. } => {
                 let Self { members, leaders, addresses, .. } = self;
                 panic!("{members:?} follow {leaders:?}; a client with {addresses:?} says: {why}");
@@ -117,7 +117,7 @@ impl Network {
         }
     }
 
-    fn answer(&mut self, endpoint: EndpointId, request: ClientRequest) {
+    fn respond(&mut self, endpoint: EndpointId, request: ClientRequest) {
         let (Some(address), tag) = (self.connections.get(&endpoint), request.tag) else { return };
         let members_of = |id, node, members: BTreeMap<_, _>| {
             let cluster = ClusterInfo { id, members: members.len() as u8, quorum: members.len() as u8 / 2 + 1 };

@@ -33,7 +33,7 @@ fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
           o0 unknown: it was sent, but no answer came in time
           e0 <- keep alive 1/0 (4)
         > e0 says written 1/0 #1
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
     "#]]);
 }
 
@@ -180,7 +180,7 @@ fn a_late_result_is_accepted_from_any_connection_but_only_once() {
         > e1 says written 1/0 #1
           o0 done at 1: OK
         > e1 says written 1/0 #1
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
     "#]]);
 }
 
@@ -196,7 +196,7 @@ fn a_pending_write_rejected_as_stale_has_an_unknown_outcome() {
 }
 
 #[test]
-fn unexpected_answers_are_traced_and_change_nothing() {
+fn unexpected_responses_are_traced_and_change_nothing() {
     let mut harness = Harness::new(2);
     harness.start_session();
     harness.up(0).down(1).up(1).registered(0, 2).written(0, 2, 1).written(0, 1, 2);

@@ -11,7 +11,7 @@ fn racing(endpoints: usize) -> Harness {
 #[test]
 fn a_slow_endpoint_is_overtaken_and_dropped_after_a_success() {
     let mut harness = racing(3);
-    harness.read(0).advance_time(Nanos::millis(50)).up(2).answer_read(2, 0);
+    harness.read(0).advance_time(Nanos::millis(50)).up(2).respond_to_read(2, 0);
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -55,7 +55,7 @@ fn a_referred_client_moves_only_when_the_leader_has_answered() {
     let referral = ClientResponse::Welcome { tag: ANNOUNCEMENT, node: NodeId(0), leader: Some(NodeId(1)) };
     let mut harness = racing(1);
     harness.report_members(&[(0, "a0"), (1, "a1")]).start_session();
-    harness.receive(0, "n1 leads", referral.clone()).read(1).down(1).answer_read(0, 1);
+    harness.receive(0, "n1 leads", referral.clone()).read(1).down(1).respond_to_read(0, 1);
     harness.receive(0, "n1 leads", referral.clone()).up_as(1, 2);
     harness.receive(0, "n1 leads", referral).up(1).write(2).written(0, 1, 1);
     harness.check(expect![[r#"
@@ -107,7 +107,7 @@ fn a_balancer_gets_a_new_connection_if_its_member_keeps_rejecting() {
 fn a_balancer_gets_a_new_connection_if_its_member_serves_only_reads() {
     let mut harness = racing(1);
     harness.report_members(&[(0, "a0"), (1, "a0")]).start_session();
-    harness.reject_write(0, 1, NO_LEADER).read(1).answer_read(0, 1);
+    harness.reject_write(0, 1, NO_LEADER).read(1).respond_to_read(0, 1);
     harness.advance_time(Nanos::secs(1)).reject_write(0, 1, NO_LEADER);
     harness.check(expect![[r#"
         > e0 says refused: no leader is known

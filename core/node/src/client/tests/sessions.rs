@@ -9,7 +9,7 @@ use expect_test::expect;
 #[test]
 fn the_first_write_opens_a_session_and_a_read_needs_none() {
     let mut harness = Harness::new(3);
-    harness.read(1).up(0).answer_read(0, 1);
+    harness.read(1).up(0).respond_to_read(0, 1);
     harness.write(2).registered(0, 1).written(0, 1, 1);
     harness.check(expect![[r#"
         > submit o1 Read
@@ -71,9 +71,9 @@ fn sixty_four_in_flight_complete_in_any_order() {
 }
 
 #[test]
-fn a_registration_is_retried_under_a_new_tag_and_only_the_answer_to_the_retry_counts() {
+fn a_registration_is_retried_under_a_new_tag_and_only_the_response_to_the_retry_counts() {
     let mut harness = Harness::new(2);
-    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_answer_to_first_registration());
+    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_response_to_first_registration());
     harness.registered(1, 2).registered(1, 3);
     harness.check(expect![[r#"
         > submit o1 Write
@@ -89,16 +89,16 @@ fn a_registration_is_retried_under_a_new_tag_and_only_the_answer_to_the_retry_co
         > e1 is up as n1
           e1 <- register (4)
         > e1 says registered 1/0
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e1 says registered 2/0
           (Registered { session: 2/0 })
           e1 <- write 2/0 #1 acked 0: p1
         > e1 says registered 3/0
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
     "#]]);
 }
 
-fn late_answer_to_first_registration() -> ClientResponse {
+fn late_response_to_first_registration() -> ClientResponse {
     ClientResponse::Registered { tag: 2, session: id(1), ttl: TTL }
 }
 
@@ -162,7 +162,7 @@ fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
           e0 <- write 8/0 #1 acked 0: p1
           e0 <- write 8/0 #2 acked 0: p3
         > e0 says written 1/0 #1
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e0 says written 8/0 #1
           o1 done at 1: OK
         > e0 says written 8/0 #2
@@ -380,7 +380,7 @@ fn f19_the_first_write_of_every_session_is_number_one() {
           (Registered { session: 1/0 })
           e0 <- write 1/0 #1 acked 0: p0
         > e0 says written 1/0 #0
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > submit o1 Write
@@ -412,26 +412,26 @@ fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
         > e0 is up as n0
           e0 <- register (2)
         > e0 says written 1/0 #1
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e0 says registered 7/0
           (Registered { session: 7/0 })
           e0 <- write 7/0 #1 acked 0: p9
         > e0 says written 1/0 #1
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
         > e0 says written 7/0 #1
           o9 done at 1: OK
     "#]]);
 }
 
 #[test]
-fn an_answer_to_a_registration_that_was_not_sent_is_ignored() {
+fn a_response_to_a_registration_that_was_not_sent_is_ignored() {
     let mut harness = Harness::new(2);
     // The second read keeps e0 connected, while the registration waits for e1.
     harness.read(1).read(2).up(0).reject_read(0, 1, NO_LEADER).write(3);
     for tag in 1..=8 {
         harness.receive(0, "registered", ClientResponse::Registered { tag, session: id(1), ttl: TTL });
     }
-    assert_eq!(harness.script.matches("Ignored(Unasked)").count(), 8, "{}", harness.script);
+    assert_eq!(harness.script.matches("Ignored(Unsolicited)").count(), 8, "{}", harness.script);
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn cancelled_watch_reports_nothing() {
         > unwatch w1
         > e0 says done
         > e0 says w1 from 9 to 10: later still
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
     "#]]);
 }
 
@@ -184,7 +184,7 @@ fn a_dead_connection_with_only_watches_is_noticed() {
 fn watches_keep_their_connection_when_operations_move_to_the_leader() {
     let mut harness = Harness::new(2);
     harness.report_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
-    harness.read(1).reject_read(0, 1, leader_is(1)).up(1).answer_read(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
+    harness.read(1).reject_read(0, 1, leader_is(1)).up(1).respond_to_read(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
@@ -227,7 +227,7 @@ fn watch_restarts_at_the_gap_after_a_lost_response() {
         > e0 says w1 from 6 to 9: bc
           w1 events before 9: bc
         > e0 says w1 from 6 to 9: bc again
-          (Ignored(Unasked))
+          (Ignored(Unsolicited))
     "#]]);
 }
 

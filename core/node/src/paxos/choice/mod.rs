@@ -61,7 +61,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 /// The complete answer of one member to `Prepare`, collected from its chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct PromiseReply {
     /// The chunks that have arrived so far cover all of the member's entries below this index.
     pub covered: Index,
     /// One past the last index at which the member holds anything.
@@ -80,7 +80,7 @@ pub struct Answer {
     pub complete: bool,
 }
 
-impl Answer {
+impl PromiseReply {
     /// Adds the chunk that begins where the previous one has ended.
     pub(super) fn add(&mut self, chunk: Promise) -> Result<(), Ignored> {
         if self.complete || chunk.from != self.covered {
@@ -158,13 +158,13 @@ pub fn pick(
     quorums: &QuorumSystem,
     required: RequiredReports,
     known_chosen: Index,
-    answers: &BTreeMap<NodeId, Answer>,
+    replies: &BTreeMap<NodeId, PromiseReply>,
     fetched: Option<&Batch>,
 ) -> Decision {
-    let complete_answers =
-        || answers.iter().filter(|(node, answer)| answer.complete && quorums.members().contains(**node));
+    let complete_responses =
+        || replies.iter().filter(|(node, answer)| answer.complete && quorums.members().contains(**node));
     let entries: Vec<(NodeId, &PromiseEntry)> =
-        complete_answers().filter_map(|(node, answer)| Some((*node, answer.entries.get(&k)?))).collect();
+        complete_responses().filter_map(|(node, answer)| Some((*node, answer.entries.get(&k)?))).collect();
     let holders = |digest| -> NodeSet {
         let holds = |entry: &PromiseEntry| entry.acceptance().is_some_and(|(_, accepted)| accepted == digest);
         entries.iter().filter(|(_, entry)| holds(entry)).map(|(node, _)| *node).collect()
@@ -194,9 +194,9 @@ pub fn pick(
     let highest = accepted.chain(revealed).max_by_key(|(view, _)| *view);
     let u = highest.map_or(View::ZERO, |(view, _)| view);
     // Rule 3.
-    let silent = silent_members(quorums, answers);
+    let silent = silent_members(quorums, replies);
     let mut hiding = silent;
-    for (node, answer) in complete_answers() {
+    for (node, answer) in complete_responses() {
         let entry = answer.entries.get(&k);
         let may_have_lost_record = k <= answer.lost_through && !entry.is_some_and(|entry| entry.certain);
         let has_newer_unknown =
@@ -206,11 +206,11 @@ pub fn pick(
         }
     }
     // An index that any member reports as committed is chosen. It is never filled with a no-op.
-    let is_chosen = complete_answers().any(|(_, answer)| k <= answer.commit_index);
-    let compacted_by = complete_answers().find(|(_, answer)| k <= answer.compacted_through).map(|(node, _)| *node);
+    let is_chosen = complete_responses().any(|(_, answer)| k <= answer.commit_index);
+    let compacted_by = complete_responses().find(|(_, answer)| k <= answer.compacted_through).map(|(node, _)| *node);
     // Rule 4.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
-    let can_install = complete_answers().any(|(_, answer)| k <= answer.compacted_through && !answer.has_lost_state);
+    let can_install = complete_responses().any(|(_, answer)| k <= answer.compacted_through && !answer.has_lost_state);
     let may_be_hidden = is_lost || !required.are_present(quorums, hiding, can_install || !silent.is_empty());
     match highest {
         _ if may_be_hidden => compacted_by.map_or(Decision::Wait, Decision::Install),
@@ -226,9 +226,9 @@ pub fn pick(
 pub fn rules_out_later_entries(
     quorums: &QuorumSystem,
     required: RequiredReports,
-    answers: &BTreeMap<NodeId, Answer>,
+    replies: &BTreeMap<NodeId, PromiseReply>,
 ) -> bool {
-    let fully_reported: NodeSet = answers
+    let fully_reported: NodeSet = replies
         .iter()
         .filter(|(_, answer)| answer.complete && answer.lost_through <= answer.end.minus(1))
         .map(|(node, _)| *node)
@@ -236,13 +236,13 @@ pub fn rules_out_later_entries(
     required.are_present(
         quorums,
         quorums.members().difference(fully_reported),
-        !silent_members(quorums, answers).is_empty(),
+        !silent_members(quorums, replies).is_empty(),
     )
 }
 
 /// The voters without a complete answer. A reader is in no quorum, so no election waits for it.
-fn silent_members(quorums: &QuorumSystem, answers: &BTreeMap<NodeId, Answer>) -> NodeSet {
-    quorums.voters().difference(answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect())
+fn silent_members(quorums: &QuorumSystem, replies: &BTreeMap<NodeId, PromiseReply>) -> NodeSet {
+    quorums.voters().difference(replies.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect())
 }
 
 #[cfg(test)]

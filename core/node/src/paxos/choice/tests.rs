@@ -19,33 +19,33 @@ fn batch(round: u64) -> Batch {
     Batch::start(round)
 }
 
-fn empty() -> Answer {
-    Answer { complete: true, ..Answer::default() }
+fn empty() -> PromiseReply {
+    PromiseReply { complete: true, ..PromiseReply::default() }
 }
 
 /// An answer with an entry at `K`, which `fill` populates.
-fn answer(fill: impl FnOnce(&mut PromiseEntry)) -> Answer {
+fn answer(fill: impl FnOnce(&mut PromiseEntry)) -> PromiseReply {
     let mut entry =
         PromiseEntry { index: K, accepted: None, omitted: None, committed: false, unknown: None, certain: false };
     fill(&mut entry);
-    Answer { entries: [(K, entry)].into(), ..empty() }
+    PromiseReply { entries: [(K, entry)].into(), ..empty() }
 }
 
-fn accepted(round: u64) -> Answer {
+fn accepted(round: u64) -> PromiseReply {
     answer(|entry| entry.accepted = Some((view(round), batch(round))))
 }
 
 /// An answer with an unreadable record. Its header has the view of `round` and the digest of `batch(batch_round)`.
-fn unknown(round: u64, batch_round: u64, committed: bool) -> Answer {
+fn unknown(round: u64, batch_round: u64, committed: bool) -> PromiseReply {
     answer(|entry| entry.unknown = Some(Unknown { view: view(round), digest: batch(batch_round).digest(), committed }))
 }
 
-fn by_member<const N: usize>(answers: [Answer; N]) -> BTreeMap<NodeId, Answer> {
-    (0..).map(NodeId).zip(answers).collect()
+fn by_member<const N: usize>(replies: [PromiseReply; N]) -> BTreeMap<NodeId, PromiseReply> {
+    (0..).map(NodeId).zip(replies).collect()
 }
 
-fn decision<const N: usize>(answers: [Answer; N]) -> Decision {
-    pick(K, &quorums(), Phase1Quorum, K.minus(1), &by_member(answers), None)
+fn decision<const N: usize>(replies: [PromiseReply; N]) -> Decision {
+    pick(K, &quorums(), Phase1Quorum, K.minus(1), &by_member(replies), None)
 }
 
 #[test]
@@ -57,12 +57,12 @@ fn committed_batch_wins_or_else_the_batch_of_the_highest_view() {
 }
 
 #[test]
-fn only_complete_answers_of_members_count() {
-    let partial = Answer { complete: false, ..empty() };
+fn only_complete_responses_of_members_count() {
+    let partial = PromiseReply { complete: false, ..empty() };
     assert_eq!(decision([empty(), partial.clone()]), Decision::Wait);
     assert_eq!(decision([empty(), empty(), partial.clone(), accepted(1)]), Decision::Propose(Batch::noop()));
     for (second, is_ruled_out) in
-        [(empty(), true), (partial, false), (Answer { lost_through: Index::MAX, ..empty() }, false)]
+        [(empty(), true), (partial, false), (PromiseReply { lost_through: Index::MAX, ..empty() }, false)]
     {
         assert_eq!(rules_out_later_entries(&quorums(), Phase1Quorum, &by_member([empty(), second])), is_ruled_out);
     }
@@ -70,8 +70,8 @@ fn only_complete_answers_of_members_count() {
 
 #[test]
 fn chosen_index_is_never_filled_with_a_noop() {
-    assert_eq!(decision([empty(), Answer { commit_index: K, ..empty() }]), Decision::Wait);
-    assert_eq!(decision([empty(), empty(), Answer { compacted_through: K, ..empty() }]), Decision::Install(NodeId(2)));
+    assert_eq!(decision([empty(), PromiseReply { commit_index: K, ..empty() }]), Decision::Wait);
+    assert_eq!(decision([empty(), empty(), PromiseReply { compacted_through: K, ..empty() }]), Decision::Install(NodeId(2)));
     let when_known_chosen = |first| pick(K, &quorums(), Phase1Quorum, K, &by_member([first, empty()]), None);
     assert_eq!(when_known_chosen(empty()), Decision::Wait);
     assert_eq!(when_known_chosen(accepted(1)), Decision::Committed(batch(1)));
@@ -82,10 +82,10 @@ fn nothing_is_proposed_while_a_quorum_may_hide_an_acceptance() {
     for (second, expected) in [
         (unknown(3, 3, false), Decision::Wait),
         (unknown(2, 3, false), Decision::Propose(batch(2))),
-        (Answer { lost_through: Index::MAX, ..accepted(1) }, Decision::Wait),
-        (Answer { lost_through: Index::MAX, ..answer(|entry| entry.certain = true) }, Decision::Propose(batch(2))),
-        (Answer { compacted_through: K, ..empty() }, Decision::Install(NodeId(1))),
-        (Answer { compacted_through: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
+        (PromiseReply { lost_through: Index::MAX, ..accepted(1) }, Decision::Wait),
+        (PromiseReply { lost_through: Index::MAX, ..answer(|entry| entry.certain = true) }, Decision::Propose(batch(2))),
+        (PromiseReply { compacted_through: K, ..empty() }, Decision::Install(NodeId(1))),
+        (PromiseReply { compacted_through: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
     ] {
         assert_eq!(decision([accepted(2), second.clone()]), expected, "{second:?}");
         assert_eq!(decision([accepted(2), second, empty()]), Decision::Propose(batch(2)));
@@ -101,8 +101,8 @@ fn unreadable_record_counts_if_another_member_holds_its_batch() {
 
 #[test]
 fn omitted_batch_is_fetched_from_its_holders() {
-    let answers = by_member([accepted(1), answer(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
-    let with_fetched = |round| pick(K, &quorums(), Phase1Quorum, Index::ZERO, &answers, Some(&batch(round)));
+    let replies = by_member([accepted(1), answer(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
+    let with_fetched = |round| pick(K, &quorums(), Phase1Quorum, Index::ZERO, &replies, Some(&batch(round)));
     assert_eq!(with_fetched(3), Decision::Fetch(batch(2).digest(), NodeSet::only(NodeId(1))));
     assert_eq!(with_fetched(2), Decision::Propose(batch(2)));
 }
@@ -110,27 +110,27 @@ fn omitted_batch_is_fetched_from_its_holders() {
 #[test]
 fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..4).map(NodeId).collect()).unwrap();
-    let answers =
-        by_member([accepted(1), empty(), Answer { compacted_through: K, lost_through: Index::MAX, ..empty() }]);
+    let replies =
+        by_member([accepted(1), empty(), PromiseReply { compacted_through: K, lost_through: Index::MAX, ..empty() }]);
     for (required, decision, is_ruled_out) in [
         (OneOfEachPhase2Quorum, Decision::Propose(batch(1)), true),
         (Phase1Quorum, Decision::Install(NodeId(2)), false),
     ] {
-        assert_eq!(pick(K, &quorums, required, Index::ZERO, &answers, None), decision);
-        assert_eq!(rules_out_later_entries(&quorums, required, &answers), is_ruled_out);
+        assert_eq!(pick(K, &quorums, required, Index::ZERO, &replies, None), decision);
+        assert_eq!(rules_out_later_entries(&quorums, required, &replies), is_ruled_out);
     }
 }
 
 #[test]
 fn one_intact_member_of_two_suffices_if_both_have_answered() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..2).map(NodeId).collect()).unwrap();
-    let answers = by_member([accepted(1), Answer { lost_through: Index::MAX, ..empty() }]);
-    assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &answers, None), Decision::Propose(batch(1)));
-    assert!(rules_out_later_entries(&quorums, Phase1Quorum, &answers));
+    let replies = by_member([accepted(1), PromiseReply { lost_through: Index::MAX, ..empty() }]);
+    assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &replies, None), Decision::Propose(batch(1)));
+    assert!(rules_out_later_entries(&quorums, Phase1Quorum, &replies));
     assert!(!rules_out_later_entries(&quorums, Phase1Quorum, &by_member([accepted(1)])));
     for (has_lost_state, decision) in [(false, Decision::Install(NodeId(1))), (true, Decision::Committed(batch(1)))] {
-        let answers = by_member([accepted(1), Answer { compacted_through: K, has_lost_state, ..empty() }]);
-        assert_eq!(pick(K, &quorums, Phase1Quorum, K, &answers, None), decision);
+        let replies = by_member([accepted(1), PromiseReply { compacted_through: K, has_lost_state, ..empty() }]);
+        assert_eq!(pick(K, &quorums, Phase1Quorum, K, &replies, None), decision);
     }
 }
 
@@ -138,13 +138,13 @@ fn one_intact_member_of_two_suffices_if_both_have_answered() {
 fn a_silent_reader_holds_up_no_election() {
     let (members, reader) = ((0..3).map(NodeId).collect(), NodeSet::default().with(NodeId(2)));
     let quorums = QuorumSystem::with_readers(&QuorumSpec::Majority, members, reader).unwrap();
-    let answers = by_member([accepted(1), Answer { lost_through: Index::MAX, ..empty() }]);
-    assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &answers, None), Decision::Propose(batch(1)));
-    assert!(rules_out_later_entries(&quorums, Phase1Quorum, &answers));
+    let replies = by_member([accepted(1), PromiseReply { lost_through: Index::MAX, ..empty() }]);
+    assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &replies, None), Decision::Propose(batch(1)));
+    assert!(rules_out_later_entries(&quorums, Phase1Quorum, &replies));
 }
 
 #[test]
-fn answer_skips_no_chunk_and_keeps_the_doubts_of_each() {
+fn response_skips_no_chunk_and_keeps_the_doubts_of_each() {
     let chunk = |from, compacted_through, lost_through| Promise {
         view: view(1),
         from: Index(from),
@@ -155,7 +155,7 @@ fn answer_skips_no_chunk_and_keeps_the_doubts_of_each() {
         lost_through: Index(lost_through),
         entries: Vec::new(),
     };
-    let mut answer = Answer { covered: Index(1), ..Answer::default() };
+    let mut answer = PromiseReply { covered: Index(1), ..PromiseReply::default() };
     // The member repairs and compacts its log between the two chunks.
     let results = [chunk(3, 4, 0), chunk(1, 0, 2), chunk(3, 4, 0)].map(|chunk| answer.add(chunk));
     assert_eq!(results, [Err(Ignored::Duplicate), Ok(()), Ok(())]);

@@ -33,7 +33,7 @@
 //! proposal.
 
 use super::{
-    CatchUp, answer_limits,
+    CatchUp, response_limits,
     compaction::{is_gap_too_large, spare_bytes},
     send_entries,
 };
@@ -133,9 +133,9 @@ impl CatchUp {
             return turn.ignore(Ignored::Duplicate);
         }
         let (entries_max, bytes_max) = match request {
-            BatchRequest::Fetch(_, pieces) => answer_limits(member, pieces),
+            BatchRequest::Fetch(_, pieces) => response_limits(member, pieces),
             BatchRequest::Omitted => (member.options.limits.promise_entries, member.options.limits.omitted_bytes),
-            BatchRequest::Reload => answer_limits(member, u8::MAX),
+            BatchRequest::Reload => response_limits(member, u8::MAX),
         };
         let may_send = |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || member.log().at(*index).committed;
         let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);

@@ -173,7 +173,7 @@ impl CatchUp {
             transfer_bytes_max(member).min(room_for_gap(turn, member)).div_ceil(member.options.limits.fetch_bytes);
         let pieces = self.fetches.pieces.unwrap_or(1).min(pieces_max) as u8;
         let to =
-            (from.0..=to.0).take(answer_limits(member, pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
+            (from.0..=to.0).take(response_limits(member, pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
         let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
@@ -253,7 +253,7 @@ impl CatchUp {
     }
 
     /// Ends the fetch that `peer` has answered. Returns how long that took.
-    fn fetch_answered(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Nanos> {
+    fn on_fetch_response(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Nanos> {
         let round_trip = now.since(self.fetches.forget_fetch_from(peer)?);
         self.fetches.fetch_timeout = round_trip.times(2).min(member.timeout().times(FETCH_TIMEOUT_MAX));
         Some(round_trip)
@@ -337,7 +337,7 @@ impl Replica {
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
         let (end, (entries_max, bytes_max)) =
-            (last.0.min(self.member.log().last().0), answer_limits(&self.member, pieces));
+            (last.0.min(self.member.log().last().0), response_limits(&self.member, pieces));
         for (position, at) in (first.0..=end).enumerate() {
             if turn.at_limit(Limit::FetchEntries, position >= entries_max)
                 || turn.at_limit(Limit::FetchBytes, bytes >= bytes_max)
@@ -363,7 +363,7 @@ impl Replica {
         let Fetches { unanswered, awaited, fetch_timeout, .. } = &self.catch_up.fetches;
         let Some(fetch) = unanswered.get(&from).filter(|fetch| nonce == (self.member.incarnation, fetch.counter))
         else {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         };
         let (was_awaited, expected, latency) =
             (*awaited == Some(from), *fetch_timeout, fetch.latency.unwrap_or(Nanos::ZERO));
@@ -372,7 +372,7 @@ impl Replica {
         {
             return turn.ignore(Ignored::Duplicate);
         }
-        let round_trip = self.catch_up.fetch_answered(&self.member, turn.now, from).expect("checked above");
+        let round_trip = self.catch_up.on_fetch_response(&self.member, turn.now, from).expect("checked above");
         if entries.iter().any(|(index, batch)| self.member.paxos.is_overtaken_by(*index, batch.digest())) {
             self.become_follower(turn, StepDown::Overtaken);
         }
@@ -441,7 +441,7 @@ fn transfer_bytes_max(member: &Member) -> usize {
 }
 
 /// The entries and the bytes at which an answer ends.
-fn answer_limits(member: &Member, pieces: u8) -> (usize, usize) {
+fn response_limits(member: &Member, pieces: u8) -> (usize, usize) {
     let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &member.options.limits);
     (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(transfer_bytes_max(member)))
 }

@@ -137,7 +137,7 @@ impl Replica {
 
     pub(crate) fn batches_received(&mut self, turn: &mut Turn, from: NodeId, batches: Vec<(Index, Batch)>) {
         if !self.member.paxos.is_candidate() {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         let omitted = &mut self.catch_up.omitted;
         if let Some(&Request::SentAt(at)) = omitted.last_requests.get(&from) {

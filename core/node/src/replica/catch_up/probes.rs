@@ -41,7 +41,7 @@ impl CatchUp {
     fn active_transfer(&self, member: &Member, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
         self.bulk_transfers
             .get(&peer)
-            .filter(|transfer| transfer.last_activity_at.is_some_and(|at| now.since(at) < member.answer_timeout()))
+            .filter(|transfer| transfer.last_activity_at.is_some_and(|at| now.since(at) < member.response_timeout()))
     }
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
@@ -110,7 +110,7 @@ impl CatchUp {
 
     pub(crate) fn probe_acked(&mut self, turn: &mut Turn, member: &Member, from: NodeId, probe: Probe) {
         let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == member.incarnation);
-        let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
+        let Some(transfer) = transfer else { return turn.ignore(Ignored::Unsolicited) };
         transfer.probed_at.take_if(|at| *at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
         transfer.drained_until = transfer.drained_until.max(probe.chosen.min(member.paxos.highest_chosen()));

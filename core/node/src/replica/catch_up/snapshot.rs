@@ -336,7 +336,7 @@ impl Replica {
             self.catch_up.judge_sample(&self.member, turn.now, from, false);
             return turn.ignore(Ignored::Duplicate);
         }
-        self.catch_up.fetch_answered(&self.member, turn.now, from);
+        self.catch_up.on_fetch_response(&self.member, turn.now, from);
         if meta.index > self.member.commit_index() && self.replication.proposals().is_stalled_up_to(meta.index) {
             self.become_follower(turn, StepDown::Overtaken);
         } else if self.member.paxos.is_leader() && meta.index > self.member.commit_index() {
@@ -367,12 +367,12 @@ impl Replica {
         number: u64,
         data: Bytes,
     ) {
-        let Some(receiving) = &mut self.catch_up.snapshots.receiving else { return turn.ignore(Ignored::Unasked) };
+        let Some(receiving) = &mut self.catch_up.snapshots.receiving else { return turn.ignore(Ignored::Unsolicited) };
         if receiving.from != from && number == 0 && receiving.search.record_sample(&self.member, turn.now, from, meta) {
             return;
         }
         if receiving.meta != meta || receiving.from != from {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         let position = usize::try_from(number.wrapping_sub(receiving.next)).unwrap_or(usize::MAX);
         let Some(&Block::InFlight(requested_at, in_flight)) = receiving.requested.get(position) else {

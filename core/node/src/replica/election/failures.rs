@@ -87,7 +87,7 @@ impl Election {
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
                 member.followed_leader.is_none()
-                    || self.timer.is_leader_silent(now, member.answer_timeout())
+                    || self.timer.is_leader_silent(now, member.response_timeout())
                     || self.is_leader_stalled(member, now)
             }
         }
@@ -201,7 +201,7 @@ impl Replica {
 
 /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the answer timeout.
 pub(crate) fn is_acknowledged(member: &Member, leader: &Leader, now: Time) -> bool {
-    let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < member.answer_timeout());
+    let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < member.response_timeout());
     let acked: NodeSet = recent.map(|(node, _)| *node).collect();
     member.quorums().has_phase2_quorum(acked.with(member.id))
 }

@@ -125,7 +125,7 @@ impl Replica {
         let committable = if has_delegates { self.member.paxos.next_index().minus(1) } else { commit_index };
         let leader = self.member.role.leader_mut();
         if number > leader.last_heartbeat {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         let ack = leader.acks.entry(from).or_default();
         if ack.reported_commit_index > committable && self.member.paxos.has_recovered() {

@@ -104,7 +104,7 @@ impl Election {
 
     #[inline(always)]
     pub(super) fn deadline(&self, member: &Member) -> Time {
-        self.timer.deadline(member.answer_timeout(), member.vote_timeout(), member.followed_leader.is_some())
+        self.timer.deadline(member.response_timeout(), member.vote_timeout(), member.followed_leader.is_some())
     }
 
     /// A new epoch may bring new roles and new disks, so earlier failures no longer delay a handover.
@@ -117,7 +117,7 @@ impl Election {
     }
 
     fn give_way(&mut self, member: &Member, now: Time) {
-        self.gives_way_until = now + member.answer_timeout().times(GIVE_WAY_TIMEOUTS);
+        self.gives_way_until = now + member.response_timeout().times(GIVE_WAY_TIMEOUTS);
     }
 
     fn gives_way(&self, now: Time) -> bool {
@@ -172,7 +172,7 @@ impl Replica {
         let missing_leader = election.misses_leader(member, turn.now) && !is_leased;
         let would_lead = missing_leader && can_lead(turn, member, catch_up) && !election.gives_way(turn.now);
         let is_far_ahead = would_lead && is_far_ahead_of(member, commit_index);
-        let is_silent = election.timer.is_leader_silent(turn.now, member.answer_timeout());
+        let is_silent = election.timer.is_leader_silent(turn.now, member.response_timeout());
         if is_far_ahead && (member.followed_leader.is_none() || is_silent) && !member.is_leader_or_candidate() {
             election.observe(turn, Evidence::NoLeader);
         }
@@ -192,10 +192,10 @@ impl Replica {
     ) {
         self.election.note_view(promised);
         let Role::PreCandidate(pre_vote) = &mut self.member.role else {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         };
         if pre_vote.view != view {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         if is_far_ahead && !mem::replace(&mut self.election.has_yielded, true) {
             return self.become_follower(turn, StepDown::Overtaken);

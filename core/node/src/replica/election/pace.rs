@@ -42,7 +42,7 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// Twice the time of a plain answer.
-    pub(super) fn answer_timeout(self) -> Nanos {
+    pub(super) fn response_timeout(self) -> Nanos {
         self.round_trip.times(2)
     }
 
@@ -115,8 +115,8 @@ fn quorum_pace(mut members: Vec<(NodeId, Pace)>, quorums: &QuorumSystem) -> Pace
 
 impl Member {
     /// How long a peer may be silent. It needs no disk, so slow disks do not delay the detection of a dead leader.
-    pub(crate) fn answer_timeout(&self) -> Nanos {
-        self.options.election_timeout.max(self.paces.quorum.answer_timeout())
+    pub(crate) fn response_timeout(&self) -> Nanos {
+        self.options.election_timeout.max(self.paces.quorum.response_timeout())
     }
 
     /// How long a quorum may take to make a vote durable.
@@ -201,7 +201,7 @@ impl Replica {
         let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
         let is_own = ping.incarnation == self.member.incarnation && ping.sent <= self.member.paces.pinged_at;
         if !is_new || !is_own || round_trip.max(sync.unwrap_or_default()) > timeout.times(SLOWNESS_MAX) {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         let peer = self.member.paces.peers.entry(from).or_default();
         peer.round_trip.record(turn.now, timeout, turn.now.since(ping.sent));
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn only_the_oldest_reads_of_a_slow_cluster_count_as_pending() {
         let mut node = cluster().take(0);
-        (1..=257).for_each(|tag| assert!(node.ask_to_read(tag).is_empty()));
+        (1..=257).for_each(|tag| assert!(node.request_read(tag).is_empty()));
         node.in_turn(|replica, _| {
             replica.member.paces.quorum.sync = replica.member.options.election_timeout;
             assert_eq!([256, 257].map(|tag| replica.is_pending(ConnectionId(1), RequestKey::Tag(tag))), [true, false]);

@@ -81,7 +81,7 @@ impl Replica {
         let storable_until = self.member.log().last().plus(self.member.options.limits.log_gap_entries as u64);
         let view = promise.view;
         if !self.member.paxos.collects(view) {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         if turn.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
             // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
@@ -187,7 +187,7 @@ impl Replica {
                 // The holder of the higher promise may be about to lead.
                 self.election.observe(turn, Evidence::CandidacyAdvanced);
             }
-            Role::Follower | Role::PreCandidate(_) => turn.ignore(Ignored::Unasked),
+            Role::Follower | Role::PreCandidate(_) => turn.ignore(Ignored::Unsolicited),
         }
     }
 

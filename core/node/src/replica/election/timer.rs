@@ -51,7 +51,7 @@ pub(crate) enum Evidence {
 enum Awaited {
     #[default]
     Nothing,
-    Answer,
+    Response,
     Votes,
 }
 
@@ -79,22 +79,22 @@ impl ElectionTimer {
     pub(super) fn new(options: &Options, now: Time, rng: &mut ChaCha8Rng) -> Self {
         let mut timer =
             Self { heartbeat: options.heartbeat, election_timeout: options.election_timeout, ..Self::default() };
-        timer.restart(now, rng, Awaited::Answer);
+        timer.restart(now, rng, Awaited::Response);
         timer
     }
 
     #[inline]
     pub(super) fn observe(&mut self, now: Time, rng: &mut ChaCha8Rng, evidence: Evidence) {
         match evidence {
-            Evidence::WaitBegan => self.restart(now, rng, Awaited::Answer),
+            Evidence::WaitBegan => self.restart(now, rng, Awaited::Response),
             Evidence::LeaderHeard => {
                 (self.last_contact, self.reconnect_by) = (now, None);
                 self.bulk_contact_until = now + self.election_timeout.times(BULK_GRACE_TIMEOUTS);
-                self.restart(now, rng, Awaited::Answer);
+                self.restart(now, rng, Awaited::Response);
             }
             Evidence::BulkDataMoved if now < self.bulk_contact_until => {
                 self.last_contact = now;
-                self.restart(now, rng, Awaited::Answer);
+                self.restart(now, rng, Awaited::Response);
             }
             Evidence::LinkBroke if self.reconnect_by.is_none() => {
                 let reconnect_by = now + self.heartbeat.times(2).max(Nanos(self.election_timeout.0 / 4));
@@ -125,10 +125,10 @@ impl ElectionTimer {
 
     /// When to start a pre-vote, or to end a candidacy. Neither timeout is below `election_timeout`.
     #[inline(always)]
-    pub(super) fn deadline(&self, answer_timeout: Nanos, vote_timeout: Nanos, has_leader: bool) -> Time {
+    pub(super) fn deadline(&self, response_timeout: Nanos, vote_timeout: Nanos, has_leader: bool) -> Time {
         let timeout = match self.waits_for {
             Awaited::Nothing => self.election_timeout,
-            Awaited::Answer => answer_timeout,
+            Awaited::Response => response_timeout,
             Awaited::Votes => vote_timeout.times(1 << self.slow_candidacies),
         };
         let deadline = self.deadline + Nanos(timeout.0 - self.election_timeout.0);
@@ -136,8 +136,8 @@ impl ElectionTimer {
     }
 
     /// Whether a follower counts its leader as failed.
-    pub(super) fn is_leader_silent(&self, now: Time, answer_timeout: Nanos) -> bool {
-        let is_silent = now.since(self.last_contact) >= answer_timeout;
+    pub(super) fn is_leader_silent(&self, now: Time, response_timeout: Nanos) -> bool {
+        let is_silent = now.since(self.last_contact) >= response_timeout;
         self.reconnect_by.map_or(is_silent && now >= self.busy_until, |reconnect_by| is_silent || now >= reconnect_by)
     }
 

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn delay_ends_half_a_sync_after_the_last_answer_however_far_apart_the_members_are() {
+    fn delay_ends_half_a_sync_after_the_last_response_however_far_apart_the_members_are() {
         for batch_delay in [after_batches(1, 7, Nanos::micros(800)), after_batches(1, 60, Nanos::millis(60))] {
             assert_eq!([0, 100, 300].map(|after| delay(&batch_delay, after, 6)), [300, 200, 0]);
         }

@@ -403,7 +403,7 @@ impl Forwards {
         let leader = member.other_leader();
         let incarnation = member.sender_incarnation();
         let sent = self.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == incarnation && sent.to == from);
-        let Some(sent) = sent else { return turn.ignore(Ignored::Unasked) };
+        let Some(sent) = sent else { return turn.ignore(Ignored::Unsolicited) };
         let (first, count) = outcome.range();
         let Some(waiters) = sent.waiters.get_mut(first..first.saturating_add(count)) else {
             return turn.ignore(Ignored::OutOfRange);
@@ -622,7 +622,7 @@ mod tests {
         for (notes, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
             node.in_turn(|_, turn| {
                 report_rejection(turn, NodeId(1), (Incarnation(1), 1), 0, &Rejection::OVERLOADED);
-                (0..notes).for_each(|_| turn.ignore(Ignored::Unasked));
+                (0..notes).for_each(|_| turn.ignore(Ignored::Unsolicited));
                 report_rejection(turn, NodeId(1), (Incarnation(1), 1), 1, &Rejection::OVERLOADED);
                 assert_eq!(turn.out.len(), notes + messages);
             });

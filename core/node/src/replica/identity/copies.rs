@@ -211,7 +211,7 @@ impl Witness {
             return turn.ignore(Ignored::Unverified);
         };
         let Some((process, _)) = self.copies.challenges.remove(&peer).filter(|((_, asked), _)| *asked == start) else {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         };
         let why = if process.0 == nonce { LinkRejection::Clone } else { LinkRejection::Taken(member.paxos.epoch()) };
         self.reject_newcomer(turn, member, peer, process, why);

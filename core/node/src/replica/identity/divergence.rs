@@ -125,7 +125,7 @@ impl Replica {
         }
         match self.witness.checkpoints.at(index) {
             Some(own) if own != state_hash => self.stop_with_fault(Fault::State { index }),
-            _ => turn.ignore(Ignored::Unasked),
+            _ => turn.ignore(Ignored::Unsolicited),
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! A voter is identified by its disk. Here, a *new disk* is the disk of a learner that the change makes a voter.
 //!
-//! # Forwarding (`ForwardChange`, `ChangeAnswer`)
+//! # Forwarding (`ForwardChange`, `ChangeReply`)
 //! A follower that [forwards](crate::replica::flow::forwarding) a client's writes also forwards that client's changes.
 //! The leader checks a forwarded change in the same way as a change from one of its own clients.
 //! - *Duplicates.* The message is addressed to the leader of one view, which detects duplicates by nonce. Only the
@@ -53,7 +53,7 @@ pub(crate) struct SentChange {
 }
 
 impl Forwards {
-    pub(crate) fn change_answered(
+    pub(crate) fn on_change_reply(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -62,7 +62,7 @@ impl Forwards {
     ) {
         match self.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
             Some(sent) => respond(turn, sent.client, rejection.map_or(Ok(()), |why| Err(Rejection::NoChange(why.into())))),
-            None => turn.ignore(Ignored::Unasked),
+            None => turn.ignore(Ignored::Unsolicited),
         }
     }
 }
@@ -111,7 +111,7 @@ impl Replica {
         *latest_nonce = nonce;
         let rejection = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
         turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
-        turn.send_to(from, PeerMessage::ChangeAnswer { nonce, rejection });
+        turn.send_to(from, PeerMessage::ChangeReply { nonce, rejection });
     }
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.

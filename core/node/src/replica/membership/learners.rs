@@ -161,7 +161,7 @@ impl Replica {
         self.member.followed_leader = Some(view.node);
         if core::mem::replace(&mut self.forwards.observed_view, view) != view {
             self.forwards.reject_all(turn, &self.member.options, self.member.followed_leader);
-            self.reads.reject_unanswered(turn, self.member.followed_leader);
+            self.reads.reject_outstanding(turn, self.member.followed_leader);
         }
     }
 
@@ -200,7 +200,7 @@ impl Replica {
     pub(crate) fn leave_if_removed(&mut self, turn: &Turn) {
         let must_leave = self.member.epochs.is_removed || has_lost_reservation(&self.member, &self.forwards);
         if must_leave && self.member.paxos.known_commit_index() >= self.member.paxos.epoch_start() {
-            let at = *self.member.epochs.leaves_at.get_or_insert(turn.now + self.member.answer_timeout());
+            let at = *self.member.epochs.leaves_at.get_or_insert(turn.now + self.member.response_timeout());
             if turn.now >= at && !self.member.epochs.is_entering {
                 self.stop_with_fault(Fault::Removed { epoch: self.member.paxos.epoch() });
             }

@@ -161,22 +161,22 @@ impl Reads {
         (self.lease, self.leader_time) = Default::default();
         self.at_leader.confirm_again();
         self.index_requests.confirm_again();
-        self.reject_unanswered(turn, None);
+        self.reject_outstanding(turn, None);
     }
 
     /// Discards all read indexes, because the epoch is over.
     pub(super) fn end_epoch(&mut self) {
         self.at_leader.confirm_again();
         self.index_requests.confirm_again();
-        self.at_follower.ask_again();
-        self.quorum_reads.ask_again();
+        self.at_follower.request_again();
+        self.quorum_reads.request_again();
     }
 
     /// Refuses the reads that depend on a leader. Even a confirmed one waits for an index that may never be committed.
     pub(super) fn reject_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.at_leader.confirm_again();
         self.at_leader.unsent.drain(..).for_each(|read| reject_read(turn, &read, Rejection::NotLeader { leader }));
-        self.reject_unanswered(turn, leader);
+        self.reject_outstanding(turn, leader);
         self.index_requests.reject_followers(turn);
     }
 

@@ -22,7 +22,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 pub(crate) struct PendingReads<Q> {
     arrived: Vec<Read>,
     in_flight: Option<InFlight<Q>>,
-    answered: VecDeque<AnsweredReads>,
+    answered: VecDeque<ConfirmedReads>,
     /// The number given to the last request in this incarnation.
     counter: u64,
 }
@@ -39,7 +39,7 @@ pub(crate) struct InFlight<Q> {
 
 /// Reads whose request has been answered. They wait until `index` is applied.
 #[derive(Clone, Debug)]
-struct AnsweredReads {
+struct ConfirmedReads {
     index: Index,
     /// When the request was first sent.
     since: Time,
@@ -75,12 +75,12 @@ impl<Q> PendingReads<Q> {
     }
 
     /// Whether any read still lacks an answer.
-    pub(super) fn has_unanswered(&self) -> bool {
+    pub(super) fn has_outstanding(&self) -> bool {
         !self.arrived.is_empty() || self.in_flight.is_some()
     }
 
     /// Starts a request for all reads that have arrived. Returns the request's number.
-    pub(super) fn ask(&mut self, request: Q, now: Time) -> u64 {
+    pub(super) fn send_request(&mut self, request: Q, now: Time) -> u64 {
         assert!(self.in_flight.is_none(), "only one request is in flight");
         self.counter += 1;
         let reads = core::mem::take(&mut self.arrived);
@@ -99,7 +99,7 @@ impl<Q> PendingReads<Q> {
     /// Records the answer to the current request: its reads must see everything up to `index`.
     pub(super) fn answer(&mut self, index: Index) {
         let InFlight { since, reads, .. } = self.in_flight.take().expect("a request is in flight");
-        self.answered.push_back(AnsweredReads { index, since, reads });
+        self.answered.push_back(ConfirmedReads { index, since, reads });
     }
 
     /// Ends the current request without an answer, and returns its reads.
@@ -113,14 +113,14 @@ impl<Q> PendingReads<Q> {
     }
 
     /// Moves every read to the next request, because the answers received so far are no longer valid.
-    pub(super) fn ask_again(&mut self) {
+    pub(super) fn request_again(&mut self) {
         let answered = self.answered.drain(..).flat_map(|answered| answered.reads);
         let in_flight = self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.reads);
         self.arrived = answered.chain(in_flight).chain(core::mem::take(&mut self.arrived)).collect();
     }
 
     /// Removes the reads that have no answer yet.
-    pub(super) fn take_unanswered(&mut self) -> Vec<Read> {
+    pub(super) fn take_outstanding(&mut self) -> Vec<Read> {
         let mut taken = self.cancel_request();
         taken.append(&mut self.arrived);
         taken
@@ -174,15 +174,15 @@ mod tests {
     }
 
     #[test]
-    fn answer_serves_only_the_reads_before_its_request_once_its_index_is_applied() {
+    fn response_serves_only_the_reads_before_its_request_once_its_index_is_applied() {
         let mut reads = PendingReads::default();
         reads.push(read(1));
-        reads.ask((), Time::ZERO);
+        reads.send_request((), Time::ZERO);
         reads.push(read(2));
         reads.answer(Index(5));
         let mut in_next_epoch = reads.clone();
         assert_eq!([4, 5, 6].map(|applied| reads.take_ready(Index(applied))), [None, Some([read(1)].into()), None]);
-        in_next_epoch.ask_again();
-        assert_eq!(in_next_epoch.take_unanswered(), [read(1), read(2)]);
+        in_next_epoch.request_again();
+        assert_eq!(in_next_epoch.take_outstanding(), [read(1), read(2)]);
     }
 }

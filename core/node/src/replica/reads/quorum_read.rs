@@ -43,11 +43,11 @@ use crate::{
 };
 
 /// Quorum reads in progress at this replica.
-pub(crate) type QuorumReads = PendingReads<Answers>;
+pub(crate) type QuorumReads = PendingReads<Responses>;
 
 /// The answers received so far for the current request.
 #[derive(Clone, Debug)]
-pub(crate) struct Answers {
+pub(crate) struct Responses {
     /// Members that have answered.
     answered: NodeSet,
     /// The highest index that any of those members reported.
@@ -86,10 +86,10 @@ impl Reads {
     /// Asks all members for their highest index, in one request for all reads that have arrived.
     pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
         let answers = match member.paxos.report_high_water() {
-            Some(high) => Answers { answered: NodeSet::only(member.id), high },
-            None => Answers { answered: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
+            Some(high) => Responses { answered: NodeSet::only(member.id), high },
+            None => Responses { answered: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
         };
-        let number = self.quorum_reads.ask(answers, turn.now);
+        let number = self.quorum_reads.send_request(answers, turn.now);
         turn.send(
             member.others(),
             PeerMessage::HighWaterAsk { nonce: (member.incarnation, number), prefix: member.log().prefix() },
@@ -120,12 +120,12 @@ impl Reads {
     }
 
     fn confirm_quorum_read(&mut self, turn: &mut Turn, member: &Member) {
-        let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else {
+        let Some(&InFlight { request: Responses { answered, high }, .. }) = self.quorum_reads.in_flight() else {
             return;
         };
         if member.quorums().has_phase1_quorum(answered) {
             turn.note(Note::QuorumReadConfirmed { high, commit_index: member.commit_index() });
-            self.quorum_reads.answer(high);
+            self.quorum_reads.respond(high);
         }
     }
 
@@ -158,7 +158,7 @@ impl Replica {
         reply: HighWaterReply,
     ) {
         if !self.reads.raise_high_water(&self.member, from, nonce, reply) {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         self.election.note_view(reply.view);
         // A leader has proposals of its own at the indexes that it would fetch.

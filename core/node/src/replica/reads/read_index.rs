@@ -114,22 +114,22 @@ impl ReadIndexRequests {
     ) {
         self.follower_requests.retain(|node, request| {
             let confirmed = request.confirmation.and_then(|(number, index)| confirm(number, index));
-            confirmed.inspect(|it| answer(turn, *node, request.nonce, *it, time, prefix)).is_none()
+            confirmed.inspect(|it| respond(turn, *node, request.nonce, *it, time, prefix)).is_none()
         });
     }
 }
 
-fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), confirmed: Confirmed, time: Time, prefix: Prefix) {
+fn respond(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), confirmed: Confirmed, time: Time, prefix: Prefix) {
     let index = confirmed.index();
-    turn.note(Note::ReadIndexAnswered { to, index });
+    turn.note(Note::ReadIndexServed { to, index });
     turn.send_to(to, PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
 }
 
 impl Reads {
     /// Refuses the reads that have no index yet, because the node that was asked no longer leads.
-    pub(crate) fn reject_unanswered(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    pub(crate) fn reject_outstanding(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.at_follower
-            .take_unanswered()
+            .take_outstanding()
             .iter()
             .for_each(|read| reject_read(turn, read, Rejection::NotLeader { leader }));
     }
@@ -154,14 +154,14 @@ impl Reads {
 
     /// Asks the leader for one read index for all reads that have arrived.
     pub(crate) fn request_read_index(&mut self, turn: &mut Turn, member: &Member) {
-        if !self.at_follower.has_unanswered() {
+        if !self.at_follower.has_outstanding() {
             return;
         }
         let Some(leader) = member.forwards_to() else {
-            return self.reject_unanswered(turn, member.other_leader());
+            return self.reject_outstanding(turn, member.other_leader());
         };
         if self.wants_read_index(member) {
-            let number = self.at_follower.ask(leader, turn.now);
+            let number = self.at_follower.send_request(leader, turn.now);
             turn.send_to(leader, read_index_request(member, number));
         }
     }
@@ -179,11 +179,11 @@ impl Reads {
         let matches_request =
             |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
         if !self.at_follower.in_flight().is_some_and(matches_request) {
-            return turn.ignore(Ignored::Unasked);
+            return turn.ignore(Ignored::Unsolicited);
         }
         self.leader_time = time;
         match index {
-            Some(index) => self.at_follower.answer(index),
+            Some(index) => self.at_follower.respond(index),
             // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
             None => {
                 let leader = member.followed_leader.filter(|leader| *leader != member.id && *leader != from);
@@ -234,7 +234,7 @@ impl Reads {
         match confirmed.or_else(|| confirm_lease_read(turn, member, &self.lease)) {
             Some(confirmed) => {
                 self.index_requests.follower_requests.remove(&from);
-                answer(turn, from, nonce, confirmed, leader.clock.read(turn.now), member.log().prefix());
+                respond(turn, from, nonce, confirmed, leader.clock.read(turn.now), member.log().prefix());
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })

@@ -302,7 +302,7 @@ impl<S: Service> Machine<S> {
             caller: CallerRef::default(),
         });
         let mut replies = BatchReplies::new(batch.len(), &self.limits);
-        let first_answer = answers.len();
+        let first_response = answers.len();
         let mut upcoming = batch.commands();
         for (position, (caller, command)) in (0..).zip(batch.commands_with_callers()) {
             if (position as usize).is_multiple_of(PREFETCH_MAX) && batch.len() > 1 {
@@ -333,7 +333,7 @@ impl<S: Service> Machine<S> {
             }
             answers.push(answer);
         }
-        replies.distribute(&mut answers[first_answer..]);
+        replies.distribute(&mut answers[first_response..]);
     }
 
     #[inline]

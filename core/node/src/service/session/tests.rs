@@ -423,10 +423,10 @@ fn same_batches_give_same_state_and_hash() {
             let batch = random_batch(&mut rng, &sessions, &mut clock);
             let (mut out, mut answers) = (vec![], vec![]);
             one.apply(index, &batch, &mut out, &mut answers);
-            let (mut other_out, mut other_answers) = (vec![], vec![]);
+            let (mut other_out, mut other_responses) = (vec![], vec![]);
             let decoded = Batch::decode(Bytes::copy_from_slice(batch.bytes())).unwrap();
-            other.apply(index, &decoded, &mut other_out, &mut other_answers);
-            assert_eq!((&one, &out, &answers), (&other, &other_out, &other_answers));
+            other.apply(index, &decoded, &mut other_out, &mut other_responses);
+            assert_eq!((&one, &out, &answers), (&other, &other_out, &other_responses));
             assert_eq!(one.audit(false), Ok(()));
             assert_eq!(one.state_hash(), other.state_hash());
             hashes.push(one.state_hash());

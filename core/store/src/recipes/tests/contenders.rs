@@ -23,30 +23,30 @@ fn held_lock() -> Harness {
 #[test]
 fn creator_leaves_the_queue_even_if_its_turn_has_come() {
     let mut harness = held_lock();
-    harness.start(contender()).answer_all(0).release(0).change(UNLOCK).answer_all(0);
+    harness.start(contender()).respond_to_all(0).release(0).change(UNLOCK).respond_to_all(0);
     assert!(harness.keys().is_empty());
 }
 
 #[test]
 fn retry_keeps_the_place_until_it_is_cancelled_itself() {
     let mut harness = held_lock();
-    harness.start(contender()).answer_all(0).release(0).start(contender()).answer_all(1).answer_all(0);
+    harness.start(contender()).respond_to_all(0).release(0).start(contender()).respond_to_all(1).respond_to_all(0);
     assert_eq!(harness.keys(), ["m/7", "m/holder"]);
-    assert_eq!(harness.release(1).answer_all(1).keys(), ["m/holder"]);
+    assert_eq!(harness.release(1).respond_to_all(1).keys(), ["m/holder"]);
 }
 
 #[test]
 fn retry_queues_again_if_the_cleanup_overtakes_its_write() {
     let mut harness = held_lock();
-    harness.start(contender()).answer_all(0).release(0).start(contender()).answer(1).answer_all(0).answer_all(1);
+    harness.start(contender()).respond_to_all(0).release(0).start(contender()).respond(1).respond_to_all(0).respond_to_all(1);
     assert_eq!(harness.keys(), ["m/7", "m/holder"]);
 }
 
 #[test]
 fn retry_leaves_the_queue_if_it_is_cancelled_during_its_write() {
     let mut harness = held_lock();
-    harness.start(contender()).answer_all(0).release(0).start(contender()).answer(1).answer(1).release(1);
-    assert_eq!(harness.answer_all(1).answer_all(0).keys(), ["m/holder"]);
+    harness.start(contender()).respond_to_all(0).release(0).start(contender()).respond(1).respond(1).release(1);
+    assert_eq!(harness.respond_to_all(1).respond_to_all(0).keys(), ["m/holder"]);
 }
 
 /// What can happen next, in any order.

@@ -89,7 +89,7 @@ impl Harness {
     }
 
     /// The oldest pending request of a client is executed and answered.
-    fn answer(&mut self, client: usize) -> &mut Self {
+    fn respond(&mut self, client: usize) -> &mut Self {
         let (request, execution_mode, payload) = self.clients[client].requests.remove(0);
         let reply = match execution_mode {
             ExecutionMode::Write => self.execute(&payload),
@@ -105,7 +105,7 @@ impl Harness {
 
     /// The oldest pending request of a client is executed, but its answer is lost. The retry gets the brief form of the
     /// reply, which is all that a session keeps if it has no room for the whole reply.
-    fn answer_briefly(&mut self, client: usize) -> &mut Self {
+    fn respond_with_summary(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let (reply, mut brief) = (self.execute(&payload), Vec::new());
         self.store.write_brief_reply(&reply, &mut brief);
@@ -114,15 +114,15 @@ impl Harness {
     }
 
     /// All requests of a client are executed and answered.
-    fn answer_all(&mut self, client: usize) -> &mut Self {
+    fn respond_to_all(&mut self, client: usize) -> &mut Self {
         while !self.clients[client].requests.is_empty() {
-            self.answer(client);
+            self.respond(client);
         }
         self
     }
 
     /// The oldest pending request of a client gets no answer. `executed` says whether the request took effect.
-    fn lose_answer(&mut self, client: usize, executed: bool) -> &mut Self {
+    fn lose_response(&mut self, client: usize, executed: bool) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         if executed {
             self.execute(&payload);
@@ -256,7 +256,7 @@ fn describe_operation(operation: &Operation<'_>) -> String {
 #[test]
 fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0).check(expect![[r#"
+    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets an answer
@@ -266,7 +266,7 @@ fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
           held until 8910ms with token 2
     "#]]);
     assert_eq!(harness.keys(), ["lock/3384a675465206d8"], "the lease id is in lower-case hex, as in etcd");
-    harness.release(0).answer_all(0).check(expect![[r#"
+    harness.release(0).respond_to_all(0).check(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -281,11 +281,11 @@ fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
 fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
     let mut harness = Harness::new();
     for seed in 1..=3 {
-        harness.start(claim(Some(Target::lock("lock")), seed)).answer_all(seed as usize - 1);
+        harness.start(claim(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
     }
     harness.clear();
     // The second participant gives up. The third must not conclude that it is now first in the queue.
-    harness.release(1).answer_all(1).events(2).answer_all(2).check(expect![[r#"
+    harness.release(1).respond_to_all(1).events(2).respond_to_all(2).check(expect![[r#"
         > b releases
           Ended(Released)
           end the watch
@@ -299,7 +299,7 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
           watch lock/3384a675465206d8 from 6
           Waiting { predecessor: b"lock/3384a675465206d8" }
     "#]]);
-    harness.release(0).answer_all(0).events(2).answer_all(2).check(expect![[r#"
+    harness.release(0).respond_to_all(0).events(2).respond_to_all(2).check(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -316,10 +316,10 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
 }
 
 #[test]
-fn lease_is_unconfirmed_if_a_refresh_gets_no_answer_and_is_lost_at_expiry() {
+fn lease_is_unconfirmed_if_a_refresh_gets_no_response_and_is_lost_at_expiry() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).answer_all(0).clear();
-    harness.wake(0).answer(0).wake(0).wake(0).lose_answer(0, false).wake(0).answer_all(0).check(expect![[r#"
+    harness.start(claim(None, 1)).respond_to_all(0).clear();
+    harness.wake(0).respond(0).wake(0).wake(0).lose_response(0, false).wake(0).respond_to_all(0).check(expect![[r#"
         > a wakes at 3s
           Write until 8s: refresh
         > a gets an answer
@@ -343,8 +343,8 @@ fn lease_is_unconfirmed_if_a_refresh_gets_no_answer_and_is_lost_at_expiry() {
 #[test]
 fn slow_refresh_counts_from_its_own_send_time() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).answer_all(0).clear();
-    harness.wake(0).wake(0).answer(0).wake(0).answer(0).answer(0).check(expect![[r#"
+    harness.start(claim(None, 1)).respond_to_all(0).clear();
+    harness.wake(0).wake(0).respond(0).wake(0).respond(0).respond(0).check(expect![[r#"
         > a wakes at 3s
           Write until 8s: refresh
         > a wakes at 6s
@@ -364,9 +364,9 @@ fn slow_refresh_counts_from_its_own_send_time() {
 #[test]
 fn overtaken_refresh_does_not_shorten_the_lease() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).answer_all(0).wake(0).wake(0).clear();
+    harness.start(claim(None, 1)).respond_to_all(0).wake(0).wake(0).clear();
     harness.clients[0].requests.reverse();
-    harness.answer_all(0).wake(0).check(expect![[r#"
+    harness.respond_to_all(0).wake(0).check(expect![[r#"
         > a gets an answer
           held until 14910ms
         > a gets an answer
@@ -378,8 +378,8 @@ fn overtaken_refresh_does_not_shorten_the_lease() {
 #[test]
 fn timeout_of_a_refresh_is_reported_after_two_later_ones_were_sent() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose_answer(0, true).wake(0).wake(0).wake(0).clear();
-    harness.lose_answer(0, false).check(expect![[r#"
+    harness.start(claim(None, 1)).lose_response(0, true).wake(0).wake(0).wake(0).clear();
+    harness.lose_response(0, false).check(expect![[r#"
         > a gets no answer
           Retrying { why: "it was sent, but no answer came in time" }
     "#]]);
@@ -388,7 +388,7 @@ fn timeout_of_a_refresh_is_reported_after_two_later_ones_were_sent() {
 #[test]
 fn refresh_resolves_unknown_outcome_of_grant() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose_answer(0, true).wake(0).answer_all(0).check(expect![[r#"
+    harness.start(claim(None, 1)).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
@@ -399,7 +399,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
           held until 8930ms
     "#]]);
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose_answer(0, false).wake(0).answer_all(0).check(expect![[r#"
+    harness.start(claim(None, 1)).lose_response(0, false).wake(0).respond_to_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
@@ -414,7 +414,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
     // If a claim is released while its grant is pending, it waits for the grant's outcome before it revokes the lease.
     // Otherwise the grant might be executed after the revocation.
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).release(0).lose_answer(0, true).wake(0).answer_all(0).check(expect![[r#"
+    harness.start(claim(None, 1)).release(0).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a releases
@@ -432,7 +432,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
 #[test]
 fn key_without_lease_is_reported_as_error() {
     let mut harness = Harness::new();
-    harness.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).answer_all(0);
+    harness.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
     assert_eq!(harness.keys(), ["lock/forgotten"]);
     harness.check(expect![[r#"
         > a starts
@@ -450,9 +450,9 @@ fn key_without_lease_is_reported_as_error() {
 #[test]
 fn holder_loses_lock_when_its_key_is_deleted() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0).clear();
+    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0).clear();
     let key = harness.store.iter().next().unwrap().key.to_vec();
-    harness.change(Operation::delete(&key)).events(0).answer_all(0).check(expect![[r#"
+    harness.change(Operation::delete(&key)).events(0).respond_to_all(0).check(expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 2 of lock/..lock0
         > a gets an answer
@@ -468,11 +468,11 @@ fn holder_loses_lock_when_its_key_is_deleted() {
 fn waiter_requeues_after_lease_expiry() {
     let mut harness = Harness::new();
     for seed in 1..=2 {
-        harness.start(claim(Some(Target::lock("lock")), seed)).answer_all(seed as usize - 1);
+        harness.start(claim(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
     }
     let lease = harness.store.iter().max_by_key(|pair| pair.metadata.created).unwrap().metadata.lease;
     harness.change(Operation::Revoke { lease }).clear();
-    harness.wake(1).answer_all(1).check(expect![[r#"
+    harness.wake(1).respond_to_all(1).check(expect![[r#"
         > b wakes at 3s
           Write until 8s: refresh
         > b gets an answer
@@ -488,11 +488,11 @@ fn waiter_requeues_after_lease_expiry() {
 #[test]
 fn wait_times_out_and_leaves_no_key() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0);
+    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
     let options =
         ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(2) };
-    harness.start(Claim::new(options, 2)).answer_all(1).clear();
-    harness.wake(1).answer_all(1).check(expect![[r#"
+    harness.start(Claim::new(options, 2)).respond_to_all(1).clear();
+    harness.wake(1).respond_to_all(1).check(expect![[r#"
         > b wakes at 2s
           Ended(TimedOut)
           end the watch
@@ -507,11 +507,11 @@ fn wait_times_out_and_leaves_no_key() {
 fn semaphore_admits_one_holder_per_permit() {
     let mut harness = Harness::new();
     for seed in 1..=4 {
-        harness.start(claim(Some(Target::semaphore("pool", 2)), seed)).answer_all(seed as usize - 1);
+        harness.start(claim(Some(Target::semaphore("pool", 2)), seed)).respond_to_all(seed as usize - 1);
     }
-    harness.clear().release(0).answer_all(0);
+    harness.clear().release(0).respond_to_all(0);
     for client in [2, 3] {
-        harness.events(client).answer_all(client);
+        harness.events(client).respond_to_all(client);
     }
     harness.check(expect![[r#"
         > a releases
@@ -535,9 +535,9 @@ fn claim_fails_if_holder_has_a_different_permit_count() {
     for (holder_permits, newcomer_permits) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
         let mut harness = Harness::new();
         for seed in 0..3 {
-            harness.start(claim(Some(Target::semaphore("pool", holder_permits)), seed)).answer_all(seed as usize);
+            harness.start(claim(Some(Target::semaphore("pool", holder_permits)), seed)).respond_to_all(seed as usize);
         }
-        harness.clear().start(claim(Some(Target::semaphore("pool", newcomer_permits)), 3)).answer_all(3);
+        harness.clear().start(claim(Some(Target::semaphore("pool", newcomer_permits)), 3)).respond_to_all(3);
         assert!(
             harness.script.contains(&format!("the number of permits is {holder_permits} for the holder")),
             "{}",
@@ -551,20 +551,20 @@ fn claim_fails_if_holder_has_a_different_permit_count() {
 #[test]
 fn claim_waits_for_conflicting_predecessor_to_leave() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::semaphore("pool", 3)), 1)).answer_all(0);
-    harness.start(claim(Some(Target::lock("pool")), 2)).answer(1).answer(1);
-    harness.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).answer_all(2);
+    harness.start(claim(Some(Target::semaphore("pool", 3)), 1)).respond_to_all(0);
+    harness.start(claim(Some(Target::lock("pool")), 2)).respond(1).respond(1);
+    harness.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).respond_to_all(2);
     assert!(harness.script.contains("Waiting") && !harness.script.contains("held until"), "{}", harness.script);
-    harness.answer_all(1).clear().events(2).answer_all(2);
+    harness.respond_to_all(1).clear().events(2).respond_to_all(2);
     assert!(harness.script.contains("held until"), "{}", harness.script);
 }
 
 #[test]
 fn an_observer_reports_leaders_and_their_values() {
     let mut harness = Harness::new();
-    harness.start(Observer::new(b"election")).answer_all(0);
-    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(1).clear();
-    harness.events(0).answer_all(0).release(1).answer_all(1).events(0).answer_all(0).release(0).check(expect![[r#"
+    harness.start(Observer::new(b"election")).respond_to_all(0);
+    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(1).clear();
+    harness.events(0).respond_to_all(0).release(1).respond_to_all(1).events(0).respond_to_all(0).release(0).check(expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 1 of election/..election0
         > a gets an answer
@@ -593,10 +593,10 @@ fn an_observer_reports_leaders_and_their_values() {
 #[test]
 fn delayed_retry_does_not_restore_old_leader_value() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
+    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
     harness.proclaim(0, "two");
     let delayed_request = harness.clients[0].requests[0].2.clone();
-    harness.lose_answer(0, false).wake(0).answer_all(0).proclaim(0, "three").lose_answer(0, true).wake(0).answer_all(0);
+    harness.lose_response(0, false).wake(0).respond_to_all(0).proclaim(0, "three").lose_response(0, true).wake(0).respond_to_all(0);
     harness.execute(&delayed_request);
     assert_eq!(harness.store.iter().next().unwrap().value, b"three");
     harness.check(expect![[r#"
@@ -622,8 +622,8 @@ fn delayed_retry_does_not_restore_old_leader_value() {
 #[test]
 fn leader_keeps_previous_value_when_proclaim_is_refused() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
-    harness.proclaim(0, "two").reject(0).proclaim(0, "three").answer_all(0).check(expect![[r#"
+    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+    harness.proclaim(0, "two").reject(0).proclaim(0, "three").respond_to_all(0).check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets: not done
@@ -640,10 +640,10 @@ fn leader_keeps_previous_value_when_proclaim_is_refused() {
 fn refused_value_is_not_written_by_delayed_attempt() {
     for is_executed in [false, true] {
         let mut harness = Harness::new();
-        harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
+        harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
         harness.proclaim(0, "two");
         let delayed_request = harness.clients[0].requests[0].2.clone();
-        harness.lose_answer(0, is_executed).wake(0).reject(0).check(expect![[r#"
+        harness.lose_response(0, is_executed).wake(0).reject(0).check(expect![[r#"
             > a proclaims two
               Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets no answer
@@ -653,7 +653,7 @@ fn refused_value_is_not_written_by_delayed_attempt() {
             > a gets: not done
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=one else read election/3384a675465206d8
         "#]]);
-        harness.answer_all(0);
+        harness.respond_to_all(0);
         harness.execute(&delayed_request);
         let value = harness.store.iter().next().unwrap().value;
         if is_executed {
@@ -675,8 +675,8 @@ fn refused_value_is_not_written_by_delayed_attempt() {
 #[test]
 fn request_is_retried_after_brief_reply_without_results() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).answer(0).clear();
-    harness.answer_briefly(0).wake(0).answer_all(0).check(expect![[r#"
+    harness.start(claim(Some(Target::lock("lock")), 1)).respond(0).clear();
+    harness.respond_with_summary(0).wake(0).respond_to_all(0).check(expect![[r#"
         > a gets a brief answer
           Retrying { why: "done; the results were too long to cache for a retry" }
         > a wakes at 20ms
@@ -692,11 +692,11 @@ fn request_is_retried_after_brief_reply_without_results() {
 #[test]
 fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0);
-    harness.start(claim(Some(Target::lock("lock")), 2)).answer_all(1).clear();
+    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
+    harness.start(claim(Some(Target::lock("lock")), 2)).respond_to_all(1).clear();
     for client in [0, 1] {
         harness.wake(client).not_done(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
-        harness.wake(client).answer_all(client);
+        harness.wake(client).respond_to_all(client);
     }
     harness.check(expect![[r#"
         > a wakes at 3s
@@ -728,9 +728,9 @@ fn zero_ttl_leaves_time_for_the_grant() {
 #[test]
 fn a_late_answer_does_not_revive_a_claim_and_a_claim_finishes_once() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).answer_all(0).wake(0).clear();
+    harness.start(claim(None, 1)).respond_to_all(0).wake(0).clear();
     harness.now = Time::ZERO + Nanos::millis(8910);
-    harness.answer_all(0).release(0).check(expect![[r#"
+    harness.respond_to_all(0).release(0).check(expect![[r#"
         > a gets an answer
           Ended(Lost)
           Write until 13910ms: revoke
@@ -745,12 +745,12 @@ fn a_recipe_reads_again_when_its_current_watch_ends() {
     let mut harness = Harness::new();
     harness
         .start(claim(Some(Target::lock("lock")), 1))
-        .answer_all(0)
+        .respond_to_all(0)
         .start(Observer::new(b"lock"))
-        .answer_all(1)
+        .respond_to_all(1)
         .clear();
     for client in [0, 1] {
-        harness.end_watch(client).answer_all(client);
+        harness.end_watch(client).respond_to_all(client);
         harness.input(client, "loses its old watch", RecipeInput::WatchEnded { watch: WatchId(1) }).end_watch(client);
     }
     harness.check(expect![[r#"
@@ -774,9 +774,9 @@ fn a_recipe_reads_again_when_its_current_watch_ends() {
 #[test]
 fn a_leader_whose_key_was_recreated_has_lost() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
+    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
     let key = harness.keys().remove(0).into_bytes();
-    harness.change(Operation::delete(&key)).change(Operation::put(&key, b"other")).proclaim(0, "two").answer(0);
+    harness.change(Operation::delete(&key)).change(Operation::put(&key, b"other")).proclaim(0, "two").respond(0);
     assert!(harness.script.contains("Ended(Lost)"), "{}", harness.script);
 }
 
@@ -787,7 +787,7 @@ fn a_permit_conflict_is_reported_even_if_the_queue_is_too_long_to_read() {
     for number in 0..=4 * PERMITS_MAX {
         harness.change(Operation::put_with_lease(format!("pool/{number:x}-of-2").as_bytes(), b"", lease));
     }
-    harness.start(claim(Some(Target::lock("pool")), 1)).answer(0).answer(0).answer(0);
+    harness.start(claim(Some(Target::lock("pool")), 1)).respond(0).respond(0).respond(0);
     assert!(harness.script.contains("the number of permits is 2"), "{}", harness.script);
 }
 
@@ -797,7 +797,7 @@ fn a_reply_with_another_number_of_results_fails_the_recipe() {
     harness.start(Observer::new(b"election"));
     let payload = &mut harness.clients[0].requests[0].2;
     *payload = payload.repeat(2).into();
-    assert!(harness.answer(0).script.contains("Failed(\"unexpected answer"), "{}", harness.script);
+    assert!(harness.respond(0).script.contains("Failed(\"unexpected answer"), "{}", harness.script);
 }
 
 #[test]

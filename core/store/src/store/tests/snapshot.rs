@@ -134,10 +134,10 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
             replay.time_ms += replay.random_below(60);
             let batch = builder.finish(stamp(replay.time_ms));
             let index = original.applied().next();
-            let (mut original_answers, mut restored_answers) = (vec![], vec![]);
-            original.apply(index, &batch, &mut vec![], &mut original_answers);
-            restored.apply(index, &batch, &mut vec![], &mut restored_answers);
-            assert_eq!(original_answers, restored_answers, "seed {seed} at {index}");
+            let (mut original_responses, mut restored_responses) = (vec![], vec![]);
+            original.apply(index, &batch, &mut vec![], &mut original_responses);
+            restored.apply(index, &batch, &mut vec![], &mut restored_responses);
+            assert_eq!(original_responses, restored_responses, "seed {seed} at {index}");
             assert_eq!(original.state_hash(), restored.state_hash(), "seed {seed} at {index}");
         }
     }

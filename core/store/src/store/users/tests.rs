@@ -65,13 +65,13 @@ impl Harness {
     }
 
     /// Sends a request about users or tokens. Panics if `caller` has no right to send it.
-    fn ask(&mut self, caller: &Caller, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
+    fn send_request(&mut self, caller: &Caller, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
         AuthReply::from_reply(&self.send(caller, &request.to_bytes()).unwrap()).unwrap()
     }
 
     /// Sends a request as `root`.
     fn manage(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
-        self.ask(&user("root"), request)
+        self.send_request(&user("root"), request)
     }
 
     fn permit(&mut self, role: &str, key: &[u8], end: &[u8], allow: Allow) {
@@ -80,11 +80,11 @@ impl Harness {
 
     /// Issues the token `[number; 32]` to `ada`. The version of the password that `ada` starts with is 4.
     fn issue(&mut self, number: u8) -> Result<AuthReply, AuthError> {
-        self.ask(&Caller::member(), AuthRequest::IssueToken { name: "ada", version: 4, hash: [number; 32] })
+        self.send_request(&Caller::member(), AuthRequest::IssueToken { name: "ada", version: 4, hash: [number; 32] })
     }
 
     fn has_token(&mut self, number: u8) -> bool {
-        self.ask(&Caller::member(), AuthRequest::ShowToken { hash: [number; 32] }).is_ok()
+        self.send_request(&Caller::member(), AuthRequest::ShowToken { hash: [number; 32] }).is_ok()
     }
 }
 
@@ -130,13 +130,13 @@ fn tokens_expire_and_are_bounded() {
     let mut it = Harness::new();
     assert!(it.issue(1).is_ok() && it.issue(2).is_ok());
     it.now = Time(DEFAULT_TOKEN_TTL.0 - 1);
-    it.ask(&Caller::member(), AuthRequest::RenewToken { hash: [2; 32] }).unwrap();
+    it.send_request(&Caller::member(), AuthRequest::RenewToken { hash: [2; 32] }).unwrap();
     assert_eq!(it.store.next_expiry(), Some(Time(DEFAULT_TOKEN_TTL.0)));
     it.now = Time(DEFAULT_TOKEN_TTL.0);
     assert!(!it.has_token(1) && it.has_token(2));
     for number in 0..20_000_u32 {
         let hash = [number.to_le_bytes(); 8].as_flattened().try_into().unwrap();
-        it.ask(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
+        it.send_request(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
     }
     assert_eq!((it.store.users.tokens.table.len(), it.has_token(2)), (16_385, true));
     it.store.audit().unwrap();
@@ -425,7 +425,7 @@ fn check_noninterference(random: &mut Random) -> usize {
 }
 
 #[test]
-fn hidden_keys_change_no_answer_and_unwritable_keys_never_change() {
+fn hidden_keys_change_no_response_and_unwritable_keys_never_change() {
     let requests =
         std::env::var_os("NONINTERFERENCE_REQUESTS").map_or(20_000, |it| it.to_str().unwrap().parse().unwrap());
     let rounds = 0..requests as u64 / 100;
@@ -631,7 +631,7 @@ fn tokens_expire_in_steps_and_a_full_table_leaves_a_few_to_each_user() {
     let mut it = Harness::new();
     for number in 0..1500_u32 {
         let hash = [number.to_le_bytes(); 8].as_flattened().try_into().unwrap();
-        it.ask(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
+        it.send_request(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
     }
     it.store.users.tokens.bytes_max = Some(1500 * 300);
     (1..=65).for_each(|number| _ = it.issue(number).unwrap());

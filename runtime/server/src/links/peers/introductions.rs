@@ -16,7 +16,7 @@ use std::{
 /// The methods of [`Gate`](iosdb_core::lifecycle::Gate), which a member also needs before its node is open.
 pub(crate) trait Greeter {
     fn greet(&self, peer: NodeId) -> Option<Introduction>;
-    fn answer(&self, caller: &Introduction) -> Option<Introduction>;
+    fn respond(&self, caller: &Introduction) -> Option<Introduction>;
     fn admits(&mut self, other: &Introduction, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool;
 }
 
@@ -60,7 +60,7 @@ impl Peers {
             socket.is_admitted = Some(is_admitted);
             // The dialer closes a connection that is not admitted, after it has read the answer.
             let LinkState::Dialing { peer, .. } = socket.state else {
-                match greeter.answer(&other) {
+                match greeter.respond(&other) {
                     // The caller must dial again soon, because its cluster may begin while this member still listens.
                     None => self.close(now, number, "this member does not answer yet", inputs),
                     answer => self.send_introduction(number, answer),

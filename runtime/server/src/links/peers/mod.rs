@@ -826,7 +826,7 @@ impl Peers {
     }
 
     /// Performs [`iosdb_core::Output::Newcomer`], unless the newcomer has gone or has got the link meanwhile.
-    pub(crate) fn answer_newcomer(
+    pub(crate) fn respond_to_newcomer(
         &mut self,
         now: Time,
         (peer, start): (NodeId, Start),

@@ -77,7 +77,7 @@ impl Greeter for NodeId {
         Some(Introduction { node: *self, ..Introduction::default() })
     }
 
-    fn answer(&self, caller: &Introduction) -> Option<Introduction> {
+    fn respond(&self, caller: &Introduction) -> Option<Introduction> {
         self.greet(caller.node)
     }
 
@@ -305,7 +305,7 @@ fn broken_link_reconnects() {
         run(&mut [&mut low, &mut high], &mut now, |sides| matches!(sides[0].inputs.back(), Some(Input::Newcomer(_))));
         assert_eq!(low.link_events(1, false), links_lost);
         let Some(Input::Newcomer(hello)) = low.inputs.pop_back() else { unreachable!() };
-        low.peers.answer_newcomer(now, (hello.node, hello.start()), None, &mut low.inputs);
+        low.peers.respond_to_newcomer(now, (hello.node, hello.start()), None, &mut low.inputs);
     }
     run(&mut [&mut low, &mut high], &mut now, |sides| {
         sides[0].link_events(1, true) == 3 && sides[1].link_events(0, true) == 2

@@ -83,7 +83,7 @@ fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
 }
 
 /// The response for the outcome of a command.
-pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response {
+pub(super) fn respond(outcome: &Outcome, reply_format: &ReplyFormat) -> Response {
     match outcome {
         Outcome::Done { revision, reply } => match reply_format {
             ReplyFormat::Text(request) => {

@@ -7,7 +7,7 @@ use iosdb_core::{
 };
 use iosdb_server::{
     Silence,
-    overview::{Answer, Load, Loads, Overview, Rate},
+    overview::{OverviewReply, Load, Loads, Overview, Rate},
 };
 use serde_json::{Map, Value, json};
 
@@ -42,7 +42,7 @@ fn member(overview: &Overview, node: NodeId) -> Value {
     let place = overview.own.place(node).unwrap_or_default();
     let (role, zone) = (place.role.name(), place.zone());
     let silent = |why| json!({"name": name, "address": address, "member_role": role, "zone": zone, "silence": why});
-    let Answer { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
+    let OverviewReply { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
         Ok(answer) => answer,
         Err(Silence::NoLink) => return silent("no link"),
         Err(Silence::Timeout | Silence::StaleRights) => return silent("no answer"),

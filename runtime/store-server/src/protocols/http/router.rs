@@ -55,11 +55,11 @@ impl Router {
     pub(crate) fn route(&mut self, now: Time, gateway: &mut Gateway, is_follower: bool) {
         for (id, outcome) in gateway.take_outcomes() {
             if let Some(reply_format) = self.pending_commands.remove(&id) {
-                gateway.respond_to(id, command::answer(&outcome, &reply_format).into_http());
+                gateway.respond_to(id, command::respond(&outcome, &reply_format).into_http());
             } else if let Some(uri) = self.unchecked_pages.remove(&id) {
                 match outcome {
                     Outcome::Done { .. } => self.pending_pages.push((id, uri)),
-                    refused => gateway.respond_to(id, command::answer(&refused, &ReplyFormat::Value).into_http()),
+                    refused => gateway.respond_to(id, command::respond(&refused, &ReplyFormat::Value).into_http()),
                 }
             }
         }

@@ -129,7 +129,7 @@ fn clients_that_expect_100_continue_get_it_at_once() {
 fn pipelined_requests_are_answered_in_order_and_garbage_ends_the_connection() {
     let mut fixture = fixture_with_connections(CONNECTIONS);
     let two_requests = "GET /version HTTP/1.1\r\nHost: h\r\n\r\nHEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n";
-    let response = fixture.ask(format!("{two_requests}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));
+    let response = fixture.send_request(format!("{two_requests}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));
     let starts: Vec<usize> = response.match_indices("HTTP/1.1 ").map(|(start, _)| start).collect();
     assert_eq!(starts.len(), 3, "{response}");
     assert!(response[..starts[1]].contains(&format!("\"ios\":\"{VERSION}\"}}\n")), "{response}");

@@ -77,7 +77,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     fourth.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
     let refused = [ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED }];
     fixture.turn_until(|_| responses(&mut fourth) == refused);
-    assert_eq!((fixture.get("/keys/a").0, &fixture.ask(RANGE)[9..12]), (503, "429"));
+    assert_eq!((fixture.get("/keys/a").0, &fixture.send_request(RANGE)[9..12]), (503, "429"));
     assert_eq!(
         (fixture.get("/readyz").0, fixture.get("/metrics").0),
         (200, 200),
@@ -136,10 +136,10 @@ fn metrics_address_serves_no_keys() {
         assert_eq!(fixture.get(path).0, 200, "{path}");
     }
     assert_eq!(
-        (fixture.get("/keys/a").0, fixture.get("/request/get/a").0, &fixture.ask(RANGE)[9..12]),
+        (fixture.get("/keys/a").0, fixture.get("/request/get/a").0, &fixture.send_request(RANGE)[9..12]),
         (403, 403, "403")
     );
-    assert!(fixture.ask(frame(&ClientRequest::new(1, Body::Hello))).starts_with("HTTP/1.1 400 "));
+    assert!(fixture.send_request(frame(&ClientRequest::new(1, Body::Hello))).starts_with("HTTP/1.1 400 "));
     assert!(fixture.inputs.is_empty(), "{:?}", fixture.inputs);
 }
 
@@ -172,7 +172,7 @@ fn metrics_address_has_a_small_share_of_the_connections() {
     fixture.listen(Scope::Monitoring);
     let _metrics_connections = [(); 8].map(|()| exchange(&mut fixture, HTTP2, 99));
     assert_eq!(fixture.get("/livez").0, 200);
-    assert_eq!(&fixture.ask("POST /metrics HTTP/1.0\r\nContent-Length: 9999\r\n\r\n")[9..12], "413");
+    assert_eq!(&fixture.send_request("POST /metrics HTTP/1.0\r\nContent-Length: 9999\r\n\r\n")[9..12], "413");
     fixture.address = client_address;
     assert_eq!((fixture.get("/keys/").0, fixture.rejections().connections), (400, 0));
 }

@@ -12,7 +12,7 @@
 //! | a member leads, and a phase 2 quorum follows it | [`Availability::election_bound`] |
 //! | if the leader is in the set, the whole set follows it | the same bound |
 //! | if the leader is in the set, no member of the set keeps refusing requests as unavailable | the same bound |
-//! | if the leader is in the set, each member of the set answers every request | [`Availability::answer_bound`] |
+//! | if the leader is in the set, each member of the set answers every request | [`Availability::response_bound`] |
 //! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
 //!
 //! *Unavailable* means that there is no leader, no capacity or no usable disk. One more rule holds even without a
@@ -162,7 +162,7 @@ struct PendingRequest {
     connection: ConnectionId,
     key: RequestKey,
     kind: Option<RequestKind>,
-    /// True for commands, and for `AskOffer`: a member that cannot offer a session registers one.
+    /// True for commands, and for `RequestOffer`: a member that cannot offer a session registers one.
     may_wait_for_bulk: bool,
     since: Time,
     /// The number of requests that were waiting in the whole cluster when this one arrived.
@@ -267,7 +267,7 @@ impl Availability {
             }
             Kind::BulkMoved(id) => self.on_bulk_transfer(id, event.now),
             Kind::Requested { id, connection, request } => self.on_request(event, id, connection, request),
-            Kind::Replied { id, connection, response } => self.check_answer(event, id, connection, response)?,
+            Kind::Replied { id, connection, response } => self.check_response(event, id, connection, response)?,
             Kind::ConnectionClosed { id, connection } => self.on_close(id, connection),
             _ => {}
         }
@@ -317,7 +317,7 @@ impl Availability {
         // asks about the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
-            let may_use_log = matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::AskOffer));
+            let may_use_log = matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::RequestOffer));
             let should_go_elsewhere = self.is_far_behind(event, id) && !is_renewal(event, id, request);
             let waiting = PendingRequest {
                 connection,
@@ -586,7 +586,7 @@ impl Availability {
     ///
     /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
     /// requests wait until the last no-op is resent.
-    fn answer_bound(&self, event: &Event<'_>, step: Nanos) -> Nanos {
+    fn response_bound(&self, event: &Event<'_>, step: Nanos) -> Nanos {
         let Options { heartbeat, delegate, .. } = &event.scenario.cluster.options;
         let requests = self.members.iter().flat_map(|activity| &activity.waiting);
         let waiting = requests.map(|pending| pending.requests_ahead).fold(self.queue_length(), usize::max);
@@ -683,7 +683,7 @@ impl Availability {
 
     /// Checks that no request has waited too long for its answer.
     fn check_unanswered_requests(&mut self, event: &Event<'_>, now: Time) -> Verdict {
-        let timeout = self.answer_bound(event, self.tolerance.step);
+        let timeout = self.response_bound(event, self.tolerance.step);
         let failover = timeout + self.election_bound(event.scenario);
         let healthy = self.healthy_set(now - timeout);
         let (leader, seen_at) = self.last_leader;
@@ -717,7 +717,7 @@ impl Availability {
                 continue;
             }
             // A member outside the healthy set may have slower links, and then waits longer.
-            let own_bound = self.answer_bound(event, activity.timeout.max(self.tolerance.step));
+            let own_bound = self.response_bound(event, activity.timeout.max(self.tolerance.step));
             let text = if now.since(since(oldest).max(activity.last_led_at)) > own_bound {
                 format!("{id} does not lead, but has not answered a request for {own_bound}: {}", cited(&oldest))
             } else if healthy.contains(id) && now.since(self.leaderless_at) > timeout {
@@ -776,7 +776,7 @@ impl Availability {
     }
 
     /// Checks a member's answer to a request, and tracks its refusals.
-    fn check_answer(
+    fn check_response(
         &mut self,
         event: &Event<'_>,
         id: NodeId,
@@ -788,13 +788,13 @@ impl Availability {
         let is_leader_taking_snapshot =
             leader.is_some_and(|leader| self.members[usize::from(leader.0)].is_taking_snapshot);
         let activity = &mut self.members[usize::from(id.0)];
-        let is_answered = |pending: &PendingRequest| (pending.connection, pending.key) == (connection, response.key());
+        let has_response = |pending: &PendingRequest| (pending.connection, pending.key) == (connection, response.key());
         let is_final = !matches!(response, ClientResponse::Progress { .. });
-        let Some(position) = activity.waiting.iter().position(is_answered).filter(|_| is_final) else { return Ok(()) };
+        let Some(position) = activity.waiting.iter().position(has_response).filter(|_| is_final) else { return Ok(()) };
         let Some(kind) = activity.waiting.remove(position).kind else { return Ok(()) };
         if let RequestKey::Write(..) = response.key() {
             // One answer serves all attempts of a write on a connection.
-            activity.waiting.retain(|pending| !is_answered(pending));
+            activity.waiting.retain(|pending| !has_response(pending));
         }
         let rejections = &mut activity.rejections[kind as usize];
         // A member that says that it is behind turns clients away, so that counts as an outage too.

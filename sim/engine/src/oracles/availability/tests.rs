@@ -35,7 +35,7 @@ fn follow(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict
     oracle.check_leadership(event, event.now, &running)
 }
 
-fn never_answer(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Verdict {
+fn never_respond(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Verdict {
     oracle.on_request(&Event { now: Time::ZERO, ..*event }, id, OPERATOR, &REQUEST);
     oracle.check_unanswered_requests(event, event.now)
 }
@@ -58,7 +58,7 @@ fn healthy_set_must_elect_a_leader_and_respond() {
         ("but n0 has refused every Command", keep_rejecting),
         ("healthy, but n0 has not answered", |oracle, event| {
             follow(oracle, event, 3)?;
-            never_answer(oracle, event, LEADER)
+            never_respond(oracle, event, LEADER)
         }),
     ];
     for (expected, provoke) in rules {
@@ -70,13 +70,13 @@ fn healthy_set_must_elect_a_leader_and_respond() {
 
 #[test]
 fn follower_must_respond_even_without_a_healthy_set() {
-    let text = violation_text(&[0, 1, 2], |oracle, event| never_answer(oracle, event, NodeId(1))).unwrap();
+    let text = violation_text(&[0, 1, 2], |oracle, event| never_respond(oracle, event, NodeId(1))).unwrap();
     assert!(text.contains("does not lead, but has not answered"), "{text}");
 }
 
 #[test]
 fn unresponsive_leader_must_be_replaced() {
-    let text = violation_text(&[0], |oracle, event| never_answer(oracle, event, LEADER)).unwrap();
+    let text = violation_text(&[0], |oracle, event| never_respond(oracle, event, LEADER)).unwrap();
     assert!(text.contains("cannot serve, but others can"), "{text}");
 }
 

@@ -108,7 +108,7 @@ impl Ghost {
                 self.check_request_number(node, *nonce)
             }
             PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce),
-            PeerMessage::ChangeAnswer { nonce, .. } => self.check_change_answer(node, to, *nonce),
+            PeerMessage::ChangeReply { nonce, .. } => self.check_change_response(node, to, *nonce),
             PeerMessage::Forked(prefix) => {
                 Err((Oracle::Agreement, format!("{node} reports a fork at {}", prefix.index)))
             }
@@ -322,7 +322,7 @@ impl Ghost {
 
     /// Checks that a forwarded change gets only one answer in the whole cluster. Otherwise a refusal would not be
     /// final.
-    fn check_change_answer(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
+    fn check_change_response(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
         self.checks.count(Oracle::Proposal);
         if to.difference(self.rejected_members).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
             return Ok(());

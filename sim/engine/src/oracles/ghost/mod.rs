@@ -522,7 +522,7 @@ impl Ghost {
         }
         if let (Some(_), ClientResponse::Read { tag, .. }) = (&self.mapping, response) {
             let copies = self.member(node).volatile.pending_reads(connection, *tag);
-            self.refine(now, node, |mapping| mapping.on_read_answered(node, &copies));
+            self.refine(now, node, |mapping| mapping.on_read_served(node, &copies));
         }
         let result =
             self.check_reply(node, connection, response).and(self.credits.on_reply(node, connection, response));

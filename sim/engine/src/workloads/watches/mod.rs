@@ -221,7 +221,7 @@ impl Driver<'_> {
     /// Consumes the events that a client receives for a watch, or ends the watch.
     fn on_events(&mut self, client_id: u8, watch: WatchId, next: Revision, payload: &Bytes) {
         let is_planned = self.on_planned_events(client_id, watch, payload);
-        if !self.report(WatchEvent::Answered { client: client_id, watch, next, payload }) {
+        if !self.report(WatchEvent::Replied { client: client_id, watch, next, payload }) {
             return;
         }
         let incarnation = self.world.clients[usize::from(client_id)].incarnation;

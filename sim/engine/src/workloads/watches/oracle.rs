@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy)]
 pub enum WatchEvent<'a> {
     Began { client: u8, watch: WatchId, request: &'a Bytes, from: Revision },
-    Answered { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
+    Replied { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
     Ended { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
     Cancelled { client: u8, watch: WatchId },
 }
@@ -58,7 +58,7 @@ impl WatchCheck {
                 self.0[usize::from(client)].insert(watch, SimWatch { request: request.clone(), next: from });
             }
             WatchEvent::Cancelled { client, watch } => _ = self.0[usize::from(client)].remove(&watch),
-            WatchEvent::Answered { client, watch, next, payload } => {
+            WatchEvent::Replied { client, watch, next, payload } => {
                 self.check_events(event, client, watch, next, payload)?
             }
             WatchEvent::Ended { client, watch, why, may_be_denied } => {
@@ -196,13 +196,13 @@ mod tests {
     }
 
     /// Answers to a watch, each with the revision from which the next answer continues.
-    type Answers<'a> = &'a [(&'a [Event<'a>], u64)];
+    type Responses<'a> = &'a [(&'a [Event<'a>], u64)];
 
-    fn violated_oracle(answers: Answers<'_>) -> Option<Oracle> {
+    fn violated_oracle(answers: Responses<'_>) -> Option<Oracle> {
         let (fixture, mut watches, watch) = with_watch();
         violated(answers.iter().try_for_each(|(events, next)| {
             let (next, payload) = (Revision(*next), &encode_list(events).into());
-            watches.observe(&fixture.event(Kind::Workload), WatchEvent::Answered { client: 0, watch, next, payload })
+            watches.observe(&fixture.event(Kind::Workload), WatchEvent::Replied { client: 0, watch, next, payload })
         }))
     }
 
@@ -211,7 +211,7 @@ mod tests {
         let [a, b, c, d] = EVENTS;
         assert_eq!(violated_oracle(&[(&EVENTS, 5)]), None);
         assert_eq!(violated_oracle(&[(&[a], 3), (&[b, c], 4), (&[], 4), (&[d], 5)]), None);
-        let broken: [(&str, Answers<'_>); 7] = [
+        let broken: [(&str, Responses<'_>); 7] = [
             ("ordered", &[(&[b, c, a, d], 5)]),
             ("unique within an answer", &[(&[a, a, b, c, d], 5)]),
             ("unique between answers", &[(&[a], 3), (&[a, b, c], 4)]),

@@ -126,7 +126,7 @@ impl World {
     }
 
     /// Handles the verdict of `peer` on a clone of `id`.
-    pub(in crate::world) fn answer_clone(
+    pub(in crate::world) fn respond_to_clone(
         &mut self,
         peer: NodeId,
         (id, start): (NodeId, Start),

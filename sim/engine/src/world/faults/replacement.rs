@@ -17,7 +17,7 @@ pub struct NewDisk {
     replace_after: Nanos,
     /// On the clock of its machine.
     started_at: Time,
-    has_asked: bool,
+    has_requested: bool,
 }
 
 impl NewDisk {
@@ -34,7 +34,7 @@ impl Fault for AutoReplace {
         if !world.may_lose_disk(node) || !world.join(node) {
             return false;
         }
-        let new_disk = NewDisk { replace_after: self.after, started_at: Time::ZERO, has_asked: false };
+        let new_disk = NewDisk { replace_after: self.after, started_at: Time::ZERO, has_requested: false };
         world.processes[usize::from(node.0)].new_disk = Some(new_disk);
         true
     }
@@ -64,9 +64,9 @@ impl World {
         match process.new_disk.as_mut().filter(|it| local_time >= it.started_at + it.replace_after) {
             _ if request != VoteRequest::Replace => {}
             None => self.report_violation(Oracle::Change, format!("{id} asks too early for the vote of its old disk")),
-            Some(NewDisk { has_asked: true, .. }) => {}
-            Some(NewDisk { has_asked, .. }) => {
-                *has_asked = true;
+            Some(NewDisk { has_requested: true, .. }) => {}
+            Some(NewDisk { has_requested, .. }) => {
+                *has_requested = true;
                 process.has_requested_vote = true;
                 self.describe(id, || FaultText {
                     label: "asks for the vote",
@@ -97,10 +97,10 @@ impl World {
     pub(in crate::world) fn check_new_vote(&mut self, id: NodeId) {
         let process = &mut self.processes[usize::from(id.0)];
         let votes = process.node.as_ref().is_some_and(|node| node.votes());
-        let Some(NewDisk { has_asked, .. }) = process.new_disk.take_if(|_| votes) else { return };
-        sometimes!(self.outcome, ReplacedAutomatically, has_asked);
+        let Some(NewDisk { has_requested, .. }) = process.new_disk.take_if(|_| votes) else { return };
+        sometimes!(self.outcome, ReplacedAutomatically, has_requested);
         let mut actions = self.scenario.plan.iter().map(|line| &line.action);
-        if !has_asked && !actions.any(|action| matches!(action, Action::Replace(_) | Action::Members(_))) {
+        if !has_requested && !actions.any(|action| matches!(action, Action::Replace(_) | Action::Members(_))) {
             self.report_violation(Oracle::Change, format!("{id} gets the vote of its old disk, but nobody has asked"));
         }
     }

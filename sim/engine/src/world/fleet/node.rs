@@ -72,7 +72,7 @@ impl World {
                 world.submit(at, world.incarnation_of(at), op, action);
             }),
             Output::Reply { connection, response } => self.take_response(at, connection, &response),
-            Output::Newcomer { peer, start, rejection } => self.answer_newcomer(at, (peer, start), rejection),
+            Output::Newcomer { peer, start, rejection } => self.respond_to_newcomer(at, (peer, start), rejection),
             Output::Note(note) => {
                 let event = |(kind, view, index)| ProtocolEvent { view, index, ..event_at(at, kind) };
                 self.around(EventKind::of_note(&note).map(event), |world| world.take_note(at, note));

@@ -259,10 +259,10 @@ impl World {
 
     fn objection(&self, at: NodeId, other: NodeId) -> Option<&'static str> {
         let stage_at = |at| self.machine(at).driver.as_ref().map(|driver| &driver.start.stage);
-        if let Stage::Asking(survivor) = stage_at(at)? {
+        if let Stage::Requesting(survivor) = stage_at(at)? {
             let is_asked = survivor.peers().values().any(|it| *it == other.to_string());
             let cluster = match stage_at(other)? {
-                Stage::Asking(rival) => rival.introduction.cluster,
+                Stage::Requesting(rival) => rival.introduction.cluster,
                 _ => self.processes[usize::from(other.0)].leading.and(self.cluster_at(other)),
             };
             let objects = is_asked && cluster == survivor.introduction.cluster && !self.has_broken_socket(at, other);

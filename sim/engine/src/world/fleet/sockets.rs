@@ -98,7 +98,7 @@ impl World {
             self.observe_members(at);
         }
         let Some(driver) = &self.machine(at).driver else { return };
-        if let Stage::Asking(survivor) = &driver.start.stage {
+        if let Stage::Requesting(survivor) = &driver.start.stage {
             return survivor.peers().into_iter().for_each(|(id, address)| self.probe(at, id, &address));
         }
         let Some(me) = self.active_node(at).map(Node::id) else { return };
@@ -141,7 +141,7 @@ impl World {
             return;
         }
         let greeting = match &self.driver(at).start.stage {
-            Stage::Asking(survivor) => survivor.introduction.clone(),
+            Stage::Requesting(survivor) => survivor.introduction.clone(),
             _ => self.with_gate(at, |gate, node| gate.greet(node, peer)).expect("the node is open"),
         };
         let socket = self.fleet.sockets.len();
@@ -202,7 +202,7 @@ impl World {
         let dialed = is_dialer.then(|| from.to_string());
         let verdict = self.with_gate(at, |gate, node| {
             let admits = gate.admits(node, now, other, dialed.as_deref(), &|_| true);
-            (admits, (!is_dialer).then(|| gate.answer(node, other)))
+            (admits, (!is_dialer).then(|| gate.respond(node, other)))
         });
         let (admits, answer) = match verdict {
             _ if !self.fleet.sockets[socket].is_open => return,
@@ -210,7 +210,7 @@ impl World {
             None => {
                 let start = &mut self.driver(at).start;
                 start.heard.insert(from, other.clone());
-                let Stage::Asking(survivor) = &start.stage else { return self.close_socket(socket, false) };
+                let Stage::Requesting(survivor) = &start.stage else { return self.close_socket(socket, false) };
                 (false, (!is_dialer).then(|| survivor.introduction.clone()))
             }
         };
@@ -243,7 +243,7 @@ impl World {
         }
     }
 
-    pub(super) fn answer_newcomer(
+    pub(super) fn respond_to_newcomer(
         &mut self,
         at: NodeId,
         (peer, start): (NodeId, Start),

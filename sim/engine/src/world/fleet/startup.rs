@@ -37,7 +37,7 @@ pub(super) enum Stage {
     #[default]
     Deciding,
     Listening,
-    Asking(Box<Survivor<AnyService>>),
+    Requesting(Box<Survivor<AnyService>>),
     Sealed(Box<Survivor<AnyService>>),
 }
 
@@ -106,7 +106,7 @@ impl World {
         match mem::take(&mut start.stage) {
             Stage::Deciding => return self.take_startup_step(at),
             Stage::Listening => start.startup.heard(heard),
-            Stage::Asking(survivor) => self.decide_takeover(at, survivor, &heard),
+            Stage::Requesting(survivor) => self.decide_takeover(at, survivor, &heard),
             Stage::Sealed(survivor) => self.commit_takeover(at, *survivor),
         }
         self.after(STEP_TIME, at, FleetStep::Startup);
@@ -229,7 +229,7 @@ impl World {
             self.tell(at, "no takeover", || "has no cluster to take over".into());
             return STEP_TIME;
         };
-        self.driver(at).start.stage = Stage::Asking(Box::new(survivor));
+        self.driver(at).start.stage = Stage::Requesting(Box::new(survivor));
         self.tell(at, "asks", || "asks the other members whether it may take over".into());
         LISTEN_TIME
     }

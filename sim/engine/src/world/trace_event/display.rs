@@ -6,7 +6,7 @@ use crate::{
     words::{brief, with_short_indexes},
     world::disk::CrashDamage,
 };
-use iosdb_checker::history::{Answer, Outcome};
+use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{Note, Nanos, journal::Fact};
 use std::fmt;
 
@@ -215,18 +215,18 @@ impl fmt::Display for Reply<'_> {
         for (position, answer) in answers.iter().enumerate() {
             f.write_str(if position == 0 { "" } else { "; " })?;
             match answer {
-                Answer::Value { value, .. } => write!(f, "{value}")?,
-                Answer::Missing => f.write_str("nothing there")?,
-                Answer::Omitted => f.write_str("too large")?,
-                Answer::Exists { there, .. } => f.write_str(if *there { "there" } else { "nothing there" })?,
-                Answer::Count(count) => write!(f, "{count}")?,
-                Answer::List { pairs, .. } => write!(f, "{} pairs", pairs.len())?,
-                Answer::Written { .. } => f.write_str("ok")?,
-                Answer::Deleted { found } => f.write_str(if *found { "deleted" } else { "nothing there" })?,
-                Answer::Swapped { .. } => f.write_str("swapped")?,
-                Answer::NotSwapped { .. } => f.write_str("not as expected")?,
-                Answer::Error(why) => write!(f, "refused: {why}")?,
-                Answer::Unrecorded => f.write_str("done")?,
+                CommandReply::Value { value, .. } => write!(f, "{value}")?,
+                CommandReply::Missing => f.write_str("nothing there")?,
+                CommandReply::Omitted => f.write_str("too large")?,
+                CommandReply::Exists { there, .. } => f.write_str(if *there { "there" } else { "nothing there" })?,
+                CommandReply::Count(count) => write!(f, "{count}")?,
+                CommandReply::List { pairs, .. } => write!(f, "{} pairs", pairs.len())?,
+                CommandReply::Written { .. } => f.write_str("ok")?,
+                CommandReply::Deleted { found } => f.write_str(if *found { "deleted" } else { "nothing there" })?,
+                CommandReply::Swapped { .. } => f.write_str("swapped")?,
+                CommandReply::NotSwapped { .. } => f.write_str("not as expected")?,
+                CommandReply::Error(why) => write!(f, "refused: {why}")?,
+                CommandReply::Unrecorded => f.write_str("done")?,
             }
         }
         revision.map_or(Ok(()), |revision| write!(f, " @ revision {revision}"))

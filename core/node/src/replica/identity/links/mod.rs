@@ -472,12 +472,12 @@ impl Witness {
         }
     }
 
-    fn send_hello(&mut self, turn: &mut Turn, member: &Member, to: NodeSet, wants_answer: bool) {
-        let hello = self.hello(turn, member, wants_answer);
+    fn send_hello(&mut self, turn: &mut Turn, member: &Member, to: NodeSet, wants_response: bool) {
+        let hello = self.hello(turn, member, wants_response);
         turn.send(to, PeerMessage::Hello(hello));
     }
 
-    pub(super) fn hello(&self, turn: &Turn, member: &Member, wants_answer: bool) -> Box<Hello> {
+    pub(super) fn hello(&self, turn: &Turn, member: &Member, wants_response: bool) -> Box<Hello> {
         Box::new(Hello {
             levels: (level::FIRST_LEVEL, member.links.level),
             node: member.id,
@@ -486,7 +486,7 @@ impl Witness {
             bootstrapped: member.links.bootstrap.clone().filter(|_| member.links.is_bootstrap_durable),
             complete: member.links.is_bootstrap_complete,
             genesis: member.links.genesis,
-            answer: wants_answer,
+            answer: wants_response,
             capacity: member.options.capacity,
             lineage: turn.journal.identity().lineage.clone(),
             recovered: self.copies.recovered,

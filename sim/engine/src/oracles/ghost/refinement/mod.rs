@@ -186,7 +186,7 @@ impl Mapping {
                 let asker = to.iter().find(|asker| self.member(*asker).incarnation == incarnation);
                 asker.map_or(Ok(()), |asker| self.answer_repair(asker, leading.0, leading.1))
             }
-            PeerMessage::ReadIndexAsk { nonce, promised, .. } => self.ask_read_index(node, nonce, promised),
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } => self.request_read_index(node, nonce, promised),
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => {
                 to.iter().try_for_each(|follower| self.on_read_index(node, follower, nonce, index))
             }

@@ -109,7 +109,7 @@ impl Mapping {
     }
 
     /// A follower's request begins a round, which the follower acknowledges if it has a vote.
-    pub(super) fn ask_read_index(&mut self, node: NodeId, nonce: Nonce, promised: View) -> Checked {
+    pub(super) fn request_read_index(&mut self, node: NodeId, nonce: Nonce, promised: View) -> Checked {
         let r = match self.member(node).reader.index_request {
             Some((last, r)) if last == nonce => r,
             _ => self.begin_round(node)?,
@@ -172,7 +172,7 @@ impl Mapping {
 
     /// Checks the answer to a read. The answer may belong to any of the `copies` of the read that the client has sent.
     /// `copies` is sorted from oldest to newest.
-    pub fn on_read_answered(&mut self, node: NodeId, copies: &[PendingRead]) -> Checked {
+    pub fn on_read_served(&mut self, node: NodeId, copies: &[PendingRead]) -> Checked {
         if copies.iter().any(|read| read.mode == ReadMode::Stale) {
             self.count_outside("stale_reads");
             return Ok(());

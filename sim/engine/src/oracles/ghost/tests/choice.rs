@@ -343,7 +343,7 @@ fn rejected_retry_keeps_the_original_read_pending() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let refused = ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED };
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
-    for (answer_count, valid) in [(1, true), (2, false)] {
+    for (response_count, valid) in [(1, true), (2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.ghost.on_request(N0, connection, &read);
         test.sends(
@@ -359,7 +359,7 @@ fn rejected_retry_keeps_the_original_read_pending() {
         );
         test.ghost.on_request(N0, connection, &read);
         test.ghost.on_reply(test.now, N0, connection, &refused);
-        for _ in 0..answer_count {
+        for _ in 0..response_count {
             test.ghost.on_reply(test.now, N0, connection, &answer);
         }
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "nobody sent") }

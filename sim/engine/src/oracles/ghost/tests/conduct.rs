@@ -246,7 +246,7 @@ fn a_leader_steps_down_then_hands_over_and_then_hears_its_successor() {
 }
 
 #[test]
-fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_answer() {
+fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_response() {
     let answered = |answer| Run::started(Index::MAX).gets(answer).commits(1);
     answered(repair_answer(1, OLD)).commits(2).notes(Note::Whole).sends(chunk(1, 10)).passes();
     answered(repair_answer(1, OLD)).notes(Note::Whole).fails("must commit up to 2");
@@ -294,7 +294,7 @@ fn a_commit_index_covers_only_the_proposals_of_its_view() {
 }
 
 #[test]
-fn a_follower_reads_once_it_has_executed_the_answer_to_a_later_request() {
+fn a_follower_reads_once_it_has_executed_the_response_to_a_later_request() {
     let (nonce, prefix) = ((Incarnation(1), 1), Default::default());
     let mark = |high| PeerMessage::HighWater { nonce, high: Index(high), commit_index: Index(0), view: OLD, prefix };
     let read = || Body::Read { mode: ReadMode::Leader, payload: "".into() };

@@ -157,7 +157,7 @@ fn replacement_disk_inherits_no_acceptances() {
 #[test]
 fn a_forwarded_change_is_answered_once() {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let answer = |rejection| PeerMessage::ChangeAnswer { nonce: (Incarnation(1), 7), rejection };
+    let answer = |rejection| PeerMessage::ChangeReply { nonce: (Incarnation(1), 7), rejection };
     test.sends(N0, answer(Some("n2 does not answer".into())));
     test.assert_ok();
     test.sends(N0, answer(None));

@@ -10,16 +10,16 @@ use iosdb_store::{BriefReply, OperationReply, Reply};
 
 /// The result of [`Store::send`](crate::Store::send).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct EncodedReply {
     /// For a read, the revision that it saw. For a write, the revision that it created.
     pub revision: Revision,
     /// An encoded [`Reply`], which may be a refusal.
     pub reply: Bytes,
 }
 
-impl Answer {
+impl EncodedReply {
     pub(crate) fn of(outcome: Outcome) -> Result<Self, StoreError> {
-        let iosdb_engine_client::Answer { revision, reply } = iosdb_engine_client::Answer::of(outcome)?;
+        let iosdb_engine_client::EncodedReply { revision, reply } = iosdb_engine_client::EncodedReply::of(outcome)?;
         Ok(Self { revision, reply })
     }
 
@@ -39,7 +39,7 @@ impl Answer {
         Ok(outcome)
     }
 
-    /// Like [`Answer::outcome`], but the result owns its bytes.
+    /// Like [`EncodedReply::outcome`], but the result owns its bytes.
     pub fn executed(&self) -> Result<Executed, StoreError> {
         let result = OperationResult::from_reply(self.revision, &self.outcome()?);
         Ok(Executed { revision: self.revision, result: result.ok_or(StoreError::UnexpectedReply)? })

@@ -2,7 +2,7 @@
 //! unknown outcome.
 
 use super::{
-    Client, ClientNote, ClientOutput, EndpointId, IgnoredAnswer, Outcome, Turn, WhyNotDone, WhyUnknown,
+    Client, ClientNote, ClientOutput, EndpointId, IgnoredResponse, Outcome, Turn, WhyNotDone, WhyUnknown,
     links::{LearnResult, LinkState},
     operations::{Attempt, Inquiry, OperationKind, Phase, SessionRequest, Tag},
     random_below,
@@ -18,7 +18,7 @@ use crate::{
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 /// The source of an answer: the endpoint and its connection.
-pub(super) type AnswerSource = (EndpointId, Tag);
+pub(super) type ResponseSource = (EndpointId, Tag);
 
 /// After this many refusals by an overloaded node, the client tries another node, because the overloaded one might have
 /// lost its leadership without knowing it.
@@ -46,16 +46,16 @@ impl Client {
                 turn.out.push(ClientOutput::Send { endpoint, request });
             }
             LinkState::Down => {
-                turn.ignore(IgnoredAnswer::NotConnected);
+                turn.ignore(IgnoredResponse::NotConnected);
                 turn.out.push(ClientOutput::Disconnect { endpoint });
             }
-            LinkState::Handshaking { .. } | LinkState::Up { .. } => turn.ignore(IgnoredAnswer::NotConnected),
+            LinkState::Handshaking { .. } | LinkState::Up { .. } => turn.ignore(IgnoredResponse::NotConnected),
         }
     }
 
     pub(super) fn handle_disconnected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
         if self.links.state(endpoint) == LinkState::Down {
-            turn.ignore(IgnoredAnswer::NotConnected);
+            turn.ignore(IgnoredResponse::NotConnected);
         } else {
             self.lose_link(turn, endpoint);
         }
@@ -74,7 +74,7 @@ impl Client {
                 return self.handle_greeting(turn, (endpoint, connection), response);
             }
             LinkState::Down | LinkState::Connecting { .. } => {
-                turn.ignore(IgnoredAnswer::NotConnected);
+                turn.ignore(IgnoredResponse::NotConnected);
                 return;
             }
         };
@@ -91,14 +91,14 @@ impl Client {
                         tag,
                         Outcome::Done { revision, reply: payload },
                     ),
-                    None => turn.ignore(IgnoredAnswer::Unasked),
+                    None => turn.ignore(IgnoredResponse::Unsolicited),
                 }
             }
             ClientResponse::Read { tag, revision, payload } => match self.pending_operation(RequestKey::Tag(tag)) {
                 Some(tag) if self.session_request_of(tag).is_none() => {
                     self.handle_success(turn, (endpoint, connection), tag, Outcome::Done { revision, reply: payload });
                 }
-                _ => turn.ignore(IgnoredAnswer::Unasked),
+                _ => turn.ignore(IgnoredResponse::Unsolicited),
             },
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
             ClientResponse::Done { tag } => self.handle_session_request_done(turn, (endpoint, connection), Tag(tag)),
@@ -129,11 +129,11 @@ impl Client {
             | ClientResponse::SnapshotBlock { .. }
             | ClientResponse::Roster { .. }
             | ClientResponse::Survey { .. }
-            | ClientResponse::Members { .. } => turn.ignore(IgnoredAnswer::Unasked),
+            | ClientResponse::Members { .. } => turn.ignore(IgnoredResponse::Unsolicited),
         }
     }
 
-    fn handle_greeting(&mut self, turn: &mut Turn, (endpoint, connection): AnswerSource, response: ClientResponse) {
+    fn handle_greeting(&mut self, turn: &mut Turn, (endpoint, connection): ResponseSource, response: ClientResponse) {
         match response {
             ClientResponse::Members { tag, node, cluster, members, offer } if Tag(tag) == connection => {
                 self.handle_members(turn, (endpoint, connection), node, cluster, members);
@@ -142,7 +142,7 @@ impl Client {
                 }
             }
             // Other answers are ignored until the member confirms that it belongs to the client's cluster.
-            _ => turn.ignore(IgnoredAnswer::Unasked),
+            _ => turn.ignore(IgnoredResponse::Unsolicited),
         }
     }
 
@@ -151,7 +151,7 @@ impl Client {
     fn handle_progress(
         &mut self,
         turn: &Turn,
-        (endpoint, connection): AnswerSource,
+        (endpoint, connection): ResponseSource,
         request: RequestKey,
         is_pending: bool,
     ) {
@@ -177,7 +177,7 @@ impl Client {
     fn handle_members(
         &mut self,
         turn: &mut Turn,
-        (endpoint, connection): AnswerSource,
+        (endpoint, connection): ResponseSource,
         node: NodeId,
         cluster: Option<ClusterInfo>,
         members: BTreeMap<NodeId, String>,
@@ -204,7 +204,7 @@ impl Client {
         }
         turn.out.push(ClientOutput::Disconnect { endpoint });
         self.lose_link(turn, endpoint);
-        if self.cluster.has_unasked_endpoints() {
+        if self.cluster.has_unqueried_endpoints() {
             // The endpoint has answered, so the client need not back off before it asks the next endpoint.
             self.links.connect_not_before(turn.now);
         }
@@ -216,13 +216,13 @@ impl Client {
         self.links.record_listed_members(|node| members.contains_key(&node));
         for (position, (node, address)) in members.into_iter().enumerate() {
             if position >= MEMBERS_MAX || !is_address(&address) {
-                turn.ignore(IgnoredAnswer::BadAddress);
+                turn.ignore(IgnoredResponse::BadAddress);
                 continue;
             }
             match self.links.learn(node, &address) {
                 LearnResult::New(endpoint) => turn.out.push(ClientOutput::Learned { endpoint, address }),
                 LearnResult::Known => {}
-                LearnResult::TooMany => turn.ignore(IgnoredAnswer::BadAddress),
+                LearnResult::TooMany => turn.ignore(IgnoredResponse::BadAddress),
             }
         }
     }
@@ -247,7 +247,7 @@ impl Client {
         self.session_request.filter(|(pending, _)| *pending == tag).map(|(_, request)| request)
     }
 
-    fn handle_success(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, outcome: Outcome) {
+    fn handle_success(&mut self, turn: &mut Turn, source: ResponseSource, tag: Tag, outcome: Outcome) {
         self.record_success(turn, source, tag);
         self.record_activity(tag);
         self.retry_budget.add_token();
@@ -272,7 +272,7 @@ impl Client {
 
     /// Records a successful answer. If it belongs to the attempt that is open on this connection, the endpoint's
     /// latency is sampled too.
-    fn record_success(&mut self, turn: &Turn, (endpoint, connection): AnswerSource, tag: Tag) {
+    fn record_success(&mut self, turn: &Turn, (endpoint, connection): ResponseSource, tag: Tag) {
         let latency = match self.operations.get_mut(tag).phase() {
             Phase::Open(attempt) if (attempt.endpoint, attempt.connection) == (endpoint, connection) => {
                 Some(turn.now.since(attempt.sent_at))
@@ -298,11 +298,11 @@ impl Client {
         }
     }
 
-    fn handle_registered(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, id: SessionId, ttl: Nanos) {
+    fn handle_registered(&mut self, turn: &mut Turn, source: ResponseSource, tag: Tag, id: SessionId, ttl: Nanos) {
         if self.pending_operation(RequestKey::Tag(tag.0)).is_none()
-            || !matches!(self.session_request_of(tag), Some(SessionRequest::Register | SessionRequest::AskOffer))
+            || !matches!(self.session_request_of(tag), Some(SessionRequest::Register | SessionRequest::RequestOffer))
         {
-            turn.ignore(IgnoredAnswer::Unasked);
+            turn.ignore(IgnoredResponse::Unsolicited);
             return;
         }
         self.record_success(turn, source, tag);
@@ -311,7 +311,7 @@ impl Client {
         turn.note(ClientNote::Registered { session: id });
     }
 
-    fn handle_session_request_done(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag) {
+    fn handle_session_request_done(&mut self, turn: &mut Turn, source: ResponseSource, tag: Tag) {
         let pending = self.pending_operation(RequestKey::Tag(tag.0)).and_then(|tag| self.session_request_of(tag));
         if matches!(pending, Some(SessionRequest::KeepAlive | SessionRequest::Close)) {
             self.record_success(turn, source, tag);
@@ -325,19 +325,19 @@ impl Client {
                 self.end_session_request();
                 self.session = None;
             }
-            Some(SessionRequest::Register | SessionRequest::AskOffer) | None => turn.ignore(IgnoredAnswer::Unasked),
+            Some(SessionRequest::Register | SessionRequest::RequestOffer) | None => turn.ignore(IgnoredResponse::Unsolicited),
         }
     }
 
     fn handle_rejection(
         &mut self,
         turn: &mut Turn,
-        (endpoint, connection): AnswerSource,
+        (endpoint, connection): ResponseSource,
         request: RequestKey,
         rejection: Rejection,
     ) {
         let Some(tag) = self.pending_operation(request) else {
-            turn.ignore(IgnoredAnswer::Unasked);
+            turn.ignore(IgnoredResponse::Unsolicited);
             return;
         };
         let operation = self.operations.get_mut(tag);
@@ -355,7 +355,7 @@ impl Client {
             return;
         }
         if !is_open {
-            turn.ignore(IgnoredAnswer::AbandonedAttempt);
+            turn.ignore(IgnoredResponse::AbandonedAttempt);
             return;
         }
         match &rejection {
@@ -499,7 +499,7 @@ impl Client {
         if let Some(chosen_address) = self.cluster.take_chosen_address() {
             self.links.switch_to(&chosen_address);
             self.links.connect_not_before(turn.now);
-        } else if self.cluster.has_unasked_endpoints() && self.options.race_after != Nanos::FOREVER {
+        } else if self.cluster.has_unqueried_endpoints() && self.options.race_after != Nanos::FOREVER {
             // A backoff protects endpoints from repeated attempts, and the next one has had none.
             self.links.connect_not_before(turn.now);
         }
