@@ -75,7 +75,7 @@ pub use ids::{
     ParseNodeIdError, Revision, Sequence, SessionId, View, member_id,
 };
 pub use interface::{
-    CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, Note, Output, ReadDisk,
+    CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, NodeEvent, Output, ReadDisk,
     StepDown, Timer,
 };
 pub use limits::{Durations, Limit, Limits};

@@ -15,7 +15,7 @@ macro_rules! limits {
             $($(#[doc = $doc])+ pub $field: usize,)*
         }
 
-        /// Names a field of [`Limits`], in [`Note::LimitReached`](crate::Note::LimitReached).
+        /// Names a field of [`Limits`], in [`NodeEvent::LimitReached`](crate::NodeEvent::LimitReached).
         #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
         pub enum Limit {
             $($variant,)*

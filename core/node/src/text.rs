@@ -6,7 +6,7 @@
 
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet},
-    interface::{DiskAction, DiskResult, FileId, Ignored, Input, Learned, Note, Output, StepDown},
+    interface::{DiskAction, DiskResult, FileId, Ignored, Input, Learned, NodeEvent, Output, StepDown},
     journal::{Extent, Fact, SnapshotMeta, extents},
     message::{
         AcceptDigest, Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage,
@@ -37,77 +37,77 @@ macro_rules! display_as_debug {
 
 display_as_debug!(Ignored, StepDown, Learned);
 
-impl Display for Note {
+impl Display for NodeEvent {
     #[expect(clippy::too_many_lines, reason = "one short arm for each event")]
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Note::Opened { incarnation, promised, unknown, loss } => {
+            NodeEvent::Opened { incarnation, promised, unknown, loss } => {
                 write!(f, "Opened incarnation={incarnation} promised={promised} unknown={unknown}")?;
                 flag(f, "loss", *loss)
             }
-            Note::Entered { epoch, first } => write!(f, "Entered {epoch} first={first}"),
-            Note::Bootstrapped { cluster } => write!(f, "Bootstrapped {cluster}"),
-            Note::Verified { peer, incarnation } => write!(f, "Verified {peer} incarnation={incarnation}"),
-            Note::LinkRejected { peer, why } => write!(f, "LinkRejected {peer} {why:?}"),
-            Note::Ignored(why) => write!(f, "Ignored {why}"),
-            Note::PreVoteStarted { view } => write!(f, "PreVoteStarted {view}"),
-            Note::Candidate { view } => write!(f, "Candidate {view}"),
-            Note::Leading { view, recovered } => write!(f, "Leading {view} recovered={recovered}"),
-            Note::WindowOpened { view, commit_index } => write!(f, "WindowOpened {view} commit={commit_index}"),
-            Note::SteppedDown { view, why } => write!(f, "SteppedDown {view} {why}"),
-            Note::Promised { view } => write!(f, "Promised {view}"),
-            Note::Proposed { view, index, digest, recovered } => {
+            NodeEvent::Entered { epoch, first } => write!(f, "Entered {epoch} first={first}"),
+            NodeEvent::Bootstrapped { cluster } => write!(f, "Bootstrapped {cluster}"),
+            NodeEvent::Verified { peer, incarnation } => write!(f, "Verified {peer} incarnation={incarnation}"),
+            NodeEvent::LinkRejected { peer, why } => write!(f, "LinkRejected {peer} {why:?}"),
+            NodeEvent::Ignored(why) => write!(f, "Ignored {why}"),
+            NodeEvent::PreVoteStarted { view } => write!(f, "PreVoteStarted {view}"),
+            NodeEvent::Candidate { view } => write!(f, "Candidate {view}"),
+            NodeEvent::Leading { view, recovered } => write!(f, "Leading {view} recovered={recovered}"),
+            NodeEvent::WindowOpened { view, commit_index } => write!(f, "WindowOpened {view} commit={commit_index}"),
+            NodeEvent::SteppedDown { view, why } => write!(f, "SteppedDown {view} {why}"),
+            NodeEvent::Promised { view } => write!(f, "Promised {view}"),
+            NodeEvent::Proposed { view, index, digest, recovered } => {
                 write!(f, "Proposed {view} {index} {digest}")?;
                 flag(f, "recovered", *recovered)
             }
-            Note::Accepted { view, index, digest } => write!(f, "Accepted {view} {index} {digest}"),
-            Note::Chosen { view, index, digest } => write!(f, "Chosen {view} {index} {digest}"),
-            Note::Committed { index, digest, how } => write!(f, "Committed {index} {digest} how={how}"),
-            Note::Applied { index, digest, log_time, state_hash } => {
+            NodeEvent::Accepted { view, index, digest } => write!(f, "Accepted {view} {index} {digest}"),
+            NodeEvent::Chosen { view, index, digest } => write!(f, "Chosen {view} {index} {digest}"),
+            NodeEvent::Committed { index, digest, how } => write!(f, "Committed {index} {digest} how={how}"),
+            NodeEvent::Applied { index, digest, log_time, state_hash } => {
                 write!(f, "Applied {index} {digest} log_time={log_time} state={state_hash:016x}")
             }
-            Note::Executed { index, position, session, sequence } => {
+            NodeEvent::Executed { index, position, session, sequence } => {
                 write!(f, "Executed {index}/{position} session={session} sequence={sequence}")
             }
-            Note::Repeated { session, sequence } => write!(f, "Repeated session={session} sequence={sequence}"),
-            Note::Expired { session } => write!(f, "Expired session={session}"),
-            Note::ReadQueued { index } => write!(f, "ReadQueued {index}"),
-            Note::ReadIndexServed { to, index } => write!(f, "ReadIndexServed {index} to={to}"),
-            Note::LeaseRead { index } => write!(f, "LeaseRead {index}"),
-            Note::LeaseExpired { at } => write!(f, "LeaseExpired at={at}"),
-            Note::QuorumReadConfirmed { high, commit_index } => {
+            NodeEvent::Repeated { session, sequence } => write!(f, "Repeated session={session} sequence={sequence}"),
+            NodeEvent::Expired { session } => write!(f, "Expired session={session}"),
+            NodeEvent::ReadQueued { index } => write!(f, "ReadQueued {index}"),
+            NodeEvent::ReadIndexServed { to, index } => write!(f, "ReadIndexServed {index} to={to}"),
+            NodeEvent::LeaseRead { index } => write!(f, "LeaseRead {index}"),
+            NodeEvent::LeaseExpired { at } => write!(f, "LeaseExpired at={at}"),
+            NodeEvent::QuorumReadConfirmed { high, commit_index } => {
                 write!(f, "QuorumReadConfirmed {high} commit={commit_index}")
             }
-            Note::Repaired { index } => write!(f, "Repaired {index}"),
-            Note::LimitReached(limit) => write!(f, "LimitReached {}", limit.name()),
-            Note::Shed => f.write_str("Shed"),
-            Note::Whole => f.write_str("Whole"),
-            Note::DiskFull { file } => write!(f, "DiskFull {file}"),
-            Note::Fetching { from, to } => write!(f, "Fetching {from}..={to}"),
-            Note::Retransmitted { index } => write!(f, "Retransmitted {index}"),
-            Note::ForwardQueued { from, commands } => write!(f, "ForwardQueued from={from} commands={commands}"),
-            Note::ForwardProposed { index } => write!(f, "ForwardProposed {index}"),
-            Note::HandingOver { to } => write!(f, "HandingOver to={to}"),
-            Note::Widened { index } => write!(f, "Widened {index}"),
-            Note::Reassigned { index, from, to } => write!(f, "Reassigned {index} from={from} to={to}"),
-            Note::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
-            Note::SnapshotTaken { index, state_hash } => write!(f, "SnapshotTaken {index} state={state_hash:016x}"),
-            Note::BatchUnreadable { index } => write!(f, "BatchUnreadable {index}"),
-            Note::Damaged { file } => write!(f, "Damaged {file}"),
-            Note::SnapshotLost { index } => write!(f, "SnapshotLost {index}"),
-            Note::Restored { index, state_hash } => write!(f, "Restored {index} state={state_hash:016x}"),
-            Note::Receiving { from, index, number } => write!(f, "Receiving {index} from={from} number={number}"),
-            Note::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
-            Note::TransferAborted { index } => write!(f, "TransferAborted {index}"),
-            Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
-            Note::Quarantined(why) => write!(f, "Quarantined: {why}"),
-            Note::Resized { batch } => write!(f, "Resized {batch}"),
-            Note::Timed { batch } => write!(f, "Timed {batch}"),
-            Note::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
-            Note::AuditedRead { caller, what } => write!(f, "AuditedRead {what} by {caller}"),
-            Note::Denied { caller, denial, request } => write!(f, "Denied {denial:?} {request} by {caller}"),
-            Note::Admin { caller, request, .. } => write!(f, "Admin {request} by {caller}"),
-            Note::Slow { index, requests, queue, sync, consensus, .. } => {
+            NodeEvent::Repaired { index } => write!(f, "Repaired {index}"),
+            NodeEvent::LimitReached(limit) => write!(f, "LimitReached {}", limit.name()),
+            NodeEvent::Shed => f.write_str("Shed"),
+            NodeEvent::Whole => f.write_str("Whole"),
+            NodeEvent::DiskFull { file } => write!(f, "DiskFull {file}"),
+            NodeEvent::Fetching { from, to } => write!(f, "Fetching {from}..={to}"),
+            NodeEvent::Retransmitted { index } => write!(f, "Retransmitted {index}"),
+            NodeEvent::ForwardQueued { from, commands } => write!(f, "ForwardQueued from={from} commands={commands}"),
+            NodeEvent::ForwardProposed { index } => write!(f, "ForwardProposed {index}"),
+            NodeEvent::HandingOver { to } => write!(f, "HandingOver to={to}"),
+            NodeEvent::Widened { index } => write!(f, "Widened {index}"),
+            NodeEvent::Reassigned { index, from, to } => write!(f, "Reassigned {index} from={from} to={to}"),
+            NodeEvent::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
+            NodeEvent::SnapshotTaken { index, state_hash } => write!(f, "SnapshotTaken {index} state={state_hash:016x}"),
+            NodeEvent::BatchUnreadable { index } => write!(f, "BatchUnreadable {index}"),
+            NodeEvent::Damaged { file } => write!(f, "Damaged {file}"),
+            NodeEvent::SnapshotLost { index } => write!(f, "SnapshotLost {index}"),
+            NodeEvent::Restored { index, state_hash } => write!(f, "Restored {index} state={state_hash:016x}"),
+            NodeEvent::Receiving { from, index, number } => write!(f, "Receiving {index} from={from} number={number}"),
+            NodeEvent::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
+            NodeEvent::TransferAborted { index } => write!(f, "TransferAborted {index}"),
+            NodeEvent::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
+            NodeEvent::Quarantined(why) => write!(f, "Quarantined: {why}"),
+            NodeEvent::Resized { batch } => write!(f, "Resized {batch}"),
+            NodeEvent::Timed { batch } => write!(f, "Timed {batch}"),
+            NodeEvent::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
+            NodeEvent::AuditedRead { caller, what } => write!(f, "AuditedRead {what} by {caller}"),
+            NodeEvent::Denied { caller, denial, request } => write!(f, "Denied {denial:?} {request} by {caller}"),
+            NodeEvent::Admin { caller, request, .. } => write!(f, "Admin {request} by {caller}"),
+            NodeEvent::Slow { index, requests, queue, sync, consensus, .. } => {
                 write!(f, "Slow {index} requests={requests} queue={queue} sync={sync} consensus={consensus}")
             }
         }
@@ -476,7 +476,7 @@ impl Display for Output {
             Output::Reply { connection, response } => write!(f, "=> {connection} {response}"),
             Output::Close { connection, why } => write!(f, "close {connection} {why:?}"),
             Output::Disk { op, action } => write!(f, "{op} {action}"),
-            Output::Note(note) => Display::fmt(note, f),
+            Output::Event(node_event) => Display::fmt(node_event, f),
             Output::Fence(fault) => write!(f, "Fence: {fault}"),
             Output::Newcomer { peer, rejection: None, .. } => write!(f, "admit newcomer {peer}"),
             Output::Newcomer { peer, rejection: Some(rejection), .. } => write!(f, "-> newcomer {peer} {rejection}"),

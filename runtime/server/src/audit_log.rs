@@ -1,7 +1,7 @@
 //! Writes the node's part of the audit log: changes, refused requests, and operators' requests with their outcomes.
 
 use iosdb_core::{
-    Caller, ConnectionId, Index, Note, Output, Nanos, Time,
+    Caller, ConnectionId, Index, NodeEvent, Output, Nanos, Time,
     fair::Tenant,
     message::{Admin, ClientResponse, RequestKey},
 };
@@ -62,8 +62,8 @@ impl AuditLog {
     #[inline]
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
         match output {
-            Output::Note(
-                note @ (Note::Audit { .. } | Note::AuditedRead { .. } | Note::Admin { .. } | Note::Denied { .. }),
+            Output::Event(
+                note @ (NodeEvent::Audit { .. } | NodeEvent::AuditedRead { .. } | NodeEvent::Admin { .. } | NodeEvent::Denied { .. }),
             ) => self.log(now, note),
             Output::Reply { connection, response } if !self.pending.is_empty() => {
                 self.log_response(*connection, response)
@@ -90,18 +90,18 @@ impl AuditLog {
     }
 
     #[cold]
-    fn log(&mut self, now: Time, note: &Note) {
+    fn log(&mut self, now: Time, note: &NodeEvent) {
         match note {
-            Note::Audit { index, caller, what } if *index <= self.recovered => {
+            NodeEvent::Audit { index, caller, what } if *index <= self.recovered => {
                 tracing::info!(target: "audit", %caller, %what, %index, "replayed");
             }
-            Note::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
-            Note::AuditedRead { caller, what } if !self.readers.contains(caller) => {
+            NodeEvent::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
+            NodeEvent::AuditedRead { caller, what } if !self.readers.contains(caller) => {
                 tracing::info!(target: "audit", %caller, %what, "read");
                 self.readers.push_front(caller.clone());
                 self.readers.truncate(REMEMBERED_MAX);
             }
-            Note::Denied { caller, denial, request } => {
+            NodeEvent::Denied { caller, denial, request } => {
                 let tenant = caller.borrowed().tenant();
                 let is_new = denial.reason().is_some_and(|reason| self.admit_reason(tenant, reason));
                 if let Some(suppressed) = is_new.then_some(0).or_else(|| self.limiter_of(tenant).record(now)) {
@@ -109,7 +109,7 @@ impl AuditLog {
                     tracing::warn!(target: "audit", %caller, %request, ?denial, why, suppressed, "refused");
                 }
             }
-            Note::Admin { caller, request, client } if !self.continues_download(caller, request) => {
+            NodeEvent::Admin { caller, request, client } if !self.continues_download(caller, request) => {
                 let change = if let Admin::ChangeMembers { change, .. } = &**request { Some(change) } else { None };
                 let change = change.map(tracing::field::debug);
                 tracing::info!(target: "audit", %caller, %request, change, "administration requested");

@@ -8,7 +8,7 @@ use crate::{
     metrics::{Counter, Registry, seconds},
 };
 use iosdb_core::{
-    NodeId, Note, Output, Time, View,
+    NodeId, NodeEvent, Output, Time, View,
     message::{Host, ListenerReport, PeerMessage, Storage, Utilization},
 };
 use iosdb_net::{
@@ -126,11 +126,11 @@ impl ElectionCounter {
     #[inline]
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
         match output {
-            Output::Note(Note::PreVoteStarted { .. })
+            Output::Event(NodeEvent::PreVoteStarted { .. })
             | Output::Send { message: PeerMessage::PreVoteReply { missing_leader: true, .. }, .. } => {
                 self.leader_timed_out = true;
             }
-            Output::Note(Note::Leading { view, .. })
+            Output::Event(NodeEvent::Leading { view, .. })
             | Output::Send { message: PeerMessage::HeartbeatAck { view, .. }, .. } => {
                 // A leader that moves to a higher view without an election timeout does not count as a leader change.
                 let is_change = |old: View| old.node != view.node || (old != *view && self.leader_timed_out);
@@ -140,7 +140,7 @@ impl ElectionCounter {
                 self.last_leader_view = Some(*view);
                 self.leader_timed_out = false;
             }
-            Output::Note(Note::Promised { .. }) if self.leader_timed_out => self.record(now),
+            Output::Event(NodeEvent::Promised { .. }) if self.leader_timed_out => self.record(now),
             _ => {}
         }
     }

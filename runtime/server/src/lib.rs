@@ -36,7 +36,7 @@ mod local_reads;
 pub mod lifecycle;
 mod links;
 pub mod metrics;
-mod notes;
+mod event_logger;
 mod observer;
 mod open_files;
 mod opening;

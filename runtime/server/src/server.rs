@@ -14,7 +14,7 @@ use crate::{
     links::peers::Peers,
     local_reads::{LocalReads, QueuedReads},
     metrics::Registry,
-    notes::NoteLog,
+    event_logger::NodeEventLogger,
     observer::Observer,
     open_files,
     opening::{self, Opening},
@@ -252,7 +252,7 @@ impl Server {
                 End::Fenced(fault) => Some(fault.to_string()),
                 End::Poll(error) => Some(error.to_string()),
             });
-            tracing::info!(counters = event_loop.note_log.summary(), dropped = event_loop.peers.dropped(), "stopped");
+            tracing::info!(counters = event_loop.event_logger.summary(), dropped = event_loop.peers.dropped(), "stopped");
             // Release the data directory's lock only after all writers have stopped.
             drop(event_loop);
             drop(directory);
@@ -362,12 +362,12 @@ fn open<S: Service + Send>(
     let workers = workers.map_err(system_error("start a worker thread"))?;
     let event_log = EventLog::open(clock.now(), &directory, node.roster()).map_err(system_error("start a thread"))?;
     let vocabulary = config.extension.as_ref().map_or(Vocabulary::OPAQUE, |extension| extension.vocabulary());
-    let (note_log, slow_log) = (NoteLog::new(&metrics), SlowLog::new(config.options.slow_request, vocabulary));
+    let (event_logger, slow_log) = (NodeEventLogger::new(&metrics), SlowLog::new(config.options.slow_request, vocabulary));
     let (stop, overview) = (stop.clone(), Collector::new(doctor));
     let gate = GateDriver::start(directory.folder().clone(), metadata, Directory::is_joining(&config.data))
         .map_err(system_error("start a thread"))?;
     let resources =
-        Resources { gate, event_log, clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview };
+        Resources { gate, event_log, clock, poll, timer, disk, stop, event_logger, slow_log, host_info, overview };
     Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker, metrics))
 }
 

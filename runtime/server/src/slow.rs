@@ -13,7 +13,7 @@
 //! of its kind were suppressed before it.
 
 use crate::usage::{Sample, Vocabulary};
-use iosdb_core::{Index, Note, Nanos, Time};
+use iosdb_core::{Index, NodeEvent, Nanos, Time};
 use iosdb_net::{LogLimiter, clock::thread_processor_time};
 use std::collections::BTreeMap;
 use tracing::{Level, field::display};
@@ -93,8 +93,8 @@ impl SlowLog {
 
     /// Logs slow requests that the node reported. The node was busy from `started_at` until `now`, and that time counts
     /// as their `apply` phase.
-    pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, note: &Note) {
-        if let Note::Slow { index, requests, ref first, queue, sync, consensus } = *note {
+    pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, note: &NodeEvent) {
+        if let NodeEvent::Slow { index, requests, ref first, queue, sync, consensus } = *note {
             let phases = Phases { queue, sync, consensus, apply: now.since(started_at) };
             if let Some(suppressed) = self.request_limiters.entry(phases.longest_phase()).or_default().record(now) {
                 phases.log(requests, &Sample::of_payload(&first.0, &first.1, &self.vocabulary), index, suppressed);
@@ -146,7 +146,7 @@ mod tests {
         log.log_step(Time::ZERO, now, None);
         for (queue, sync) in [(slow, Nanos::ZERO), (slow, Nanos::ZERO), (Nanos::ZERO, slow)] {
             let (index, first) = Default::default();
-            log.log_requests(now, now, &Note::Slow { index, requests: 1, first, queue, sync, consensus: Nanos::ZERO });
+            log.log_requests(now, now, &NodeEvent::Slow { index, requests: 1, first, queue, sync, consensus: Nanos::ZERO });
         }
         assert_eq!(["queue", "sync"].map(|phase| log.request_limiters[phase].suppressed()), [1, 0]);
     }

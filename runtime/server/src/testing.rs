@@ -2,8 +2,8 @@
 
 pub use crate::clients::fixture::{Fixture, POLLS_MAX, frame, is_closed, responses};
 
-use crate::{gateway::Scope, notes::NoteLog, opening::serve_meanwhile, source::Source};
-use iosdb_core::Note;
+use crate::{gateway::Scope, event_logger::NodeEventLogger, opening::serve_meanwhile, source::Source};
+use iosdb_core::NodeEvent;
 use iosdb_net::Listener;
 use mio::Waker;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ impl Fixture {
     }
 
     /// Registers the counters of node events, and counts one event.
-    pub fn count_node_event(&self, event: &Note) {
-        NoteLog::new(&self.metrics).record(self.now, event, true);
+    pub fn count_node_event(&self, event: &NodeEvent) {
+        NodeEventLogger::new(&self.metrics).record(self.now, event, true);
     }
 }

@@ -10,7 +10,7 @@
 use crate::ids::RequestId;
 use iosdb_core::{
     ClusterId, ConnectionId, Input, NodeId, Time,
-    client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
+    client::{Client, ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
     message::{Body, ClientRequest, ClientResponse, ClusterInfo},
 };
 use std::collections::{BTreeMap, VecDeque};
@@ -120,10 +120,10 @@ impl Session {
             ClientOutput::Complete { operation, outcome } => {
                 outbox.outcomes.push_back((RequestId(operation.0), outcome));
             }
-            ClientOutput::Note(note @ (ClientNote::GaveUpSession { .. } | ClientNote::Registered { .. })) => {
+            ClientOutput::Event(note @ (ClientEvent::GaveUpSession { .. } | ClientEvent::Registered { .. })) => {
                 tracing::debug!(?note, "session of the gateway");
             }
-            ClientOutput::Note(note) => tracing::trace!(?note, "session of the gateway"),
+            ClientOutput::Event(note) => tracing::trace!(?note, "session of the gateway"),
             ClientOutput::Learned { .. }
             | ClientOutput::Events { .. }
             | ClientOutput::WatchEnded { .. }

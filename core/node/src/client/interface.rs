@@ -131,7 +131,7 @@ pub enum ClientOutput {
     /// A watch has ended, and was not continued at another member.
     WatchEnded { watch: WatchId, why: WatchEnd },
     /// A trace event. No behaviour depends on it.
-    Note(ClientNote),
+    Event(ClientEvent),
     /// The client is closed. From now on it only refuses new operations.
     Closed,
 }
@@ -230,7 +230,7 @@ pub enum WhyUnknown {
 
 /// A trace event of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClientNote {
+pub enum ClientEvent {
     /// An endpoint has reported which member of the client's cluster it is.
     Identified { endpoint: EndpointId, node: NodeId },
     /// A member of another cluster has answered at an endpoint. The client closes the connection.

@@ -94,7 +94,7 @@ mod tests;
 
 pub use cluster::ClusterChoice;
 pub use interface::{
-    ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, IgnoredResponse, OperationId,
+    ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, ExecutionMode, IgnoredResponse, OperationId,
     Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
 };
 
@@ -162,12 +162,12 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    fn note(&mut self, note: ClientNote) {
-        self.out.push(ClientOutput::Note(note));
+    fn emit_event(&mut self, note: ClientEvent) {
+        self.out.push(ClientOutput::Event(note));
     }
 
     fn ignore(&mut self, why: IgnoredResponse) {
-        self.note(ClientNote::Ignored(why));
+        self.emit_event(ClientEvent::Ignored(why));
     }
 
     fn complete(&mut self, operation: OperationId, outcome: Outcome) {

@@ -10,7 +10,7 @@
 //! A move loses no attempt, because the old connection stays open until its answers have arrived.
 
 use super::{
-    Client, ClientNote, ClientOutput, EndpointId, Turn,
+    Client, ClientEvent, ClientOutput, EndpointId, Turn,
     links::{LinkState, Wanted},
 };
 use crate::{ids::NodeId, time::Time};
@@ -87,6 +87,6 @@ impl Client {
     fn move_to(&mut self, turn: &mut Turn, to: EndpointId, redirected: bool) {
         self.race = None;
         self.links.overtake(to);
-        turn.note(ClientNote::Moved { to, redirected });
+        turn.emit_event(ClientEvent::Moved { to, redirected });
     }
 }

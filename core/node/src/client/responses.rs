@@ -2,7 +2,7 @@
 //! unknown outcome.
 
 use super::{
-    Client, ClientNote, ClientOutput, EndpointId, IgnoredResponse, Outcome, Turn, WhyNotDone, WhyUnknown,
+    Client, ClientEvent, ClientOutput, EndpointId, IgnoredResponse, Outcome, Turn, WhyNotDone, WhyUnknown,
     links::{LearnResult, LinkState},
     operations::{Attempt, Inquiry, OperationKind, Phase, SessionRequest, Tag},
     random_below,
@@ -192,7 +192,7 @@ impl Client {
             self.links.record_response(endpoint, turn.now);
             self.links.take_members_request(endpoint);
             self.cluster.take_chosen_address();
-            turn.note(ClientNote::Identified { endpoint, node });
+            turn.emit_event(ClientEvent::Identified { endpoint, node });
             if is_new {
                 self.consider_endpoint(turn, endpoint, node);
             }
@@ -200,7 +200,7 @@ impl Client {
             return;
         }
         if let (Some(_), Some(ClusterInfo { id, .. })) = (self.cluster.chosen(), cluster) {
-            turn.note(ClientNote::OtherCluster { endpoint, cluster: id });
+            turn.emit_event(ClientEvent::OtherCluster { endpoint, cluster: id });
         }
         turn.out.push(ClientOutput::Disconnect { endpoint });
         self.lose_link(turn, endpoint);
@@ -308,7 +308,7 @@ impl Client {
         self.record_success(turn, source, tag);
         let sent_at = self.end_session_request().expect("an answered session request was sent");
         self.session = Some(Session::new(id, ttl, sent_at, turn.now));
-        turn.note(ClientNote::Registered { session: id });
+        turn.emit_event(ClientEvent::Registered { session: id });
     }
 
     fn handle_session_request_done(&mut self, turn: &mut Turn, source: ResponseSource, tag: Tag) {
@@ -477,7 +477,7 @@ impl Client {
             self.links.advance();
         }
         if self.links.current() != endpoint {
-            turn.note(ClientNote::Moved { to: self.links.current(), redirected });
+            turn.emit_event(ClientEvent::Moved { to: self.links.current(), redirected });
         }
     }
 
@@ -525,7 +525,7 @@ impl Client {
     pub(super) fn give_up_session(&mut self, turn: &mut Turn, expired: bool) {
         let session = self.session.take().expect("only an open session is given up");
         self.was_offer_turned_down = expired && session.is_tentative();
-        turn.note(ClientNote::GaveUpSession { session: session.id(), expired });
+        turn.emit_event(ClientEvent::GaveUpSession { session: session.id(), expired });
         for tag in session.into_in_flight() {
             let operation = self.operations.get_mut(tag);
             if operation.may_have_executed() {
@@ -586,7 +586,7 @@ impl Client {
 
     /// Handles an attempt that timed out although other answers still arrive on its connection.
     fn handle_timeout(&mut self, turn: &mut Turn, tag: Tag, Attempt { endpoint, sent_at, .. }: Attempt) {
-        turn.note(ClientNote::TimedOut { endpoint });
+        turn.emit_event(ClientEvent::TimedOut { endpoint });
         self.links.record_timeout(endpoint, sent_at, turn.now);
         self.lose_attempt(turn, tag);
         self.switch_endpoint(turn, endpoint, None);
@@ -595,7 +595,7 @@ impl Client {
     /// Closes each connection that has waited for an answer for longer than its timeout.
     pub(super) fn drop_silent_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.find_silent(turn.now) {
-            turn.note(ClientNote::TimedOut { endpoint });
+            turn.emit_event(ClientEvent::TimedOut { endpoint });
             self.links.grow_timeout(endpoint);
             turn.out.push(ClientOutput::Disconnect { endpoint });
             self.lose_link(turn, endpoint);

@@ -2,7 +2,7 @@
 //! which register the session, keep it alive, or close it.
 
 use super::{
-    Client, ClientNote, ClientOutput, CloseStage, Turn,
+    Client, ClientEvent, ClientOutput, CloseStage, Turn,
     interface::IN_FLIGHT_LIMIT,
     links::LinkState,
     operations::{Attempt, Inquiry, Operation, OperationKind, Phase, SessionRequest, Tag},
@@ -47,7 +47,7 @@ impl Client {
             && turn.now.since(at) < self.options.try_timeout
         {
             self.session = Some(Session::new(offer.session, offer.ttl, turn.now, turn.now));
-            turn.note(ClientNote::Registered { session: offer.session });
+            turn.emit_event(ClientEvent::Registered { session: offer.session });
         }
     }
 
@@ -172,7 +172,7 @@ impl Client {
             if let (OperationKind::Read { operation: id, .. } | OperationKind::Write { operation: id, .. }, 2..) =
                 (&operation.kind, operation.attempts)
             {
-                turn.note(ClientNote::Retried { operation: *id, attempt: operation.attempts });
+                turn.emit_event(ClientEvent::Retried { operation: *id, attempt: operation.attempts });
             }
             turn.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
         });

@@ -7,11 +7,11 @@
 
 mod disk;
 mod fault;
-mod note;
+mod node_event;
 
 pub use disk::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
 pub use fault::Fault;
-pub use note::{Ignored, Learned, Note, StepDown, Timer};
+pub use node_event::{Ignored, Learned, NodeEvent, StepDown, Timer};
 
 use crate::{
     caller::{CallerRef, rights::Denial},
@@ -95,7 +95,7 @@ pub enum Output {
         action: DiskAction,
     },
     /// A trace event, for logs, metrics and the simulator's checks.
-    Note(Note),
+    Event(NodeEvent),
     /// Stop the process at once (fail-stop), because the node cannot safely continue, and report the fault. No output
     /// follows.
     Fence(Fault),
@@ -110,7 +110,7 @@ impl Output {
     /// Reports, for the audit log, that a caller was denied access.
     #[cold]
     pub(crate) fn put_denial(out: &mut Vec<Output>, caller: CallerRef<'_>, denial: &Denial, request: &str) {
-        out.push(Output::Note(Note::Denied {
+        out.push(Output::Event(NodeEvent::Denied {
             caller: caller.to_caller(),
             denial: denial.clone(),
             request: request.into(),
@@ -131,14 +131,14 @@ impl Output {
 
     /// Appends a trace event.
     #[inline(always)]
-    pub(crate) fn put_note(out: &mut Vec<Output>, note: Note) {
-        Self::put(out, || Output::Note(note));
+    pub(crate) fn put_event(out: &mut Vec<Output>, node_event: NodeEvent) {
+        Self::put(out, || Output::Event(node_event));
     }
 
-    /// Emits [`Note::LimitReached`]. The function is cold, because a node rarely reaches a default limit.
+    /// Emits [`NodeEvent::LimitReached`]. The function is cold, because a node rarely reaches a default limit.
     #[cold]
     pub(crate) fn put_limit(out: &mut Vec<Output>, limit: Limit) {
-        out.push(Output::Note(Note::LimitReached(limit)));
+        out.push(Output::Event(NodeEvent::LimitReached(limit)));
     }
 }
 

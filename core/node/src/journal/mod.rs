@@ -129,7 +129,7 @@ use crate::{
     batch::Batch,
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
-    interface::{DiskAction, DiskError, DiskResult, Fault, FileId, Note, Output, ReadDisk},
+    interface::{DiskAction, DiskError, DiskResult, Fault, FileId, NodeEvent, Output, ReadDisk},
     message::{BootstrapInfo, Unknown, lineage::Lineage},
     time::{Nanos, Time},
 };
@@ -686,7 +686,7 @@ impl Journal {
         if let DiskResult::Failed(error) = result {
             if error == DiskError::Full && self.abandon_creation(op) {
                 self.snapshots.release_spares();
-                out.push(Output::Note(Note::DiskFull { file }));
+                out.push(Output::Event(NodeEvent::DiskFull { file }));
                 let since = self.disk_full.map_or(now, |full| full.since);
                 self.disk_full = Some(DiskFull { since, retry_at: Some(now + DISK_FULL_RETRY_INTERVAL) });
                 self.proceed(now, out);

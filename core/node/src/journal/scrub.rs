@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     ids::{Index, OpId},
-    interface::{DiskAction, DiskResult, FileId, Note, Output, ReadDisk},
+    interface::{DiskAction, DiskResult, FileId, NodeEvent, Output, ReadDisk},
     time::{Nanos, Time},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -374,7 +374,7 @@ impl Journal {
         self.snapshots.spares.retain(|number| FileId::Segment(*number) != file);
         if self.next_segment.take_if(|next| next.file() == file).is_some() {
             self.scrub.found += 1;
-            out.push(Output::Note(Note::Damaged { file }));
+            out.push(Output::Event(NodeEvent::Damaged { file }));
             self.proceed(now, out);
         }
         if !self.is_in_use(file) {
@@ -397,7 +397,7 @@ impl Journal {
         }
         if self.scrub.damaged.insert(file) {
             self.scrub.found += 1;
-            out.push(Output::Note(Note::Damaged { file }));
+            out.push(Output::Event(NodeEvent::Damaged { file }));
         }
     }
 

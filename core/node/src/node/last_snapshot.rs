@@ -6,7 +6,7 @@
 use super::Node;
 use crate::{
     ids::Index,
-    interface::{Note, Output},
+    interface::{NodeEvent, Output},
     service::Service,
     time::Time,
 };
@@ -28,7 +28,7 @@ impl<S: Service> Node<S> {
             // It may be a peer's snapshot, which this node will not install any more.
             let finalized = self.journal.take_finalized();
             if let Some(meta) = finalized.filter(|meta| meta.index <= self.applied) {
-                out.push(Output::Note(Note::SnapshotTaken { index: meta.index, state_hash: meta.state_hash }));
+                out.push(Output::Event(NodeEvent::SnapshotTaken { index: meta.index, state_hash: meta.state_hash }));
             }
             let newest = finalized.as_ref().or(self.journal.snapshot()).map_or(Index::ZERO, |meta| meta.index);
             let can_write = self.journal.can_write_snapshots() && !self.journal.lacks_storage();

@@ -43,7 +43,7 @@ use crate::{
     },
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
-    interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
+    interface::{CloseReason, Fault, FileId, Ignored, Input, NodeEvent, Output, ReadDisk, Timer},
     journal::{EnteredEpoch, Identity, Journal, JournalError, Recovered, SnapshotMeta, StateHash, Ticket},
     limits::Limit,
     log::{LogGap, check_gaps},
@@ -179,7 +179,7 @@ pub struct Node<S> {
     /// Clients that wait for a block of the durable snapshot.
     block_requests: Vec<BlockRequest>,
     /// Trace events from opening the node. They are reported with the first output.
-    opening_notes: Vec<Output>,
+    opening_events: Vec<Output>,
     /// The open connections, each with whether it has sent a request that is not about a watch.
     connections: BTreeMap<ConnectionId, bool>,
     announcements: Announcements,
@@ -252,8 +252,8 @@ impl<S: Service> Node<S> {
         let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, recorded, .. } = replay;
         // The node then goes on as if it had found the damage while it ran, and writes a new snapshot.
         recovered.snapshot = recovered.snapshot.or(rebuilt);
-        let damage = Vec::from_iter(rebuilt.map(|meta| Output::Note(Note::SnapshotLost { index: meta.index })));
-        let opening_notes = [recovery_notes(&recovered), damage, trace.unwrap_or_default()].concat();
+        let damage = Vec::from_iter(rebuilt.map(|meta| Output::Event(NodeEvent::SnapshotLost { index: meta.index })));
+        let opening_events = [recovery_notes(&recovered), damage, trace.unwrap_or_default()].concat();
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
@@ -289,7 +289,7 @@ impl<S: Service> Node<S> {
             durable_snapshot_revision: revision,
             started_snapshot_revision: revision,
             block_requests: Vec::new(),
-            opening_notes,
+            opening_events,
             connections: BTreeMap::new(),
             announcements: Announcements::default(),
             availability: Availability::starting(now),
@@ -323,10 +323,10 @@ impl<S: Service> Node<S> {
         self.measure_execution(now, matches!(input, Input::Wake));
         self.now = self.now.max(now);
         if self.phase == Phase::Stopped {
-            return out.push(Output::Note(Note::Ignored(Ignored::NotRunning)));
+            return out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)));
         }
-        if !self.opening_notes.is_empty() {
-            out.append(&mut self.opening_notes);
+        if !self.opening_events.is_empty() {
+            out.append(&mut self.opening_events);
         }
         if matches!(input, Input::Wake) {
             self.batch_work = 0;
@@ -345,7 +345,7 @@ impl<S: Service> Node<S> {
                 self.with_turn(out, |replica, turn| replica.witness.newcomer(turn, &replica.member, &hello));
             }
             Input::Transferring { .. } | Input::Newcomer(_) => {
-                out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
+                out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)))
             }
             Input::Link { peer, up } => self.link(out, peer, up),
             Input::TimeOfDay { .. } => unreachable!("handled above"),
@@ -367,7 +367,7 @@ impl<S: Service> Node<S> {
             Input::Disk { op, result } => match self.journal.complete(self.now, op, result, out) {
                 Ok(true) if self.journal.take_abandoned_draft() => self.abandon_snapshot(out),
                 Ok(true) => self.time_scrub_read(op),
-                Ok(false) => out.push(Output::Note(Note::Ignored(Ignored::UnknownOp))),
+                Ok(false) => out.push(Output::Event(NodeEvent::Ignored(Ignored::UnknownOp))),
                 Err(fault) => return self.stop(out, Output::Fence(fault)),
             },
             Input::FileMissing { file } => self.journal.repair(self.now, file, out),
@@ -414,7 +414,7 @@ impl<S: Service> Node<S> {
         }
         let expiries = &self.machine.expiries();
         let participates = self.participates();
-        if !self.opening_notes.is_empty()
+        if !self.opening_events.is_empty()
             || self.journal.wants_flush()
             || self.has_snapshot_work()
             || self.machine.service().has_garbage()
@@ -538,8 +538,8 @@ impl<S: Service> Node<S> {
         self.replica.member.roster(self.now, &self.config.configuration)
     }
 
-    /// The addresses of the members in this node's epoch. The addresses may change with [`Note::Entered`] and
-    /// [`Note::Installed`].
+    /// The addresses of the members in this node's epoch. The addresses may change with [`NodeEvent::Entered`] and
+    /// [`NodeEvent::Installed`].
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
         self.replica.member.addresses()
     }
@@ -704,7 +704,7 @@ impl<S: Service> Node<S> {
     fn receive(&mut self, out: &mut Vec<Output>, from: NodeId, message: PeerMessage) {
         let has_batches = matches!(message, PeerMessage::Accept { .. } | PeerMessage::Entries { .. });
         if self.is_forbidden_change(&message) {
-            out.push(Output::Note(Note::Ignored(Ignored::Unsolicited)));
+            out.push(Output::Event(NodeEvent::Ignored(Ignored::Unsolicited)));
         } else if has_batches && self.is_turn_long() && self.has_execution_backlog() {
             // This is a lost message, and so is safe. Each turn shortens the backlog, and the batches are sent again.
             Output::put_limit(out, Limit::LogMemoryBytes);
@@ -718,7 +718,7 @@ impl<S: Service> Node<S> {
             self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
             self.reply_with_reported_results(out);
         } else {
-            out.push(Output::Note(Note::Ignored(Ignored::NotRunning)));
+            out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)));
         }
     }
 
@@ -994,7 +994,7 @@ fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u
 
 /// The trace events that describe what recovery found on the disk.
 fn recovery_notes(recovered: &Recovered) -> Vec<Output> {
-    let opened = Note::Opened {
+    let opened = NodeEvent::Opened {
         incarnation: recovered.identity.incarnation,
         promised: recovered.identity.promised,
         unknown: recovered.entries.iter().filter(|entry| entry.unknown.is_some()).count() as u64,
@@ -1002,10 +1002,10 @@ fn recovery_notes(recovered: &Recovered) -> Vec<Output> {
     };
     let base = recovered.base;
     let snapshot = match recovered.snapshot {
-        Some(SnapshotMeta { index, state_hash, .. }) => Some(Note::Restored { index, state_hash }),
-        None => (base > Index::ZERO).then_some(Note::SnapshotLost { index: base }),
+        Some(SnapshotMeta { index, state_hash, .. }) => Some(NodeEvent::Restored { index, state_hash }),
+        None => (base > Index::ZERO).then_some(NodeEvent::SnapshotLost { index: base }),
     };
-    [opened].into_iter().chain(snapshot).map(Output::Note).collect()
+    [opened].into_iter().chain(snapshot).map(Output::Event).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use super::{Node, Phase, availability::Availability};
 use crate::{
-    interface::{Note, Output},
+    interface::{NodeEvent, Output},
     message::Quarantine,
     service::Service,
 };
@@ -48,7 +48,7 @@ impl<S: Service> Node<S> {
         if let Some((reason, ticket)) = &mut self.quarantine
             && ticket.take_if(|ticket| self.journal.covers(*ticket)).is_some()
         {
-            out.push(Output::Note(Note::Quarantined(reason.clone())));
+            out.push(Output::Event(NodeEvent::Quarantined(reason.clone())));
         }
     }
 

@@ -15,7 +15,7 @@ use crate::{
     batch::Batch,
     history::ConfigurationHistory,
     ids::{Index, Revision},
-    interface::{Note, Output, ReadDisk},
+    interface::{NodeEvent, Output, ReadDisk},
     journal::{Replay, SnapshotMeta, StateHash, salvage},
     service::{CommandResult, Machine, Service, snapshot::Restorer},
 };
@@ -155,11 +155,11 @@ impl<S: Service> Node<S> {
             let mut outputs = Vec::new();
             self.execute(&mut outputs);
             for output in &outputs {
-                if let Output::Note(Note::Applied { index, state_hash, .. }) = *output {
+                if let Output::Event(NodeEvent::Applied { index, state_hash, .. }) = *output {
                     recorded.check(index, state_hash);
                 }
             }
-            self.opening_notes.append(&mut outputs);
+            self.opening_events.append(&mut outputs);
         }
         // A service that has failed stops the node at its first step, and has a better explanation.
         match recorded.differs_at.filter(|_| !self.machine.is_corrupt()) {
@@ -184,6 +184,6 @@ pub(super) fn execute_batch<S: Service>(
     machine.apply(index, batch, out, replies);
     machine.follow(history, batch);
     let (digest, log_time, state_hash) = (batch.digest(), machine.log_time(), machine.state_hash());
-    Output::put_note(out, Note::Applied { index, digest, log_time, state_hash });
+    Output::put_event(out, NodeEvent::Applied { index, digest, log_time, state_hash });
     state_hash
 }

@@ -8,7 +8,7 @@ use crate::{
         rights::{Action, Denial, Need, Right, USE_OF_SESSION},
     },
     ids::{ConnectionId, NodeId},
-    interface::{Note, Output},
+    interface::{NodeEvent, Output},
     limits::Limit,
     message::{
         Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, RequestKey, Role, Status, Topic,
@@ -346,7 +346,7 @@ impl<S: Service> Node<S> {
     ) -> RequestOutcome {
         if let Admin::Transfer { .. } | Admin::ChangeMembers { .. } | Admin::SnapshotBlock { .. } = request {
             let client = Some((connection, tag));
-            out.push(Output::Note(Note::Admin { caller: caller.clone(), request: Box::new(request.clone()), client }));
+            out.push(Output::Event(NodeEvent::Admin { caller: caller.clone(), request: Box::new(request.clone()), client }));
         }
         // A node that cannot finish opening may hold the last copy of the data.
         let is_rescue = matches!(request, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. })
@@ -486,7 +486,7 @@ impl<S: Service> Node<S> {
             return 0;
         }
         if let Some(what) = service.describe(payload, &[]) {
-            out.push(Output::Note(Note::AuditedRead { caller: caller.clone(), what: what.into() }));
+            out.push(Output::Event(NodeEvent::AuditedRead { caller: caller.clone(), what: what.into() }));
         }
         let mut reply = Vec::new();
         service.query_at(self.leader_time(), payload, &mut reply);
@@ -524,7 +524,7 @@ fn send_denial(
 }
 
 fn reject_read(out: &mut Vec<Output>, RejectedRead { read, limit }: &RejectedRead) {
-    out.extend(limit.map(|limit| Output::Note(Note::LimitReached(limit))));
+    out.extend(limit.map(|limit| Output::Event(NodeEvent::LimitReached(limit))));
     let (request, rejection) = (read.key(), Rejection::OVERLOADED);
     out.push(Output::Reply { connection: read.connection, response: ClientResponse::Rejected { request, rejection } });
 }

@@ -14,7 +14,7 @@
 use super::{Node, Phase, memory_snapshot::MemorySnapshot, requests::RequestOutcome};
 use crate::{
     ids::{ConnectionId, Index},
-    interface::{FileId, Note, Output},
+    interface::{FileId, NodeEvent, Output},
     journal::{BlockRead, SnapshotMeta},
     limits::Limit,
     message::{ClientResponse, DurableSnapshot, Rejection, RequestKey},
@@ -100,7 +100,7 @@ impl<S: Service> Node<S> {
         );
         self.journal.draft_snapshot(index, hashes, self.config.options.snapshot_block, out);
         self.snapshotter = Some(snapshotter);
-        out.push(Output::Note(Note::SnapshotBegun { index }));
+        out.push(Output::Event(NodeEvent::SnapshotBegun { index }));
     }
 
     /// Whether the cluster does not adapt to this member, and is about to exhaust its memory or its disk.
@@ -229,7 +229,7 @@ impl<S: Service> Node<S> {
             self.with_turn(out, |replica, turn| replica.install(turn, meta, history));
         } else {
             let (index, state_hash) = (meta.index, meta.state_hash);
-            out.push(Output::Note(Note::SnapshotTaken { index, state_hash }));
+            out.push(Output::Event(NodeEvent::SnapshotTaken { index, state_hash }));
             self.with_turn(out, |replica, turn| replica.catch_up.continue_receiving(turn, &replica.member));
             self.replica.catch_up.compact_to(&self.replica.member, index);
         }
@@ -307,7 +307,7 @@ impl<S: Service> Node<S> {
         while let Some((meta, number, read)) = self.journal.take_read() {
             if read == BlockRead::Damaged {
                 self.journal.repair(self.now, FileId::Snapshot(meta.index.0), out);
-                out.push(Output::Note(Note::SnapshotLost { index: meta.index }));
+                out.push(Output::Event(NodeEvent::SnapshotLost { index: meta.index }));
             }
             let is_requested = |request: &mut BlockRequest| request.meta == meta && request.number == number;
             let Some(BlockRequest { connection, tag, .. }) = self.block_requests.extract_if(.., is_requested).next()

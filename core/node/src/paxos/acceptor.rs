@@ -28,7 +28,7 @@ use super::{Diverged, Paxos, Proposal, Recorder, durable::AfterSync};
 use crate::{
     batch::Batch,
     ids::{Index, View},
-    interface::{Ignored, Learned, Note},
+    interface::{Ignored, Learned, NodeEvent},
     journal::{Journal, Record},
     log::LogEntry,
     message::{Promise, PromiseEntry, Unknown},
@@ -75,7 +75,7 @@ impl Paxos {
         self.resign();
         recorder.journal().promise(view);
         self.promise_ticket = recorder.journal().ticket();
-        recorder.note(Note::Promised { view });
+        recorder.emit_event(NodeEvent::Promised { view });
     }
 
     /// Answers `Prepare` of `view` with at most `entries_max` entries from `from` on. Of a batch that `omits` selects,
@@ -158,10 +158,10 @@ impl Paxos {
             // The header of a lost record may say that this batch is committed.
             let committed = old.committed || old.unknown.as_ref().is_some_and(|unknown| unknown.committed);
             if old.unknown.is_some() {
-                recorder.note(Note::Repaired { index });
+                recorder.emit_event(NodeEvent::Repaired { index });
             }
             if committed && !old.committed {
-                recorder.note(Note::Committed { index, digest, how: Learned::Journal });
+                recorder.emit_event(NodeEvent::Committed { index, digest, how: Learned::Journal });
             }
             let newest = acceptance.filter(|_| old.committed).map_or(view, |(accepted, _)| accepted.max(view));
             self.log.put(index, LogEntry::intact(newest, batch.clone(), committed));
@@ -234,7 +234,7 @@ impl Paxos {
             self.log.set_certain(true);
             self.sync_commit_index(recorder.journal());
             recorder.journal().bound_loss(commit_index);
-            recorder.note(Note::Whole);
+            recorder.emit_event(NodeEvent::Whole);
         }
     }
 }

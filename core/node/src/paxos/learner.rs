@@ -16,7 +16,7 @@ use crate::{
     batch::Batch,
     history::ConfigurationHistory,
     ids::{Digest, Index, View},
-    interface::{Learned, Note},
+    interface::{Learned, NodeEvent},
     journal::{Journal, Record, SnapshotMeta},
     log::LogEntry,
 };
@@ -60,23 +60,23 @@ impl Paxos {
         if self.learner.advertised.0 == view { self.learner.advertised.1 } else { Index::ZERO }
     }
 
-    pub fn note_chosen(&mut self, index: Index) {
+    pub fn record_chosen(&mut self, index: Index) {
         self.learner.highest_chosen = self.learner.highest_chosen.max(index);
     }
 
     /// Records that some member has committed everything up to `commit_index`.
-    pub fn note_commit_index(&mut self, commit_index: Index) {
+    pub fn observe_commit_index(&mut self, commit_index: Index) {
         self.learner.chosen_through = self.learner.chosen_through.max(commit_index);
-        self.note_chosen(commit_index);
+        self.record_chosen(commit_index);
     }
 
     /// Records the [commit index of `view`](Paxos::advertised_commit_index). If it has risen, returns the indexes to
     /// try with [`Paxos::commit_by_index`].
-    pub fn note_advertised(&mut self, view: View, commit_index: Index) -> Option<RangeInclusive<u64>> {
+    pub fn record_advertised(&mut self, view: View, commit_index: Index) -> Option<RangeInclusive<u64>> {
         let previous = self.commit_index_of(view);
         (commit_index > previous).then(|| {
             self.learner.advertised = (view, commit_index);
-            self.note_commit_index(commit_index);
+            self.observe_commit_index(commit_index);
             previous.max(self.log.commit_index()).next().0..=commit_index.min(self.log.last()).0
         })
     }
@@ -107,7 +107,7 @@ impl Paxos {
 
     fn commit_accepted(&mut self, recorder: &mut impl Recorder, index: Index, how: Learned) {
         let LogEntry { accepted: Some((_, batch)), committed: false, certain, .. } = self.log.at(index) else { return };
-        recorder.note(Note::Committed { index, digest: batch.digest(), how });
+        recorder.emit_event(NodeEvent::Committed { index, digest: batch.digest(), how });
         if !certain {
             // Damage may go away, and a restart takes the last record of an index. That must not be a lost one.
             recorder.journal().append(Record::Committed { index, batch: batch.clone() });
@@ -141,9 +141,9 @@ impl Paxos {
             recorder.journal().append(Record::Committed { index, batch: batch.clone() });
         }
         if old.unknown.is_some() {
-            recorder.note(Note::Repaired { index });
+            recorder.emit_event(NodeEvent::Repaired { index });
         }
-        recorder.note(Note::Committed { index, digest, how });
+        recorder.emit_event(NodeEvent::Committed { index, digest, how });
         let view = old.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
         self.log.put(index, LogEntry::intact(view, batch.clone(), true));
         Ok(())
@@ -190,7 +190,7 @@ impl Paxos {
             self.log.restore_history(meta.index, history);
         }
         self.has_lost_state = false;
-        self.note_commit_index(meta.index);
+        self.observe_commit_index(meta.index);
     }
 
     /// Drops the entries up to `index`, which are in a durable snapshot. This member no longer accepts anything there,

@@ -71,7 +71,7 @@
 //! | `answer_repair`, `resign` | `paxos/proposer.rs` | the same name |
 //! | `enter` | `paxos/mod.rs` | the same name |
 //! | `begin_read` | the environment | a client sends a read |
-//! | `note_read_index`, `confirm_leader_read`, `confirm_lease_read` | `replica/reads/confirmation.rs` | the same name |
+//! | `record_read_index`, `confirm_leader_read`, `confirm_lease_read` | `replica/reads/confirmation.rs` | the same name |
 //! | `acknowledge` | `replica/election/heartbeats.rs` | `heartbeat_received` |
 //! | `report_high_water` | `paxos/acceptor.rs` | the same name |
 //! | `raise_high_water`, `confirm_quorum_read` | `replica/reads/quorum_read.rs` | the same name |
@@ -89,7 +89,7 @@ use crate::{
     configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{Digest, Epoch, Index, NodeId, View},
-    interface::Note,
+    interface::NodeEvent,
     journal::{EnteredEpoch, Journal, Recovered, Ticket},
     log::{Log, LogEntry, Storage},
 };
@@ -136,7 +136,7 @@ pub struct Diverged;
 /// Takes what a step writes to the disk, and its trace events.
 pub trait Recorder {
     fn journal(&mut self) -> &mut Journal;
-    fn note(&mut self, note: Note);
+    fn emit_event(&mut self, node_event: NodeEvent);
 }
 
 impl Paxos {

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Learned, Note},
+    interface::{Ignored, Learned, NodeEvent},
     message::Promise,
 };
 use alloc::collections::{BTreeMap, VecDeque};
@@ -142,7 +142,7 @@ impl Paxos {
     pub fn prepare(&mut self, recorder: &mut impl Recorder, campaign: Campaign) -> Option<Index> {
         (matches!(self.proposer, Proposer::Syncing) && campaign.view == self.promised).then(|| {
             self.proposer = Proposer::Candidate(Candidacy { campaign, replies: BTreeMap::new() });
-            recorder.note(Note::Candidate { view: campaign.view });
+            recorder.emit_event(NodeEvent::Candidate { view: campaign.view });
             campaign.from
         })
     }
@@ -204,7 +204,7 @@ impl Paxos {
                 Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
                 Decision::Wait => return Outcome::Wait,
                 Decision::Install(node) => {
-                    self.note_chosen(replies[&node].compacted_through);
+                    self.record_chosen(replies[&node].compacted_through);
                     return Outcome::Install(node);
                 }
             }
@@ -215,7 +215,7 @@ impl Paxos {
         if !rules_out_later_entries(quorums, required, &replies) {
             return Outcome::Wait;
         }
-        recorder.note(Note::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });
+        recorder.emit_event(NodeEvent::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });
         self.proposer = Proposer::Leader(Leadership { next: first, plan, ..Leadership::default() });
         Outcome::Elected(promisers)
     }
@@ -264,7 +264,7 @@ impl Paxos {
     pub fn propose(&mut self, recorder: &mut impl Recorder, digest: Digest) -> Tally {
         let recovered = self.next_recovered().is_some();
         let proposal @ Proposal { view, index, .. } = self.take_index(digest);
-        recorder.note(Note::Proposed { view, index, digest, recovered });
+        recorder.emit_event(NodeEvent::Proposed { view, index, digest, recovered });
         Tally::new(proposal)
     }
 
@@ -312,13 +312,13 @@ impl Paxos {
     #[inline]
     pub fn count(&self, recorder: &mut impl Recorder, tally: &mut Tally, from: NodeId, accepted: Proposal) -> bool {
         if accepted != tally.proposal || !tally.accepted.insert(from) || tally.is_chosen {
-            recorder.note(Note::Ignored(Ignored::Duplicate));
+            recorder.emit_event(NodeEvent::Ignored(Ignored::Duplicate));
             return false;
         }
         tally.is_chosen = self.configuration.quorums().has_phase2_quorum(tally.accepted);
         if tally.is_chosen {
             let Proposal { view, index, digest } = tally.proposal;
-            recorder.note(Note::Chosen { view, index, digest });
+            recorder.emit_event(NodeEvent::Chosen { view, index, digest });
         }
         tally.is_chosen
     }

@@ -26,7 +26,7 @@ impl Recorder for Journal {
         self
     }
 
-    fn note(&mut self, _: Note) {}
+    fn emit_event(&mut self, _: NodeEvent) {}
 }
 
 pub(crate) fn view(round: u64, node: u8) -> View {
@@ -153,7 +153,7 @@ fn news_of_a_later_view_commits_no_older_acceptance() {
     let later = Proposal { view: view(2, 2), index: Index(1), digest: batch(8).digest() };
     paxos.commit_chosen(&mut journal, later, Learned::Chosen);
     for (view, commit_index) in [(later.view, 0), (view(1, 0), 1)] {
-        paxos.note_advertised(view, Index(1));
+        paxos.record_advertised(view, Index(1));
         paxos.commit_by_index(&mut journal, Index(1));
         assert_eq!(paxos.log().commit_index(), Index(commit_index));
     }

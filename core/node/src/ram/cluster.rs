@@ -357,7 +357,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
                 Output::Reply { response, .. } => self.last_response = Some(response),
                 Output::Disk { op, action } => members[position].pending.push_back((op, action)),
                 Output::Fence(_) | Output::Stopped => has_stopped = true,
-                Output::Close { .. } | Output::Note(_) | Output::Newcomer { .. } => {}
+                Output::Close { .. } | Output::Event(_) | Output::Newcomer { .. } => {}
             }
         }
         if has_stopped {

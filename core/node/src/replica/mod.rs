@@ -44,7 +44,7 @@ use crate::{
     audit::AuditResult,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Note, Output, StepDown},
+    interface::{Fault, Ignored, NodeEvent, Output, StepDown},
     journal::{Recovered, Ticket},
     message::{PeerMessage, Quarantine, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
@@ -321,9 +321,9 @@ impl Replica {
                     turn.out.push(Output::Send { to: NodeSet::only(to), message: *message })
                 }
                 Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
-                    turn.note(Note::Accepted { view, index, digest });
-                    self.witness.note_own_acceptance(index);
-                    self.requests.note_durable(index, turn.now);
+                    turn.emit_event(NodeEvent::Accepted { view, index, digest });
+                    self.witness.record_own_acceptance(index);
+                    self.requests.record_durable(index, turn.now);
                     if coordinator == self.member.id {
                         self.accepted_received(turn, self.member.id, proposal);
                     } else {
@@ -483,7 +483,7 @@ impl Replica {
 
     /// Ends what belonged to the previous view. Called after each promise.
     fn view_changed(&mut self, turn: &mut Turn) {
-        self.election.note_view(self.member.promised());
+        self.election.observe_view(self.member.promised());
         self.replication.end_view();
         self.member.followed_leader = None;
         self.forwards.reject_all(turn, &self.member.options, None);
@@ -495,8 +495,8 @@ impl Replica {
         self.member.paxos.resign();
         self.catch_up.candidacy_ended();
         match core::mem::replace(&mut self.member.role, Role::Follower) {
-            Role::Leader(leader) => turn.note(Note::SteppedDown { view: leader.view, why }),
-            Role::Candidate(candidate) => turn.note(Note::SteppedDown { view: candidate.view, why }),
+            Role::Leader(leader) => turn.emit_event(NodeEvent::SteppedDown { view: leader.view, why }),
+            Role::Candidate(candidate) => turn.emit_event(NodeEvent::SteppedDown { view: candidate.view, why }),
             Role::PreCandidate(_) | Role::Follower => {}
         }
         if self.member.followed_leader == Some(self.member.id) {

@@ -3,7 +3,7 @@
 use super::member::Member;
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note, Output},
+    interface::{Ignored, NodeEvent, Output},
     journal::Journal,
     limits::Limit,
     message::PeerMessage,
@@ -27,13 +27,13 @@ pub struct Turn<'a> {
 impl Turn<'_> {
     /// Reports a trace event.
     #[inline(always)]
-    pub fn note(&mut self, note: Note) {
-        Output::put_note(self.out, note);
+    pub fn emit_event(&mut self, node_event: NodeEvent) {
+        Output::put_event(self.out, node_event);
     }
 
     /// Reports that an input was ignored, and why.
     pub fn ignore(&mut self, why: Ignored) {
-        self.note(Note::Ignored(why));
+        self.emit_event(NodeEvent::Ignored(why));
     }
 
     /// If `is_reached` is true, reports that `limit` was reached. Returns `is_reached`.
@@ -74,8 +74,8 @@ impl Recorder for Turn<'_> {
     }
 
     #[inline(always)]
-    fn note(&mut self, note: Note) {
-        Turn::note(self, note);
+    fn emit_event(&mut self, node_event: NodeEvent) {
+        Turn::emit_event(self, node_event);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The quota and the history follow the smallest voter. See `core/node/src/configuration/capacity.rs`.
 
 use iosdb_core::{
-    Capacity, Configuration, ConfigurationDraft, Edit, Fault, NodeId, NodeSet, NodeStep, Note, Options, Output,
+    Capacity, Configuration, ConfigurationDraft, Edit, Fault, NodeId, NodeSet, NodeStep, NodeEvent, Options, Output,
     RamCluster, Nanos, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse},
     service::Costs,
@@ -26,7 +26,7 @@ impl StepObserver for Events {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
-                Output::Note(Note::Resized { .. }) if step.node == N0 => self.entries += 1,
+                Output::Event(NodeEvent::Resized { .. }) if step.node == N0 => self.entries += 1,
                 Output::Fence(fault) => self.fault = Some(fault.clone()),
                 _ => {}
             }

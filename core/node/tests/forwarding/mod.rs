@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, Note, Options, Output,
+    Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, NodeEvent, Options, Output,
     Participant, RamCluster, Sequence, Nanos, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Rejection},
     service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable},
@@ -54,7 +54,7 @@ impl StepObserver for Rejections {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
-                Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("a refused write was executed"),
+                Output::Event(NodeEvent::Executed { sequence: Sequence(2), .. }) => panic!("a refused write was executed"),
                 Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => self.0.push(rejection.clone()),
                 _ => {}
             }

@@ -228,7 +228,7 @@ impl StepObserver for Transcript {
         for output in step.outputs {
             let text = self.ledger.replace_digests(&output.to_string());
             match output {
-                Output::Note(note) => {
+                Output::Event(note) => {
                     self.lines.push(format!("{id} {text}"));
                     if let Err(why) = self.ledger.check(id, note) {
                         self.violation.get_or_insert(why);

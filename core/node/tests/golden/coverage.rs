@@ -1,6 +1,6 @@
 //! Finds what no golden script covers: trace events, and reasons for which a node ignores an input ([`Ignored`]).
 
-use iosdb_core::{Ignored, Note};
+use iosdb_core::{Ignored, NodeEvent};
 
 macro_rules! names {
     ($all:ident, $type:ident { $($variant:ident $fields:tt),* } $(except { $($other:ident),* })?) => {
@@ -13,7 +13,7 @@ macro_rules! names {
     };
 }
 
-names!(NOTES, Note {
+names!(NOTES, NodeEvent {
     Opened { .. }, Bootstrapped { .. }, Verified { .. }, LinkRejected { .. }, Ignored(..), PreVoteStarted { .. },
     Candidate { .. }, Leading { .. }, WindowOpened { .. }, SteppedDown { .. }, Promised { .. }, Proposed { .. },
     Accepted { .. }, Chosen { .. }, Committed { .. }, Applied { .. }, Executed { .. }, Repeated { .. }, Expired { .. },

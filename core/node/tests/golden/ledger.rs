@@ -1,6 +1,6 @@
 //! Readable names for batches, and the invariants that no script may violate.
 
-use iosdb_core::{Batch, ClusterId, Command, Digest, Index, NodeId, Note, Output, View, message::PeerMessage};
+use iosdb_core::{Batch, ClusterId, Command, Digest, Index, NodeId, NodeEvent, Output, View, message::PeerMessage};
 use std::collections::BTreeMap;
 
 /// All batches that appear in a script, on any node and in any incarnation.
@@ -99,17 +99,17 @@ impl Ledger {
     }
 
     /// Checks that a trace event does not contradict earlier events from any node or incarnation.
-    pub fn check(&mut self, node: NodeId, note: &Note) -> Result<(), String> {
+    pub fn check(&mut self, node: NodeId, note: &NodeEvent) -> Result<(), String> {
         match *note {
-            Note::Proposed { view, index, digest, .. } => {
+            NodeEvent::Proposed { view, index, digest, .. } => {
                 let first = *self.proposed.entry((view, index)).or_insert(digest);
                 if first != digest {
                     return Err(self.replace_digests(&format!("{view} proposes {digest} at {index}, after {first}")));
                 }
             }
-            Note::Chosen { index, digest, .. }
-            | Note::Committed { index, digest, .. }
-            | Note::Applied { index, digest, .. } => {
+            NodeEvent::Chosen { index, digest, .. }
+            | NodeEvent::Committed { index, digest, .. }
+            | NodeEvent::Applied { index, digest, .. } => {
                 let (first, first_node) = *self.chosen.entry(index).or_insert((digest, node));
                 if first != digest {
                     return Err(self.replace_digests(&format!(

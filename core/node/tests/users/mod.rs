@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, Note, Options,
+    Caller, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, NodeEvent, Options,
     Output, Participant, RamCluster, Revision, Sequence, SessionId, Nanos, StepObserver, journal,
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Role},
     rights::{Denial, UserLimits},
@@ -26,8 +26,8 @@ struct Snapshots([usize; 2]);
 impl StepObserver for Snapshots {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
-            self.0[0] += usize::from(matches!(output, Output::Note(Note::Restored { .. })));
-            self.0[1] += usize::from(matches!(output, Output::Note(Note::Installed { .. })));
+            self.0[0] += usize::from(matches!(output, Output::Event(NodeEvent::Restored { .. })));
+            self.0[1] += usize::from(matches!(output, Output::Event(NodeEvent::Installed { .. })));
         }
     }
 }

@@ -44,7 +44,7 @@ use inputs::Inputs;
 use iosdb_core::{
     ClusterId, Revision, Nanos, Time,
     client::{
-        Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
+        Client, ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
         WatchEnd, WatchId,
     },
     message::{ClientResponse, Rejection},
@@ -526,18 +526,18 @@ impl Driver {
                 self.watch_events.push_back(WatchEvent::Events { watch, next, payload });
             }
             ClientOutput::WatchEnded { watch, why } => self.watch_events.push_back(WatchEvent::Ended { watch, why }),
-            ClientOutput::Note(ClientNote::Retried { operation, attempt }) => {
+            ClientOutput::Event(ClientEvent::Retried { operation, attempt }) => {
                 self.attempt_counts.insert(operation, attempt);
             }
-            ClientOutput::Note(ClientNote::OtherCluster { endpoint, cluster }) => {
+            ClientOutput::Event(ClientEvent::OtherCluster { endpoint, cluster }) => {
                 let address = self.lanes[lane].addresses[endpoint.0].clone();
                 tracing::debug!(lane, address, %cluster, "a member of another cluster answers");
                 self.connection_errors.insert(address, MemberError::OtherCluster(cluster));
             }
-            ClientOutput::Note(note @ (ClientNote::GaveUpSession { .. } | ClientNote::Registered { .. })) => {
+            ClientOutput::Event(note @ (ClientEvent::GaveUpSession { .. } | ClientEvent::Registered { .. })) => {
                 tracing::debug!(lane, ?note);
             }
-            ClientOutput::Note(note) => tracing::trace!(lane, ?note),
+            ClientOutput::Event(note) => tracing::trace!(lane, ?note),
             ClientOutput::Closed => self.lanes[lane].is_closed = true,
         }
     }

@@ -29,7 +29,7 @@ use crate::{
     leaders::LeaderPublisher,
     links::peers::Peers,
     local_reads::QueuedReads,
-    notes::{NoteLog, log_shortened_heartbeat},
+    event_logger::{NodeEventLogger, log_shortened_heartbeat},
     observer::Observations,
     overview::Collector,
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus, WatchCounts},
@@ -39,7 +39,7 @@ use crate::{
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Nanos, Time,
+    DiskAction, Epoch, Fault, Input, Node, NodeEvent, OpId, Output, Roster, Nanos, Time,
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
     wire::Encoder,
@@ -104,7 +104,7 @@ pub(crate) struct EventLoop<S> {
     gate: gate::GateDriver,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
-    pub(crate) note_log: NoteLog,
+    pub(crate) event_logger: NodeEventLogger,
     pub(crate) event_log: EventLog,
     pub(crate) leaders: LeaderPublisher,
     /// `None` once the member has begun to serve.
@@ -136,7 +136,7 @@ pub(crate) struct Resources {
     pub(crate) timer: Timer,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
-    pub(crate) note_log: NoteLog,
+    pub(crate) event_logger: NodeEventLogger,
     pub(crate) event_log: EventLog,
     pub(crate) slow_log: SlowLog,
     pub(crate) host_info: HostInfo,
@@ -190,7 +190,7 @@ impl<S: Service> EventLoop<S> {
             shutdown_due: None,
             is_disk_blocked: false,
         };
-        let Resources { mut clock, poll, timer, disk, stop, note_log, event_log, slow_log, host_info, overview, gate } =
+        let Resources { mut clock, poll, timer, disk, stop, event_logger, event_log, slow_log, host_info, overview, gate } =
             resources;
         let audit_log = AuditLog::new(node.status().last);
         let meter = Meter::new(clock.now(), unix_ns(), slow_log.vocabulary);
@@ -205,7 +205,7 @@ impl<S: Service> EventLoop<S> {
             disk,
             gate,
             stop,
-            note_log,
+            event_logger,
             event_log,
             leaders: LeaderPublisher::default(),
             first_service: None,
@@ -269,7 +269,7 @@ impl<S: Service> EventLoop<S> {
     #[cold]
     fn update_members(&mut self) {
         let members = self.node.addresses();
-        self.peers.note_schemes_and_names(&members);
+        self.peers.record_schemes_and_names(&members);
         let members = members.into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
         self.peers.set_members(self.clock.now(), &members, self.node.roster().reservations, self.node.votes());
         self.peers.set_catching_up(self.node.is_catching_up());
@@ -553,13 +553,13 @@ impl<S: Service> EventLoop<S> {
                 Output::Reply { connection, response } => self.clients.reply(now, connection, response, inputs),
                 Output::Close { connection, .. } => self.clients.close_for_node(now, connection),
                 Output::Disk { op, action } => operations.push((op, action)),
-                Output::Note(note) => {
-                    self.note_log.record(now, &note, self.node.votes());
-                    self.event_log.observe_note(&note, &self.node);
-                    members_changed |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
+                Output::Event(note) => {
+                    self.event_logger.record(now, &note, self.node.votes());
+                    self.event_log.observe_node_event(&note, &self.node);
+                    members_changed |= matches!(note, NodeEvent::Entered { .. } | NodeEvent::Installed { .. });
                     match note {
-                        Note::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &note),
-                        Note::Opened { .. } | Note::Entered { .. } => {
+                        NodeEvent::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &note),
+                        NodeEvent::Opened { .. } | NodeEvent::Entered { .. } => {
                             log_shortened_heartbeat(self.node.shortened_heartbeat());
                         }
                         _ => {}

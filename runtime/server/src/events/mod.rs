@@ -14,7 +14,7 @@ use crate::{
 };
 use file::EventFile;
 use iosdb_core::{
-    Node, NodeId, Note, Roster, Nanos, StepDown, Time, UnixTime,
+    Node, NodeId, NodeEvent, Roster, Nanos, StepDown, Time, UnixTime,
     message::{Admin, Report, Status},
     service::Service,
 };
@@ -159,22 +159,22 @@ impl EventLog {
     }
 
     #[inline]
-    pub(crate) fn observe_note<S: Service>(&mut self, note: &Note, node: &Node<S>) {
+    pub(crate) fn observe_node_event<S: Service>(&mut self, note: &NodeEvent, node: &Node<S>) {
         match note {
-            Note::Verified { .. } | Note::Bootstrapped { .. } | Note::Entered { .. } => self.is_outdated = true,
-            Note::PreVoteStarted { .. } if self.vacancy.reason.is_none() => {
+            NodeEvent::Verified { .. } | NodeEvent::Bootstrapped { .. } | NodeEvent::Entered { .. } => self.is_outdated = true,
+            NodeEvent::PreVoteStarted { .. } if self.vacancy.reason.is_none() => {
                 self.vacancy.reason = self.leader.or(self.vacancy.previous).map(|old| match node.is_linked(old) {
                     _ if old == node.id() => "nobody has led since it stepped down".into(),
                     true => format!("the leader {old} fell silent"),
                     false => format!("the link to the leader {old} broke"),
                 });
             }
-            Note::SteppedDown { why, .. } if self.leader == Some(node.id()) => {
+            NodeEvent::SteppedDown { why, .. } if self.leader == Some(node.id()) => {
                 if let Some((level, why)) = explain(*why) {
                     self.record("leader", level, format!("stepped down: {why}"));
                 }
             }
-            Note::Admin { caller, request, client: Some(_) } => {
+            NodeEvent::Admin { caller, request, client: Some(_) } => {
                 let what = match **request {
                     Admin::Transfer { .. } => "another leader",
                     Admin::ChangeMembers { .. } => "a change of members or settings",
@@ -182,20 +182,20 @@ impl EventLog {
                 };
                 self.record_unless_repeated("request", INFO, format!("was asked for {what} by {caller}"));
             }
-            Note::LinkRejected { peer, why } => {
+            NodeEvent::LinkRejected { peer, why } => {
                 self.record_unless_repeated("link", WARNING, format!("its link with {peer} is refused: {why}"));
             }
-            Note::Slow { queue, sync, consensus, .. } => {
+            NodeEvent::Slow { queue, sync, consensus, .. } => {
                 let (wait, cause) = (*queue, "in the queue").max((*sync, "for its disk"));
                 let (wait, cause) = (wait, cause).max((*consensus, "for other members"));
                 if wait >= NOTICEABLE && !self.has_recent(|event| event.kind == "slow") {
                     self.record("slow", WARNING, format!("requests waited {} {cause}", rounded(wait)));
                 }
             }
-            Note::Damaged { file } => {
+            NodeEvent::Damaged { file } => {
                 self.record_unless_repeated("repair", WARNING, format!("found its file {file} damaged or missing"));
             }
-            Note::Installed { .. } => self.record("repair", INFO, "caught up by a snapshot of another member".into()),
+            NodeEvent::Installed { .. } => self.record("repair", INFO, "caught up by a snapshot of another member".into()),
             _ => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Window,
-    labels::{Label, client_note_label, family, note_label},
+    labels::{Label, client_event_label, family, node_event_label},
     model::{
         CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Nanos,
         Verdict, Write, WriteStatus,
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome as CommandReply;
-use iosdb_core::{Index, NodeId, NodeSet, Note, OpId, Nanos as Length, Time, View, journal::Fact};
+use iosdb_core::{Index, NodeId, NodeSet, NodeEvent, OpId, Nanos as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
 /// Maximum number of characters in a displayed text. A longer text is truncated, and a suffix says how many characters
@@ -173,10 +173,10 @@ impl Builder {
             }
             TraceEvent::Paused { endpoint } => drop(self.paused_since.entry(self.lane(*endpoint)).or_insert(at)),
             TraceEvent::Resumed { endpoint } => self.end_pause(at, self.lane(*endpoint)),
-            TraceEvent::NodeNote { node, note } => self.add_note(at, *node, note),
-            TraceEvent::ClientNote { client, note } => {
+            TraceEvent::NodeEvent { node, node_event } => self.add_note(at, *node, node_event),
+            TraceEvent::ClientEvent { client, node_event } => {
                 let lane = self.nodes + client;
-                if let Some(label) = client_note_label(note) {
+                if let Some(label) = client_event_label(node_event) {
                     self.add_label(at, Some(lane), label);
                 }
             }
@@ -426,12 +426,12 @@ impl Builder {
     }
 
     /// Adds a mark for a member's trace event and updates the member's state.
-    fn add_note(&mut self, at: u64, node: NodeId, note: &Note) {
-        self.add_label(at, Some(node.0), note_label(note));
+    fn add_note(&mut self, at: u64, node: NodeId, node_event: &NodeEvent) {
+        self.add_label(at, Some(node.0), node_event_label(node_event));
         let member = &mut self.members[usize::from(node.0)];
-        let follows = match note {
-            Note::Opened { promised, .. } => Some(*promised),
-            Note::Promised { view } | Note::Candidate { view } => Some(*view),
+        let follows = match node_event {
+            NodeEvent::Opened { promised, .. } => Some(*promised),
+            NodeEvent::Promised { view } | NodeEvent::Candidate { view } => Some(*view),
             _ => None,
         };
         let new_view = follows.filter(|view| member.follows.is_none_or(|(_, before)| before != *view));
@@ -442,14 +442,14 @@ impl Builder {
             self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
         }
         let member = &mut self.members[usize::from(node.0)];
-        match note {
-            Note::Candidate { view } => member.candidate = Some((at, *view)),
-            Note::Leading { view, .. } => {
+        match node_event {
+            NodeEvent::Candidate { view } => member.candidate = Some((at, *view)),
+            NodeEvent::Leading { view, .. } => {
                 let candidacy = member.candidate.take();
                 member.leads = Some((at, *view));
                 self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
             }
-            Note::SteppedDown { view, .. } => {
+            NodeEvent::SteppedDown { view, .. } => {
                 let leadership = member.leads.take_if(|(_, leadership)| leadership == view);
                 let candidacy = member.candidate.take_if(|(_, candidacy)| candidacy == view);
                 self.end_view_state(at, node, LaneState::Leads, leadership, "leads");

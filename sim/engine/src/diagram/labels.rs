@@ -1,7 +1,7 @@
 //! Labels for the trace events of members and clients in a diagram. Each has a short name, a rank and a sentence.
 
 use crate::scenario::MessageKind;
-use iosdb_core::{Index, Note, View, client::ClientNote};
+use iosdb_core::{Index, NodeEvent, View, client::ClientEvent};
 
 /// How a diagram describes an event. A label does not include the event's time, nor its lane (the member or
 /// client at which the event is drawn).
@@ -20,54 +20,54 @@ pub struct Label {
 
 /// The label of a member's trace event. An event gets the lowest importance if another element of the diagram already
 /// shows that event.
-pub fn note_label(note: &Note) -> Label {
-    let (what, rank, view, index) = match note {
-        Note::Leading { view, recovered } => ("leads", 1, Some(*view), Some(*recovered)),
-        Note::SteppedDown { view, .. } => ("steps down", 1, Some(*view), None),
-        Note::Candidate { view } => ("stands", 1, Some(*view), None),
-        Note::Installed { index, .. } => ("installs", 1, None, Some(*index)),
-        Note::Entered { epoch, first } => ("enters", 1, Some(View::first_of(*epoch)), Some(*first)),
-        Note::StateDiffers { index, .. } => ("differs", 1, None, Some(*index)),
-        Note::SnapshotLost { index } => ("snapshot lost", 1, None, Some(*index)),
-        Note::Opened { promised, loss: true, .. } => ("loss", 1, Some(*promised), None),
-        Note::Opened { promised, .. } => ("opens", 2, Some(*promised), None),
-        Note::Bootstrapped { .. } => ("bootstrapped", 2, None, None),
-        Note::PreVoteStarted { view } => ("pre-vote", 2, Some(*view), None),
-        Note::WindowOpened { view, commit_index } => ("window", 3, Some(*view), Some(*commit_index)),
-        Note::Promised { view } => ("promises", 2, Some(*view), None),
-        Note::Proposed { view, index, .. } => ("proposes", 2, Some(*view), Some(*index)),
-        Note::Accepted { view, index, .. } => ("accepts", 2, Some(*view), Some(*index)),
-        Note::Chosen { view, index, .. } => ("counts", 3, Some(*view), Some(*index)),
-        Note::Committed { index, .. } => ("commits", 2, None, Some(*index)),
-        Note::Applied { index, .. } => ("applies", 3, None, Some(*index)),
-        Note::SnapshotTaken { index, .. } => ("snapshot", 2, None, Some(*index)),
-        Note::Restored { index, .. } => ("restores", 2, None, Some(*index)),
-        Note::Repaired { index } => ("repairs", 2, None, Some(*index)),
-        Note::Retransmitted { index } => ("sends again", 2, None, Some(*index)),
-        Note::Repeated { .. } => ("repeated", 2, None, None),
-        Note::Fetching { from, .. } => ("fetches", 2, None, Some(*from)),
-        Note::LeaseRead { index } => ("lease read", 2, None, Some(*index)),
-        Note::QuorumReadConfirmed { high, .. } => ("quorum read", 2, None, Some(*high)),
-        Note::Executed { index, .. } => ("executes", 3, None, Some(*index)),
-        Note::ReadQueued { index } | Note::ReadIndexServed { index, .. } => ("reads", 3, None, Some(*index)),
-        Note::ForwardProposed { index } | Note::Widened { index } | Note::Reassigned { index, .. } => {
+pub fn node_event_label(node_event: &NodeEvent) -> Label {
+    let (what, rank, view, index) = match node_event {
+        NodeEvent::Leading { view, recovered } => ("leads", 1, Some(*view), Some(*recovered)),
+        NodeEvent::SteppedDown { view, .. } => ("steps down", 1, Some(*view), None),
+        NodeEvent::Candidate { view } => ("stands", 1, Some(*view), None),
+        NodeEvent::Installed { index, .. } => ("installs", 1, None, Some(*index)),
+        NodeEvent::Entered { epoch, first } => ("enters", 1, Some(View::first_of(*epoch)), Some(*first)),
+        NodeEvent::StateDiffers { index, .. } => ("differs", 1, None, Some(*index)),
+        NodeEvent::SnapshotLost { index } => ("snapshot lost", 1, None, Some(*index)),
+        NodeEvent::Opened { promised, loss: true, .. } => ("loss", 1, Some(*promised), None),
+        NodeEvent::Opened { promised, .. } => ("opens", 2, Some(*promised), None),
+        NodeEvent::Bootstrapped { .. } => ("bootstrapped", 2, None, None),
+        NodeEvent::PreVoteStarted { view } => ("pre-vote", 2, Some(*view), None),
+        NodeEvent::WindowOpened { view, commit_index } => ("window", 3, Some(*view), Some(*commit_index)),
+        NodeEvent::Promised { view } => ("promises", 2, Some(*view), None),
+        NodeEvent::Proposed { view, index, .. } => ("proposes", 2, Some(*view), Some(*index)),
+        NodeEvent::Accepted { view, index, .. } => ("accepts", 2, Some(*view), Some(*index)),
+        NodeEvent::Chosen { view, index, .. } => ("counts", 3, Some(*view), Some(*index)),
+        NodeEvent::Committed { index, .. } => ("commits", 2, None, Some(*index)),
+        NodeEvent::Applied { index, .. } => ("applies", 3, None, Some(*index)),
+        NodeEvent::SnapshotTaken { index, .. } => ("snapshot", 2, None, Some(*index)),
+        NodeEvent::Restored { index, .. } => ("restores", 2, None, Some(*index)),
+        NodeEvent::Repaired { index } => ("repairs", 2, None, Some(*index)),
+        NodeEvent::Retransmitted { index } => ("sends again", 2, None, Some(*index)),
+        NodeEvent::Repeated { .. } => ("repeated", 2, None, None),
+        NodeEvent::Fetching { from, .. } => ("fetches", 2, None, Some(*from)),
+        NodeEvent::LeaseRead { index } => ("lease read", 2, None, Some(*index)),
+        NodeEvent::QuorumReadConfirmed { high, .. } => ("quorum read", 2, None, Some(*high)),
+        NodeEvent::Executed { index, .. } => ("executes", 3, None, Some(*index)),
+        NodeEvent::ReadQueued { index } | NodeEvent::ReadIndexServed { index, .. } => ("reads", 3, None, Some(*index)),
+        NodeEvent::ForwardProposed { index } | NodeEvent::Widened { index } | NodeEvent::Reassigned { index, .. } => {
             ("note", 3, None, Some(*index))
         }
         _ => ("note", 3, None, None),
     };
-    Label { what, rank, text: note.to_string(), index, view }
+    Label { what, rank, text: node_event.to_string(), index, view }
 }
 
 /// The label of a client's trace event; `None` if the client's connection events already show the event.
-pub fn client_note_label(note: &ClientNote) -> Option<Label> {
-    let (what, rank, text) = match note {
-        ClientNote::Retried { operation, attempt } => ("retries", 2, format!("operation {operation}, try {attempt}")),
-        ClientNote::TimedOut { .. } => ("no answer", 2, "an attempt has timed out".to_string()),
-        ClientNote::GaveUpSession { session, expired } => {
+pub fn client_event_label(node_event: &ClientEvent) -> Option<Label> {
+    let (what, rank, text) = match node_event {
+        ClientEvent::Retried { operation, attempt } => ("retries", 2, format!("operation {operation}, try {attempt}")),
+        ClientEvent::TimedOut { .. } => ("no answer", 2, "an attempt has timed out".to_string()),
+        ClientEvent::GaveUpSession { session, expired } => {
             ("session over", 1, format!("{session}{}", if *expired { " has expired" } else { "" }))
         }
-        ClientNote::Registered { session } => ("session", 3, format!("{session} is open")),
-        ClientNote::Moved { redirected: true, .. } => {
+        ClientEvent::Registered { session } => ("session", 3, format!("{session} is open")),
+        ClientEvent::Moved { redirected: true, .. } => {
             ("redirected", 3, "a member redirected the client to the leader".to_string())
         }
         _ => return None,

@@ -23,7 +23,7 @@ use crate::{
 };
 use iosdb_core::{
     Nanos, Time,
-    client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId},
+    client::{Client, ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, OperationId},
     message::{Body, ClientRequest, ClientResponse, Rejection, RequestKey},
 };
 use std::{
@@ -138,7 +138,7 @@ impl ClientCheck {
 
     fn check_step(&mut self, client: &Client, now: Time, outputs: &[ClientOutput]) -> Verdict {
         let (summary, had_cluster) = self.step;
-        if !outputs.iter().any(|output| matches!(output, ClientOutput::Note(ClientNote::Ignored(_)))) {
+        if !outputs.iter().any(|output| matches!(output, ClientOutput::Event(ClientEvent::Ignored(_)))) {
             self.record_heeded_input(now, summary);
         }
         let was_searching = self.is_searching;
@@ -225,23 +225,23 @@ impl ClientCheck {
                 require(now >= self.connect_not_before, "connects again without a backoff")?
             }
             ClientOutput::Send { endpoint, ref request } => self.check_request(client, now, endpoint, request)?,
-            ClientOutput::Note(ClientNote::Identified { endpoint, .. }) => {
+            ClientOutput::Event(ClientEvent::Identified { endpoint, .. }) => {
                 self.identified_endpoints.insert(endpoint);
                 self.is_searching = false;
             }
-            ClientOutput::Note(ClientNote::Moved { to, .. }) => {
+            ClientOutput::Event(ClientEvent::Moved { to, .. }) => {
                 self.waiting_since = now;
                 require(self.current_endpoint.replace(to) != Some(to), "moves to its current endpoint")?;
             }
-            ClientOutput::Note(ClientNote::Registered { session })
+            ClientOutput::Event(ClientEvent::Registered { session })
                 if session.is_offered() && !matches!(summary, InputSummary::Registered { .. }) =>
             {
                 (self.session_active_at, self.session_ttl) = (now, self.offered_ttl);
             }
-            ClientOutput::Note(ClientNote::GaveUpSession { expired: true, .. }) => {
+            ClientOutput::Event(ClientEvent::GaveUpSession { expired: true, .. }) => {
                 require(matches!(summary, InputSummary::Expired), "reports an expiry that no member has reported")?;
             }
-            ClientOutput::Note(ClientNote::GaveUpSession { expired: false, .. }) => {
+            ClientOutput::Event(ClientEvent::GaveUpSession { expired: false, .. }) => {
                 let is_lost = matches!(summary, InputSummary::Denied) || self.is_session_idle_for(now, 75);
                 require(is_lost, "abandons a session that cannot have expired")?;
             }

@@ -18,7 +18,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, Note, OpenError, Output, Nanos,
+    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, NodeEvent, OpenError, Output, Nanos,
     Time,
     client::{self, ClientInput, ClientOutput},
     journal::Recovered,
@@ -103,7 +103,7 @@ pub enum Kind<'a> {
     StepBegins { id: NodeId, local_time: Time, input: &'a Input },
     /// A crash may yet drop any of the outputs. `unix_ns` is the time of day that the member was told.
     Stepped { id: NodeId, local_time: Time, unix_ns: Option<u64>, outputs: &'a [Output] },
-    Note { id: NodeId, note: &'a Note },
+    NodeEvent { id: NodeId, node_event: &'a NodeEvent },
     /// The first member has executed this change of the store.
     Changed(&'a iosdb_store::Event<'a>),
     /// Time for the checks that are too costly for every event.

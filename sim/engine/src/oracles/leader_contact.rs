@@ -19,7 +19,7 @@ use crate::{
     scenario::Scenario,
     subject::AnyService,
 };
-use iosdb_core::{Index, Input, Node, NodeId, Note, Options, Output, Nanos, Time, message::PeerMessage};
+use iosdb_core::{Index, Input, Node, NodeId, NodeEvent, Options, Output, Nanos, Time, message::PeerMessage};
 
 pub struct LeaderContacts(Vec<LeaderContact>);
 
@@ -118,11 +118,11 @@ impl LeaderContact {
                     self.acknowledged = self.arriving.or(self.acknowledged);
                     continue;
                 }
-                Output::Note(Note::Promised { .. }) => {
+                Output::Event(NodeEvent::Promised { .. }) => {
                     self.acknowledged = None;
                     continue;
                 }
-                Output::Note(Note::PreVoteStarted { .. }) => (self.acknowledged.take(), "starts"),
+                Output::Event(NodeEvent::PreVoteStarted { .. }) => (self.acknowledged.take(), "starts"),
                 Output::Send { message: PeerMessage::PreVoteReply { missing_leader: true, .. }, .. } => {
                     (self.acknowledged.filter(|last| !last.has_uncommitted_batch), "supports")
                 }

@@ -8,7 +8,7 @@
 
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Cluster};
-use iosdb_core::{NodeId, NodeSet, Note};
+use iosdb_core::{NodeId, NodeSet, NodeEvent};
 use iosdb_store::auth::DEFAULT_TOKEN_TTL;
 use std::{collections::BTreeMap, fmt::Debug};
 
@@ -79,7 +79,7 @@ impl Leaks {
             Kind::BackupCopied(id) if has_snapshot_in_memory(&census_of(&event.cluster.node(id))) => {
                 self.with_snapshot_in_memory.insert(id);
             }
-            Kind::Note { note: Note::Expired { .. }, .. } => {
+            Kind::NodeEvent { node_event: NodeEvent::Expired { .. }, .. } => {
                 sometimes!(event.tally(), SessionExpired, event.is_safety_phase)
             }
             Kind::Changed(change) if change.deleted && change.pair.key.starts_with(ABANDONED_LOCKS.as_bytes()) => {

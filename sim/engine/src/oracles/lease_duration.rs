@@ -7,7 +7,7 @@
 
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
-use iosdb_core::{Digest, Index, Learned, NodeId, Note, Output, SessionId, Nanos, Time};
+use iosdb_core::{Digest, Index, Learned, NodeId, NodeEvent, Output, SessionId, Nanos, Time};
 use std::collections::BTreeMap;
 
 /// A lease may be short by one part in this many, in addition to the errors of the simulated clocks.
@@ -56,25 +56,25 @@ impl LeaseDuration {
     fn observe_step(&mut self, event: &Event<'_>, id: NodeId, outputs: &[Output]) -> Verdict {
         let mut expired_sessions = Vec::new();
         for output in outputs {
-            let Output::Note(note) = output else { continue };
-            match *note {
-                Note::Proposed { index, digest, .. } if index > self.highest_executed => {
+            let Output::Event(node_event) = output else { continue };
+            match *node_event {
+                NodeEvent::Proposed { index, digest, .. } if index > self.highest_executed => {
                     let missed = self.missed_through.get(&id).copied().unwrap_or_default();
                     self.proposals.entry((index, digest)).or_insert(missed);
                     self.highest_proposed = self.highest_proposed.max(index);
                 }
-                Note::Committed { index, how, .. } => {
+                NodeEvent::Committed { index, how, .. } => {
                     self.committed_at.entry(index).or_insert(event.now);
                     if how == Learned::Fetched {
                         self.record_missed(id, index);
                     }
                 }
-                Note::Installed { index, .. } => self.record_missed(id, index),
-                Note::Executed { index, session, .. } if index > self.highest_executed => {
+                NodeEvent::Installed { index, .. } => self.record_missed(id, index),
+                NodeEvent::Executed { index, session, .. } if index > self.highest_executed => {
                     self.last_requests.insert(session, index);
                 }
-                Note::Expired { session } => expired_sessions.push(session),
-                Note::Applied { index, digest, log_time, .. } => {
+                NodeEvent::Expired { session } => expired_sessions.push(session),
+                NodeEvent::Applied { index, digest, log_time, .. } => {
                     let sessions = std::mem::take(&mut expired_sessions);
                     if index > self.highest_executed {
                         self.highest_executed = index;
@@ -144,20 +144,20 @@ mod tests {
     fn a_session_must_last_for_its_ttl_after_the_commit_of_its_request() {
         let session = SessionId { index: Index(1), position: 0 };
         let digest = Batch::noop().digest();
-        let applied = |index| Note::Applied { index, digest, log_time: Time::ZERO, state_hash: 0 };
+        let applied = |index| NodeEvent::Applied { index, digest, log_time: Time::ZERO, state_hash: 0 };
         for (millis, expected) in [(4900, Some(Oracle::Lease)), (5000, None)] {
             let mut fixture = Fixture::new("cluster session_ttl=2s");
             let mut oracle = LeaseDuration::default();
-            let mut step = |millis, notes: Vec<Note>| {
+            let mut step = |millis, notes: Vec<NodeEvent>| {
                 fixture.now = Time::ZERO + Nanos::millis(millis);
-                let outputs: Vec<Output> = notes.into_iter().map(Output::Note).collect();
+                let outputs: Vec<Output> = notes.into_iter().map(Output::Event).collect();
                 let kind = Kind::Stepped { id: NodeId(0), local_time: fixture.now, unix_ns: None, outputs: &outputs };
                 violated(oracle.observe(&fixture.event(kind)))
             };
-            let committed = Note::Committed { index: Index(1), digest, how: Learned::Counted };
-            let executed = Note::Executed { index: Index(1), position: 0, session, sequence: Sequence(1) };
+            let committed = NodeEvent::Committed { index: Index(1), digest, how: Learned::Counted };
+            let executed = NodeEvent::Executed { index: Index(1), position: 0, session, sequence: Sequence(1) };
             assert_eq!(step(3000, vec![committed, executed, applied(Index(1))]), None);
-            assert_eq!(step(millis, vec![Note::Expired { session }, applied(Index(2))]), expected);
+            assert_eq!(step(millis, vec![NodeEvent::Expired { session }, applied(Index(2))]), expected);
         }
     }
 }

@@ -142,7 +142,7 @@ impl Oracles {
         by_kind! {
             StepBegins { id, local_time, input }
             Stepped { id, local_time, unix_ns, outputs }
-            Note { id, note }
+            NodeEvent { id, node_event }
             Broadcast { from, message }
             Sent { from, to, message, bytes }
             Routed { from, to, message, arrives_at, is_link_full }

@@ -21,7 +21,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId,
+    Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeId, NodeEvent, Output, Revision, Sequence, SessionId,
     Time, UnixTime,
     backup::Origin,
     message::{Body, ClientResponse, Rejection, RequestKey},
@@ -242,12 +242,12 @@ impl ModelCheck {
         let (mut requests, mut timed_batch, mut capacities) = (Vec::new(), None, None);
         for output in outputs {
             match *output {
-                Output::Note(Note::Executed { position, session, sequence, .. }) => {
+                Output::Event(NodeEvent::Executed { position, session, sequence, .. }) => {
                     requests.push((position, (session, sequence)));
                 }
-                Output::Note(Note::Timed { ref batch }) => timed_batch = Some(batch),
-                Output::Note(Note::Resized { ref batch }) => capacities = batch.as_capacities(),
-                Output::Note(Note::Applied { index, digest, log_time, .. }) => {
+                Output::Event(NodeEvent::Timed { ref batch }) => timed_batch = Some(batch),
+                Output::Event(NodeEvent::Resized { ref batch }) => capacities = batch.as_capacities(),
+                Output::Event(NodeEvent::Applied { index, digest, log_time, .. }) => {
                     if let Some(capacities) = capacities.take().filter(|_| index > self.last_index()) {
                         self.execute_capacities(event, index, capacities.0)?;
                     }

@@ -22,7 +22,7 @@ use crate::{
     store_model::State,
 };
 use iosdb_core::{
-    Caller, ConnectionId, Fault, Index, Input, NodeId, Note, Output, SessionId,
+    Caller, ConnectionId, Fault, Index, Input, NodeId, NodeEvent, Output, SessionId,
     message::{Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
     rights::{Action, Denial, Right},
 };
@@ -165,7 +165,7 @@ impl Rights {
     /// Checks the responses of a step, in which the member's applied index has moved through `range`.
     fn check_rights(&mut self, event: &Event<'_>, id: NodeId, range: (Index, Index), outputs: &[Output]) -> Verdict {
         for output in outputs {
-            if let Output::Note(Note::Executed { session, sequence, .. } | Note::Repeated { session, sequence, .. }) =
+            if let Output::Event(NodeEvent::Executed { session, sequence, .. } | NodeEvent::Repeated { session, sequence, .. }) =
                 output
             {
                 self.executions.insert((id, RequestKey::Write(*session, *sequence)), range);

@@ -9,7 +9,7 @@
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
-    Epoch, Index, Node, NodeId, NodeSet, Note, Role, Nanos, Time,
+    Epoch, Index, Node, NodeId, NodeSet, NodeEvent, Role, Nanos, Time,
     message::{self, ClientResponse},
 };
 use std::collections::BTreeMap;
@@ -50,8 +50,8 @@ impl Roles {
             _ if self.members.is_empty() => {}
             Kind::Starts(id) => self.members[usize::from(id.0)] = Member::default(),
             Kind::StepBegins { id, local_time, .. } => self.members[usize::from(id.0)].now = local_time,
-            Kind::Note { id, note } => {
-                return event.cluster.node(id).map_or(Ok(()), |it| self.on_note(event, it, note));
+            Kind::NodeEvent { id, node_event } => {
+                return event.cluster.node(id).map_or(Ok(()), |it| self.on_node_event(event, it, node_event));
             }
             Kind::Replied { id, response: ClientResponse::Written { .. }, .. } => {
                 let is_reader = event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == Role::Reader);
@@ -63,19 +63,19 @@ impl Roles {
         Ok(())
     }
 
-    fn on_note(&mut self, event: &Event<'_>, node: &Node<AnyService>, note: &Note) -> Verdict {
+    fn on_node_event(&mut self, event: &Event<'_>, node: &Node<AnyService>, node_event: &NodeEvent) -> Verdict {
         let (id, epoch, configuration) = (node.id(), node.epoch(), node.configuration());
         let (member, role) = (&mut self.members[usize::from(id.0)], configuration.role(id));
-        let problem = match *note {
-            Note::PreVoteStarted { view } if view.epoch() == epoch && role == Role::Reader => {
+        let problem = match *node_event {
+            NodeEvent::PreVoteStarted { view } if view.epoch() == epoch && role == Role::Reader => {
                 format!("{id} is a reader, but starts an election")
             }
-            Note::Leading { .. } => {
+            NodeEvent::Leading { .. } => {
                 *self.terms.entry((epoch, id)).or_default() += 1;
                 (member.acted_at, member.overdue_since) = (member.now, None);
                 return Ok(());
             }
-            Note::HandingOver { to } => {
+            NodeEvent::HandingOver { to } => {
                 event.count(Oracle::Roles);
                 let terms = self.terms.entry((epoch, to)).or_default();
                 sometimes!(event.tally(), HandoverAfterWait, *terms > 0);
@@ -157,12 +157,12 @@ mod tests {
     fn elections_of_readers_and_early_or_needless_handovers_are_violations() {
         let fixture = Fixture::new("cluster members=4 roles=n0:preferred,n3:reader");
         let mut roles = Roles::new(&fixture.scenario);
-        let mut is_allowed = |id: u8, seconds, note: Note| {
+        let mut is_allowed = |id: u8, seconds, node_event: NodeEvent| {
             roles.members[usize::from(id)].now = Time::ZERO + Nanos::secs(seconds);
-            violated(roles.observe(&fixture.event(Kind::Note { id: NodeId(id), note: &note }))).is_none()
+            violated(roles.observe(&fixture.event(Kind::NodeEvent { id: NodeId(id), node_event: &node_event }))).is_none()
         };
-        assert_eq!([2, 3].map(|id| is_allowed(id, 0, Note::PreVoteStarted { view: View::ZERO })), [true, false]);
-        assert_eq!([0, 30, 59].map(|at| is_allowed(1, at, Note::HandingOver { to: NodeId(0) })), [true, true, false]);
-        assert!(!is_allowed(1, 0, Note::HandingOver { to: NodeId(2) }));
+        assert_eq!([2, 3].map(|id| is_allowed(id, 0, NodeEvent::PreVoteStarted { view: View::ZERO })), [true, false]);
+        assert_eq!([0, 30, 59].map(|at| is_allowed(1, at, NodeEvent::HandingOver { to: NodeId(0) })), [true, true, false]);
+        assert!(!is_allowed(1, 0, NodeEvent::HandingOver { to: NodeId(2) }));
     }
 }

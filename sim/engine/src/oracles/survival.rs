@@ -13,7 +13,7 @@
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario};
 use iosdb_checker::history::{CommandReply, Outcome};
-use iosdb_core::{Configuration, Epoch, Fate, Index, Layout, NodeSet, Note, Progress, Time, View};
+use iosdb_core::{Configuration, Epoch, Fate, Index, Layout, NodeSet, NodeEvent, Progress, Time, View};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -73,8 +73,8 @@ impl Survival {
                 }
             }
             _ if event.scenario.cluster.is_unsafe => {}
-            Kind::Note { note: Note::Candidate { view }, .. } => _ = self.candidacies.insert(*view, event.now),
-            Kind::Note { note: Note::Leading { view, .. }, .. } => {
+            Kind::NodeEvent { node_event: NodeEvent::Candidate { view }, .. } => _ = self.candidacies.insert(*view, event.now),
+            Kind::NodeEvent { node_event: NodeEvent::Leading { view, .. }, .. } => {
                 let began = self.candidacies.get(view).copied().unwrap_or(Time::ZERO);
                 return self.check_success(event, began, Progress::UntilElection, "a leader is elected");
             }
@@ -158,12 +158,12 @@ mod tests {
         fixture.history.end(2, position, Outcome::Done { revision: None, answers });
         fixture.ghost.begin_from_backup(Index(5), Time::ZERO, 0);
         let (id, view) = (NodeId(2), View { round: 1, node: NodeId(2) });
-        oracle.observe(&fixture.event(Kind::Note { id, note: &Note::Candidate { view } })).unwrap();
+        oracle.observe(&fixture.event(Kind::NodeEvent { id, node_event: &NodeEvent::Candidate { view } })).unwrap();
         let lost: NodeSet = lost.iter().copied().map(NodeId).collect();
         lost.iter().for_each(|id| fixture.disturb(id));
         [
             Kind::WaitEnded { position, is_done: true },
-            Kind::Note { id, note: &Note::Leading { view, recovered: Index::ZERO } },
+            Kind::NodeEvent { id, node_event: &NodeEvent::Leading { view, recovered: Index::ZERO } },
             Kind::RebuiltWithout { lost, applied: Index(4) },
             Kind::Sample { has_backlog: false },
         ]

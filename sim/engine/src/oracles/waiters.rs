@@ -39,7 +39,7 @@
 use super::{Event, Kind, Verdict, WorkloadState, availability::is_timely};
 use crate::{oracle::Oracle, rate::limits_resources, scenario::Scenario};
 use iosdb_core::{
-    Index, NodeId, Note, Output, Revision, Nanos, Time, View,
+    Index, NodeId, NodeEvent, Output, Revision, Nanos, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
     message::{ClientResponse, Role, Status},
     service::{Timed, Watchable},
@@ -135,7 +135,7 @@ impl Waiters {
         self.observe_execution(event);
         match event.kind {
             Kind::Sample { .. } => self.check_waiters(event, workloads)?,
-            Kind::Note { id, note } => self.on_note(id, note),
+            Kind::NodeEvent { id, node_event } => self.on_node_event(id, node_event),
             Kind::OperatorRequested => self.on_operator_request(),
             Kind::ClientRestarted(client) => self.disturb(client, event.now),
             Kind::ClientDisturbed { client, until } => self.disturb(client, until),
@@ -192,12 +192,12 @@ impl Waiters {
     }
 
     #[inline]
-    fn on_note(&mut self, id: NodeId, note: &Note) {
-        match (note, &mut self.leader) {
-            (Note::WindowOpened { view, commit_index }, leader) => {
+    fn on_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
+        match (node_event, &mut self.leader) {
+            (NodeEvent::WindowOpened { view, commit_index }, leader) => {
                 *leader = Some(Leader { id, view: *view, last_proposed: *commit_index, idle_since: None });
             }
-            (Note::Proposed { index, .. }, Some(leader)) if leader.id == id => {
+            (NodeEvent::Proposed { index, .. }, Some(leader)) if leader.id == id => {
                 (leader.last_proposed, leader.idle_since) = (leader.last_proposed.max(*index), None);
             }
             _ => {}
@@ -285,7 +285,7 @@ impl Waiters {
             Kind::Starts(id) => _ = self.execution_offsets.remove(&id),
             Kind::Stepped { id, local_time, outputs, .. } => {
                 for output in outputs {
-                    if let Output::Note(Note::Applied { log_time, .. }) = output {
+                    if let Output::Event(NodeEvent::Applied { log_time, .. }) = output {
                         let offset = i128::from(local_time.0) - i128::from(log_time.0);
                         let longest = self.execution_offsets.entry(id).or_insert(offset);
                         *longest = offset.max(*longest);

@@ -5,7 +5,7 @@
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, Digest, Index, Input, NodeId, NodeSet, Note, Output, Nanos, Stamp, Time, UnixTime, View, message::PeerMessage,
+    Batch, Digest, Index, Input, NodeId, NodeSet, NodeEvent, Output, Nanos, Stamp, Time, UnixTime, View, message::PeerMessage,
 };
 use std::collections::BTreeMap;
 
@@ -75,12 +75,12 @@ impl ClockCheck {
         let mut stamp = None;
         for output in outputs {
             match *output {
-                Output::Note(Note::Proposed { view, digest, .. }) => {
+                Output::Event(NodeEvent::Proposed { view, digest, .. }) => {
                     let true_time = self.knows_time(event, view).then(|| UnixTime::from_nanos(START.0 + event.now.0));
                     self.proposals.entry(digest).or_insert(Proposal { view, local_time, true_time });
                 }
-                Output::Note(Note::Timed { ref batch }) => stamp = batch.stamp(),
-                Output::Note(Note::Applied { index, digest, .. }) => {
+                Output::Event(NodeEvent::Timed { ref batch }) => stamp = batch.stamp(),
+                Output::Event(NodeEvent::Applied { index, digest, .. }) => {
                     let stamp = stamp.take();
                     if index > self.applied {
                         self.applied = index;

@@ -2,7 +2,7 @@
 //! and index.
 
 use iosdb_core::{
-    Index, Note, View,
+    Index, NodeEvent, View,
     message::{ForwardOutcome, PeerMessage},
 };
 
@@ -185,7 +185,7 @@ impl Subject {
 }
 
 /// An action of a node that a plan can wait for. The variants from `Opens` on stand for trace events
-/// ([`Note`]); [`EventKind::of_note`] has the mapping.
+/// ([`NodeEvent`]); [`EventKind::of_node_event`] has the mapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum EventKind {
     /// `sends KIND`: a message leaves for one receiver.
@@ -300,63 +300,63 @@ impl EventKind {
 
     /// Converts a node's trace event to its event kind, view and index; `None` if plans cannot wait for that
     /// trace event.
-    pub fn of_note(note: &Note) -> Option<(EventKind, Option<View>, Option<Index>)> {
-        Some(match note {
-            Note::Opened { promised, .. } => (EventKind::Opens, Some(*promised), None),
-            Note::Bootstrapped { .. } => (EventKind::Bootstraps, None, None),
-            Note::Entered { epoch, first } => (EventKind::Enters, Some(View::first_of(*epoch)), Some(*first)),
-            Note::PreVoteStarted { view } => (EventKind::StartsPreVote, Some(*view), None),
-            Note::Candidate { view } => (EventKind::Stands, Some(*view), None),
-            Note::Leading { view, recovered } => (EventKind::Leads, Some(*view), Some(*recovered)),
-            Note::WindowOpened { view, commit_index } => (EventKind::OpensWindow, Some(*view), Some(*commit_index)),
-            Note::SteppedDown { view, .. } => (EventKind::StepsDown, Some(*view), None),
-            Note::Promised { view } => (EventKind::Promises, Some(*view), None),
-            Note::Proposed { view, index, .. } => (EventKind::Proposes, Some(*view), Some(*index)),
-            Note::Accepted { view, index, .. } => (EventKind::Accepts, Some(*view), Some(*index)),
-            Note::Chosen { view, index, .. } => (EventKind::Chooses, Some(*view), Some(*index)),
-            Note::Committed { index, .. } => (EventKind::Commits, None, Some(*index)),
-            Note::Applied { index, .. } => (EventKind::Applies, None, Some(*index)),
-            Note::Fetching { from, .. } => (EventKind::Fetches, None, Some(*from)),
-            Note::Repaired { index } => (EventKind::Repairs, None, Some(*index)),
-            Note::Retransmitted { index } => (EventKind::Retransmits, None, Some(*index)),
-            Note::Repeated { .. } => (EventKind::Repeats, None, None),
-            Note::ReadQueued { index } => (EventKind::NotesRead, None, Some(*index)),
-            Note::QuorumReadConfirmed { high, .. } => (EventKind::ConfirmsQuorumRead, None, Some(*high)),
-            Note::SnapshotBegun { index } => (EventKind::BeginsSnapshot, None, Some(*index)),
-            Note::SnapshotTaken { index, .. } => (EventKind::TakesSnapshot, None, Some(*index)),
-            Note::Receiving { index, .. } => (EventKind::ReceivesSnapshot, None, Some(*index)),
-            Note::Installed { index, .. } => (EventKind::Installs, None, Some(*index)),
-            Note::Verified { .. }
-            | Note::Quarantined(_)
-            | Note::LinkRejected { .. }
-            | Note::Ignored(_)
-            | Note::Executed { .. }
-            | Note::LeaseRead { .. }
-            | Note::LeaseExpired { .. }
-            | Note::Expired { .. }
-            | Note::ForwardQueued { .. }
-            | Note::ForwardProposed { .. }
-            | Note::Widened { .. }
-            | Note::HandingOver { .. }
-            | Note::Reassigned { .. }
-            | Note::SnapshotLost { .. }
-            | Note::BatchUnreadable { .. }
-            | Note::Damaged { .. }
-            | Note::Restored { .. }
-            | Note::TransferAborted { .. }
-            | Note::StateDiffers { .. }
-            | Note::Slow { .. }
-            | Note::ReadIndexServed { .. }
-            | Note::DiskFull { .. }
-            | Note::Shed
-            | Note::LimitReached(_)
-            | Note::Admin { .. }
-            | Note::Audit { .. }
-            | Note::AuditedRead { .. }
-            | Note::Timed { .. }
-            | Note::Resized { .. }
-            | Note::Denied { .. }
-            | Note::Whole => return None,
+    pub fn of_node_event(node_event: &NodeEvent) -> Option<(EventKind, Option<View>, Option<Index>)> {
+        Some(match node_event {
+            NodeEvent::Opened { promised, .. } => (EventKind::Opens, Some(*promised), None),
+            NodeEvent::Bootstrapped { .. } => (EventKind::Bootstraps, None, None),
+            NodeEvent::Entered { epoch, first } => (EventKind::Enters, Some(View::first_of(*epoch)), Some(*first)),
+            NodeEvent::PreVoteStarted { view } => (EventKind::StartsPreVote, Some(*view), None),
+            NodeEvent::Candidate { view } => (EventKind::Stands, Some(*view), None),
+            NodeEvent::Leading { view, recovered } => (EventKind::Leads, Some(*view), Some(*recovered)),
+            NodeEvent::WindowOpened { view, commit_index } => (EventKind::OpensWindow, Some(*view), Some(*commit_index)),
+            NodeEvent::SteppedDown { view, .. } => (EventKind::StepsDown, Some(*view), None),
+            NodeEvent::Promised { view } => (EventKind::Promises, Some(*view), None),
+            NodeEvent::Proposed { view, index, .. } => (EventKind::Proposes, Some(*view), Some(*index)),
+            NodeEvent::Accepted { view, index, .. } => (EventKind::Accepts, Some(*view), Some(*index)),
+            NodeEvent::Chosen { view, index, .. } => (EventKind::Chooses, Some(*view), Some(*index)),
+            NodeEvent::Committed { index, .. } => (EventKind::Commits, None, Some(*index)),
+            NodeEvent::Applied { index, .. } => (EventKind::Applies, None, Some(*index)),
+            NodeEvent::Fetching { from, .. } => (EventKind::Fetches, None, Some(*from)),
+            NodeEvent::Repaired { index } => (EventKind::Repairs, None, Some(*index)),
+            NodeEvent::Retransmitted { index } => (EventKind::Retransmits, None, Some(*index)),
+            NodeEvent::Repeated { .. } => (EventKind::Repeats, None, None),
+            NodeEvent::ReadQueued { index } => (EventKind::NotesRead, None, Some(*index)),
+            NodeEvent::QuorumReadConfirmed { high, .. } => (EventKind::ConfirmsQuorumRead, None, Some(*high)),
+            NodeEvent::SnapshotBegun { index } => (EventKind::BeginsSnapshot, None, Some(*index)),
+            NodeEvent::SnapshotTaken { index, .. } => (EventKind::TakesSnapshot, None, Some(*index)),
+            NodeEvent::Receiving { index, .. } => (EventKind::ReceivesSnapshot, None, Some(*index)),
+            NodeEvent::Installed { index, .. } => (EventKind::Installs, None, Some(*index)),
+            NodeEvent::Verified { .. }
+            | NodeEvent::Quarantined(_)
+            | NodeEvent::LinkRejected { .. }
+            | NodeEvent::Ignored(_)
+            | NodeEvent::Executed { .. }
+            | NodeEvent::LeaseRead { .. }
+            | NodeEvent::LeaseExpired { .. }
+            | NodeEvent::Expired { .. }
+            | NodeEvent::ForwardQueued { .. }
+            | NodeEvent::ForwardProposed { .. }
+            | NodeEvent::Widened { .. }
+            | NodeEvent::HandingOver { .. }
+            | NodeEvent::Reassigned { .. }
+            | NodeEvent::SnapshotLost { .. }
+            | NodeEvent::BatchUnreadable { .. }
+            | NodeEvent::Damaged { .. }
+            | NodeEvent::Restored { .. }
+            | NodeEvent::TransferAborted { .. }
+            | NodeEvent::StateDiffers { .. }
+            | NodeEvent::Slow { .. }
+            | NodeEvent::ReadIndexServed { .. }
+            | NodeEvent::DiskFull { .. }
+            | NodeEvent::Shed
+            | NodeEvent::LimitReached(_)
+            | NodeEvent::Admin { .. }
+            | NodeEvent::Audit { .. }
+            | NodeEvent::AuditedRead { .. }
+            | NodeEvent::Timed { .. }
+            | NodeEvent::Resized { .. }
+            | NodeEvent::Denied { .. }
+            | NodeEvent::Whole => return None,
         })
     }
 }

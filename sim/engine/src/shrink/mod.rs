@@ -184,11 +184,11 @@ impl Shrinker<'_> {
 impl Shrunk {
     /// The comment for the scenario file: the violation, and where the original scenario came from.
     pub fn story(&self, origin: &str) -> String {
-        let note = match lacks_disruption(&self.scenario, &self.violation) {
+        let node_event = match lacks_disruption(&self.scenario, &self.violation) {
             true => " All lines that acted are kept: this assertion says nothing without its faults.",
             false => "",
         };
-        format!("{}\nShrunk from {} lines of {origin}.{note}", self.violation, self.sizes.0.lines)
+        format!("{}\nShrunk from {} lines of {origin}.{node_event}", self.violation, self.sizes.0.lines)
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
     world::trace_event::{Loss, TraceEvent},
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Epoch, NodeId, Note, StepDown, Time, View};
+use iosdb_core::{Epoch, NodeId, NodeEvent, StepDown, Time, View};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -82,15 +82,15 @@ impl Course {
 
     pub(crate) fn on_event(&mut self, Time(at): Time, event: &TraceEvent) {
         // A leader that moves to a higher view of its own, as it does for each new configuration, stays the leader.
-        if matches!(event, TraceEvent::NodeNote { note: Note::SteppedDown { why: StepDown::Renewed, .. }, .. }) {
+        if matches!(event, TraceEvent::NodeEvent { node_event: NodeEvent::SteppedDown { why: StepDown::Renewed, .. }, .. }) {
             return;
         }
         self.record_incident(at, event);
         match event {
-            TraceEvent::NodeNote { note: Note::Leading { view, .. }, .. } if self.leader() < Some(*view) => {
+            TraceEvent::NodeEvent { node_event: NodeEvent::Leading { view, .. }, .. } if self.leader() < Some(*view) => {
                 self.leaders.push((at, Some(*view)));
             }
-            TraceEvent::NodeNote { node, note: Note::SteppedDown { .. } }
+            TraceEvent::NodeEvent { node, node_event: NodeEvent::SteppedDown { .. } }
             | TraceEvent::Crashed { node, .. }
             | TraceEvent::Fenced { node, .. }
             | TraceEvent::Stopped { node }
@@ -202,12 +202,12 @@ impl Course {
                 let crash = &mut self.incidents[crash];
                 crash.text += &format!("; back after {}", duration(at - crash.at));
             }
-            (TraceEvent::NodeNote { node, note: Note::SteppedDown { why, .. } }, _)
+            (TraceEvent::NodeEvent { node, node_event: NodeEvent::SteppedDown { why, .. } }, _)
                 if self.leads(*node) && *why != StepDown::Stopping =>
             {
                 self.add(at, Some(*node), "step-down", &format!("{node} steps down: {}", step_down_reason(*why)), 1);
             }
-            (TraceEvent::NodeNote { note: Note::Entered { epoch, .. }, .. }, _) if *epoch > self.epoch => {
+            (TraceEvent::NodeEvent { node_event: NodeEvent::Entered { epoch, .. }, .. }, _) if *epoch > self.epoch => {
                 self.epoch = *epoch;
                 self.add(at, None, "new epoch", &format!("a new configuration takes effect (epoch {epoch})"), 1);
             }
@@ -215,7 +215,7 @@ impl Course {
                 self.crashes.insert(*node, self.incidents.len());
                 self.add(at, Some(*node), "fatal error", &format!("{} stops itself: {fault}", self.name(*node)), 2);
             }
-            (TraceEvent::NodeNote { node, note: Note::Quarantined(reason) }, _) => {
+            (TraceEvent::NodeEvent { node, node_event: NodeEvent::Quarantined(reason) }, _) => {
                 self.add(at, Some(*node), "quarantine", &format!("{node} is in quarantine: {reason}"), 2);
             }
             (TraceEvent::StartRejected { node, why }, _) => {

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Index, NodeId, Note, Nanos, StepDown, Time, View, client::ClientNote, journal::Fact};
+use iosdb_core::{Index, NodeId, NodeEvent, Nanos, StepDown, Time, View, client::ClientEvent, journal::Fact};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -223,8 +223,8 @@ impl Narrator {
     /// The sentence for an event. `None` if the event is ignored, or is only counted for the next summary.
     fn sentence(&mut self, time: Time, event: &TraceEvent) -> Option<String> {
         match event {
-            TraceEvent::NodeNote { node, note } => {
-                self.describe_note(*node, note).map(|text| with_short_indexes(&text))
+            TraceEvent::NodeEvent { node, node_event } => {
+                self.describe_note(*node, node_event).map(|text| with_short_indexes(&text))
             }
             TraceEvent::Chosen { view, index, .. } => {
                 self.summary.chosen.push(*index);
@@ -272,7 +272,7 @@ impl Narrator {
             }
             TraceEvent::OperationBegan { .. }
             | TraceEvent::OperationEnded { .. }
-            | TraceEvent::ClientNote { .. }
+            | TraceEvent::ClientEvent { .. }
             | TraceEvent::Claim { .. }
             | TraceEvent::ClientCrashed { .. } => self.describe_client_event(time, event),
             TraceEvent::Fault { text, .. } if text.label == "echo" && !self.is_handwritten => {
@@ -283,40 +283,40 @@ impl Narrator {
         }
     }
 
-    fn describe_note(&mut self, node: NodeId, note: &Note) -> Option<String> {
-        Some(match note {
-            Note::Candidate { view } => format!("{node} campaigns for view {view}."),
-            Note::Leading { view, recovered } if self.is_unsafe && *recovered < self.highest_chosen => format!(
+    fn describe_note(&mut self, node: NodeId, node_event: &NodeEvent) -> Option<String> {
+        Some(match node_event {
+            NodeEvent::Candidate { view } => format!("{node} campaigns for view {view}."),
+            NodeEvent::Leading { view, recovered } if self.is_unsafe && *recovered < self.highest_chosen => format!(
                 "{node} wins the election for view {view}, but none of its voters has index {}, which is chosen.",
                 self.highest_chosen
             ),
-            Note::Leading { view, .. } => {
+            NodeEvent::Leading { view, .. } => {
                 format!("{node} has the promises of a phase 1 quorum and leads view {view}.")
             }
-            Note::SteppedDown { view, why } => format!("{node} gives up view {view}: {}.", step_down_reason(*why)),
-            Note::Entered { epoch, first } => {
+            NodeEvent::SteppedDown { view, why } => format!("{node} gives up view {view}: {}.", step_down_reason(*why)),
+            NodeEvent::Entered { epoch, first } => {
                 format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
             }
-            Note::Quarantined(reason) => format!("{node} is in quarantine: {reason}."),
-            Note::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
-            Note::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
-            Note::Damaged { file } => format!("{node} finds its {file} damaged, and replaces it."),
-            Note::SnapshotLost { index } => format!("{node} finds its snapshot of index {index} damaged."),
-            Note::StateDiffers { index, .. } => {
+            NodeEvent::Quarantined(reason) => format!("{node} is in quarantine: {reason}."),
+            NodeEvent::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
+            NodeEvent::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
+            NodeEvent::Damaged { file } => format!("{node} finds its {file} damaged, and replaces it."),
+            NodeEvent::SnapshotLost { index } => format!("{node} finds its snapshot of index {index} damaged."),
+            NodeEvent::StateDiffers { index, .. } => {
                 format!("{node} finds that its state at index {index} differs from that of its peers.")
             }
-            Note::Opened { unknown, loss, .. } if *unknown > 0 || *loss => {
+            NodeEvent::Opened { unknown, loss, .. } if *unknown > 0 || *loss => {
                 let lost = if *loss { ", and an unknown number of other records is lost" } else { "" };
                 format!(
                     "{node} opens with {} of which only the id is readable{lost}.",
                     count_with_noun(*unknown, "record")
                 )
             }
-            Note::SnapshotTaken { .. } => {
+            NodeEvent::SnapshotTaken { .. } => {
                 self.summary.snapshots += 1;
                 return None;
             }
-            Note::PreVoteStarted { .. } => {
+            NodeEvent::PreVoteStarted { .. } => {
                 self.summary.pre_votes += 1;
                 return None;
             }
@@ -359,7 +359,7 @@ impl Narrator {
                 ));
             }
             TraceEvent::Claim { client, text, .. } if self.is_detailed => return Some(format!("c{client} {text}.")),
-            TraceEvent::ClientNote { note: ClientNote::Retried { .. }, .. } => self.summary.retries += 1,
+            TraceEvent::ClientEvent { node_event: ClientEvent::Retried { .. }, .. } => self.summary.retries += 1,
             _ => {}
         }
         None

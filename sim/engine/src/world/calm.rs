@@ -22,7 +22,7 @@ use crate::{
     oracles::Kind,
     scenario::{Liveness, Target},
 };
-use iosdb_core::{Index, NodeId, NodeSet, Note, Nanos, Time};
+use iosdb_core::{Index, NodeId, NodeSet, NodeEvent, Nanos, Time};
 
 /// How long members may take to catch up before a failover, in election timeouts. If they need longer, the
 /// failover is skipped.
@@ -211,8 +211,8 @@ impl World {
 
     /// Records how long a failover took to elect a leader.
     #[inline]
-    pub(super) fn observe_failover_note(&mut self, note: &Note) {
-        if let Note::WindowOpened { .. } = note {
+    pub(super) fn observe_failover_event(&mut self, node_event: &NodeEvent) {
+        if let NodeEvent::WindowOpened { .. } = node_event {
             self.reach_milestone(Milestone::Leader, Some(Milestone::Writes));
         }
     }

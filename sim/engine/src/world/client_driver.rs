@@ -40,7 +40,7 @@ use iosdb_checker::history;
 use iosdb_core::{
     ConnectionId, Input, NodeId, NodeSet, Nanos,
     client::{
-        Client, ClientInput, ClientNote, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
+        Client, ClientInput, ClientEvent, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
         WhyUnknown,
     },
     message::{Body, ClientRequest, ReadMode, Rejection},
@@ -467,11 +467,11 @@ impl World {
                     format!("c{client_id} gets events of {}, which it never began", cited(&watch)),
                 );
             }
-            ClientOutput::Note(note) => {
+            ClientOutput::Event(node_event) => {
                 if self.is_traced() {
-                    self.trace(TraceEvent::ClientNote { client: client_id, note });
+                    self.trace(TraceEvent::ClientEvent { client: client_id, node_event });
                 }
-                self.count_client_note(&note);
+                self.count_client_event(&node_event);
             }
             ClientOutput::WatchEnded { .. } | ClientOutput::Closed => {}
         }
@@ -773,10 +773,10 @@ impl World {
         !is_due || self.clients[usize::from(client_id)].paused
     }
 
-    fn count_client_note(&mut self, note: &ClientNote) {
-        match note {
-            ClientNote::Retried { .. } => self.outcome.counters.count(Counter::Retries),
-            ClientNote::Moved { redirected: true, .. } => self.outcome.counters.count(Counter::Redirects),
+    fn count_client_event(&mut self, node_event: &ClientEvent) {
+        match node_event {
+            ClientEvent::Retried { .. } => self.outcome.counters.count(Counter::Retries),
+            ClientEvent::Moved { redirected: true, .. } => self.outcome.counters.count(Counter::Redirects),
             _ => {}
         }
     }

@@ -6,37 +6,37 @@ use crate::{
     oracles::availability::has_lost_state,
 };
 use iosdb_core::{
-    Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, Note, View,
+    Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, NodeEvent, View,
     journal::Fact,
     message::{ClientResponse, PeerMessage, Rejection, Role, Status},
 };
 
 impl World {
     /// Marks the situations that a node's trace event reveals. Called before the ghost and the world record the event.
-    pub(super) fn mark_note(&mut self, id: NodeId, note: &Note) {
-        match note {
-            Note::Leading { recovered, .. } => self.mark_leader(id, *recovered),
-            Note::Proposed { index, recovered: false, .. } => {
+    pub(super) fn mark_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
+        match node_event {
+            NodeEvent::Leading { recovered, .. } => self.mark_leader(id, *recovered),
+            NodeEvent::Proposed { index, recovered: false, .. } => {
                 let is_window_full = index.0 - self.applied(id).0.min(index.0) >= self.scenario.cluster.window;
                 sometimes!(self.outcome, WindowFull, is_window_full);
             }
-            Note::Proposed { digest, recovered: true, .. } => {
+            NodeEvent::Proposed { digest, recovered: true, .. } => {
                 sometimes!(self.outcome, HoleFilled, *digest == Batch::noop().digest());
             }
-            Note::Repaired { .. } => {
+            NodeEvent::Repaired { .. } => {
                 sometimes!(self.outcome, LeaderRepaired, self.processes[usize::from(id.0)].leading.is_some());
             }
-            Note::Opened { unknown, loss, .. } => sometimes!(self.outcome, RottenAndLost, *unknown > 0 && *loss),
-            Note::SteppedDown { why, .. } => self.outcome.marks.record_variant(why),
-            Note::Committed { index, how, .. } => {
+            NodeEvent::Opened { unknown, loss, .. } => sometimes!(self.outcome, RottenAndLost, *unknown > 0 && *loss),
+            NodeEvent::SteppedDown { why, .. } => self.outcome.marks.record_variant(why),
+            NodeEvent::Committed { index, how, .. } => {
                 self.outcome.marks.record_variant(how);
                 // If everything before this index is executed but the index itself is not, the node has deferred
                 // executing it.
                 sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
             }
-            Note::Ignored(reason) => self.outcome.marks.record_variant(reason),
-            Note::LimitReached(limit) => self.on_limit_reached(*limit),
-            Note::Entered { .. } => {
+            NodeEvent::Ignored(reason) => self.outcome.marks.record_variant(reason),
+            NodeEvent::LimitReached(limit) => self.on_limit_reached(*limit),
+            NodeEvent::Entered { .. } => {
                 let node = self.processes[usize::from(id.0)].node.as_ref();
                 let votes = node.is_some_and(|node| node.status().role != Role::Learner);
                 sometimes!(self.outcome, NewDiskVotes, votes && self.has_joined(id));

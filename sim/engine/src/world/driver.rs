@@ -26,7 +26,7 @@ use crate::{
     scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
 use iosdb_core::{
-    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, Note, OpId, Output, ReadDisk,
+    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, NodeEvent, OpId, Output, ReadDisk,
     Nanos, Time, Timer,
     backup::Origin,
     message::{ClientRequest, ClientResponse, PeerMessage, RequestKey},
@@ -359,7 +359,7 @@ impl World {
                     self.trigger(&write_event, false)
                 }
             }
-            Output::Note(note) => self.note(id, &note),
+            Output::Event(node_event) => self.emit_event(id, &node_event),
             Output::Fence(fault) => {
                 self.fence(id, &fault);
                 false
@@ -691,9 +691,9 @@ impl World {
     }
 
     /// Processes a trace event of a node: counts it, checks it, and triggers the lines that wait for it.
-    fn note(&mut self, id: NodeId, note: &Note) -> bool {
+    fn emit_event(&mut self, id: NodeId, node_event: &NodeEvent) -> bool {
         let now = self.now();
-        let event = EventKind::of_note(note).map(|(kind, view, index)| ProtocolEvent {
+        let event = EventKind::of_node_event(node_event).map(|(kind, view, index)| ProtocolEvent {
             kind,
             node: id,
             view,
@@ -704,28 +704,28 @@ impl World {
             return false;
         }
         if self.is_traced() {
-            self.trace(TraceEvent::NodeNote { node: id, note: note.clone() });
+            self.trace(TraceEvent::NodeEvent { node: id, node_event: node_event.clone() });
         }
-        self.count_note(note);
-        self.mark_note(id, note);
-        self.emit(Kind::Note { id, note });
-        self.observe_failover_note(note);
-        self.observe_full_log(id, note);
-        self.ghost().on_note(now, id, note);
+        self.count_node_event(node_event);
+        self.mark_node_event(id, node_event);
+        self.emit(Kind::NodeEvent { id, node_event });
+        self.observe_failover_event(node_event);
+        self.observe_full_log(id, node_event);
+        self.ghost().on_node_event(now, id, node_event);
         let process = &mut self.processes[usize::from(id.0)];
-        match note {
-            Note::Leading { view, .. } => process.leading = Some(*view),
-            Note::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
-            Note::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
-            Note::Quarantined(reason) => {
+        match node_event {
+            NodeEvent::Leading { view, .. } => process.leading = Some(*view),
+            NodeEvent::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
+            NodeEvent::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
+            NodeEvent::Quarantined(reason) => {
                 self.reject_old_copy(id, reason);
                 return false;
             }
-            Note::Entered { .. } | Note::Opened { .. } => self.check_new_vote(id),
-            Note::Accepted { view, index, .. } => self.budget.record_acknowledgement(id, *view, *index),
-            Note::Applied { index, state_hash, .. }
-            | Note::SnapshotTaken { index, state_hash }
-            | Note::Installed { index, state_hash } => {
+            NodeEvent::Entered { .. } | NodeEvent::Opened { .. } => self.check_new_vote(id),
+            NodeEvent::Accepted { view, index, .. } => self.budget.record_acknowledgement(id, *view, *index),
+            NodeEvent::Applied { index, state_hash, .. }
+            | NodeEvent::SnapshotTaken { index, state_hash }
+            | NodeEvent::Installed { index, state_hash } => {
                 self.fold_digest(index.0 ^ *state_hash);
             }
             _ => {}

@@ -38,7 +38,7 @@ use crate::{
     scenario::{Liveness, Operation, Target, Verb},
     subject::AnyService,
 };
-use iosdb_core::{Index, Node, NodeId, NodeSet, Note, Nanos, Time};
+use iosdb_core::{Index, Node, NodeId, NodeSet, NodeEvent, Nanos, Time};
 
 /// Operations that each client must complete after the stable members are healed: a write and a read.
 pub(super) const FINAL_OPERATIONS: u8 = 2;
@@ -287,8 +287,8 @@ impl World {
     /// Sets `has_forced_snapshot` if `note` says that a member begins a new snapshot while its log is full. The new
     /// snapshot replaces the old one, so a transfer of the old snapshot has to start over.
     #[inline]
-    pub(super) fn observe_full_log(&mut self, id: NodeId, note: &Note) {
-        if let (Note::SnapshotBegun { .. }, Phase::Liveness(_)) = (note, self.phase)
+    pub(super) fn observe_full_log(&mut self, id: NodeId, node_event: &NodeEvent) {
+        if let (NodeEvent::SnapshotBegun { .. }, Phase::Liveness(_)) = (node_event, self.phase)
             && let Some(node) = &self.processes[usize::from(id.0)].node
         {
             self.liveness.has_forced_snapshot |= is_log_full(node);

@@ -74,7 +74,7 @@ mod local_options;
 pub mod logins;
 mod lying_disk;
 pub mod network;
-mod notes;
+mod node_events;
 pub mod plan;
 pub mod process;
 mod rebuilding;

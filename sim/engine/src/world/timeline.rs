@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, Command, Digest, DiskAction, FileId, Index, NodeConfig, NodeId, Note, Time,
+    Batch, Command, Digest, DiskAction, FileId, Index, NodeConfig, NodeId, NodeEvent, Time,
     journal::{self, Extent, Fact, Journal},
     recover::identity_in,
 };
@@ -106,7 +106,7 @@ impl World {
                     recorder.requests.insert(record.request.clone(), shortened(request, TEXT_CHARS_MAX));
                 }
             }
-            TraceEvent::NodeNote { node, note } => recorder.on_note(*node, note),
+            TraceEvent::NodeEvent { node, node_event } => recorder.on_node_event(*node, node_event),
             TraceEvent::Synced { node, .. } => recorder.on_sync(process(node)),
             TraceEvent::Crashed { node, lost_power: true } => recorder.on_stop(*node, "no power"),
             TraceEvent::Crashed { node, .. } => recorder.on_stop(*node, "crashed"),
@@ -195,12 +195,12 @@ impl Recorder {
         }
     }
 
-    fn on_note(&mut self, id: NodeId, note: &Note) {
-        match *note {
-            Note::Committed { index, digest, .. } | Note::Applied { index, digest, .. } => {
+    fn on_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
+        match *node_event {
+            NodeEvent::Committed { index, digest, .. } | NodeEvent::Applied { index, digest, .. } => {
                 self.update(id, index, digest, |entry| entry.committed = true);
             }
-            Note::SnapshotTaken { index, .. } | Note::Installed { index, .. } => self.push(id, Part::Snapshot(index.0)),
+            NodeEvent::SnapshotTaken { index, .. } | NodeEvent::Installed { index, .. } => self.push(id, Part::Snapshot(index.0)),
             _ => {}
         }
     }

@@ -23,7 +23,7 @@ pub use reason::Reason;
 
 use bytes::Bytes;
 use call::Verdict;
-use iosdb_core::{NodeId, Note, Revision, Time, message::ClientResponse};
+use iosdb_core::{NodeId, NodeEvent, Revision, Time, message::ClientResponse};
 use iosdb_gateway::messages::{
     etcdserverpb::{AuthDisableResponse, WatchCreateRequest, WatchResponse},
     mvccpb::KeyValue,
@@ -102,7 +102,7 @@ impl EtcdCheck {
                     return event.violation(Oracle::Lock, format!("{key} is deleted while its client holds the lock"));
                 }
             }
-            Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
+            Kind::NodeEvent { node_event: NodeEvent::Installed { .. }, .. } => self.has_installed = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
             Kind::Replied { id, connection, response: ClientResponse::Rejected { rejection, .. } }
                 if is_gateway(connection) =>

@@ -46,7 +46,7 @@ impl StepObserver for Responses {
         for output in step.outputs {
             match output {
                 Output::Reply { connection, response } => self.0.push((step.node, *connection, response.clone())),
-                Output::Send { .. } | Output::Disk { .. } | Output::Note(_) => {}
+                Output::Send { .. } | Output::Disk { .. } | Output::Event(_) => {}
                 other => panic!("{} outputs {other:?} without a fault", step.node),
             }
         }

@@ -64,7 +64,7 @@ struct World {
     /// The access, payload and deadline of each operation, by operation id.
     submitted: Vec<(Access, Bytes, Time)>,
     outcomes: BTreeMap<OperationId, (Time, Outcome)>,
-    notes: Vec<ClientNote>,
+    notes: Vec<ClientEvent>,
 }
 
 impl World {
@@ -153,7 +153,7 @@ impl World {
                     let before = self.outcomes.insert(operation, (self.now, outcome));
                     assert_eq!(before, None, "{operation} completed twice");
                 }
-                ClientOutput::Note(note) => self.notes.push(note),
+                ClientOutput::Event(note) => self.notes.push(note),
                 ClientOutput::Events { .. } | ClientOutput::WatchEnded { .. } => {
                     unreachable!("this test starts no watch")
                 }
@@ -407,12 +407,12 @@ fn outcomes_are_correct_under_random_faults() {
         *counts.entry("foreign members met").or_default() += world.foreign_connections;
         for note in &world.notes {
             let kind = match note {
-                ClientNote::Retried { .. } => "retries",
-                ClientNote::GaveUpSession { expired: true, .. } => "sessions expired",
-                ClientNote::GaveUpSession { expired: false, .. } => "sessions given up",
-                ClientNote::Moved { redirected: true, .. } => "redirects",
-                ClientNote::Ignored(IgnoredResponse::AbandonedAttempt) => "refusals of abandoned attempts",
-                ClientNote::Ignored(IgnoredResponse::Unsolicited) => "late answers",
+                ClientEvent::Retried { .. } => "retries",
+                ClientEvent::GaveUpSession { expired: true, .. } => "sessions expired",
+                ClientEvent::GaveUpSession { expired: false, .. } => "sessions given up",
+                ClientEvent::Moved { redirected: true, .. } => "redirects",
+                ClientEvent::Ignored(IgnoredResponse::AbandonedAttempt) => "refusals of abandoned attempts",
+                ClientEvent::Ignored(IgnoredResponse::Unsolicited) => "late answers",
                 _ => "other notes",
             };
             *counts.entry(kind).or_default() += 1;

@@ -399,7 +399,7 @@ fn script_line(output: &ClientOutput) -> String {
             format!("w{} events before {next}: {}", watch.0, as_text(payload))
         }
         ClientOutput::WatchEnded { watch, why } => format!("w{} ended: {why}", watch.0),
-        ClientOutput::Note(note) => format!("({note:?})"),
+        ClientOutput::Event(note) => format!("({note:?})"),
         ClientOutput::Closed => "closed".to_string(),
     }
 }

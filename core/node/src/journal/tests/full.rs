@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::{
-    interface::{Fault, Note},
+    interface::{Fault, NodeEvent},
     journal::DISK_FULL_RETRY_INTERVAL,
 };
 
@@ -64,8 +64,8 @@ fn with_half_full_segment() -> Harness {
 #[test]
 fn records_wait_for_a_segment_until_disk_has_space() {
     let mut harness = with_half_full_segment();
-    let full = Note::DiskFull { file: FileId::Segment(2) };
-    assert_eq!(harness.fail(DiskError::Full), Ok(vec![Output::Note(full)]));
+    let full = NodeEvent::DiskFull { file: FileId::Segment(2) };
+    assert_eq!(harness.fail(DiskError::Full), Ok(vec![Output::Event(full)]));
     let full_since = harness.now;
     // The current segment still accepts records.
     let ticket = harness.journal.ticket();
@@ -110,7 +110,7 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
             harness.pending.extend(out);
         }
         let mut out = harness.fail(DiskError::Full).unwrap();
-        assert_eq!(out.remove(0), Output::Note(Note::DiskFull { file: SNAPSHOT_FILE }));
+        assert_eq!(out.remove(0), Output::Event(NodeEvent::DiskFull { file: SNAPSHOT_FILE }));
         assert!(
             matches!(&out[..], [Output::Disk { action: DiskAction::Remove { file: SNAPSHOT_FILE }, .. }]),
             "{out:?}"

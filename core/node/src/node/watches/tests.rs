@@ -208,7 +208,7 @@ impl World {
         self.now = self.now + Nanos::millis(300);
         self.watches.maintain(&self.service, self.now, true, Nanos::secs(1), &mut out);
         self.watches.serve(&mut self.service, &Limits::DEFAULT, &mut out);
-        for output in out.into_iter().filter(|output| !matches!(output, Output::Note(_))) {
+        for output in out.into_iter().filter(|output| !matches!(output, Output::Event(_))) {
             let Output::Reply { connection, response } = output else { panic!("{output:?}") };
             match response {
                 ClientResponse::Events { tag, from, next, payload } => {

@@ -40,7 +40,7 @@ use super::{
 use crate::{
     batch::Batch,
     ids::{Incarnation, Index, NodeId, OpId},
-    interface::{Ignored, Note},
+    interface::{Ignored, NodeEvent},
     limits::Limit,
     log::GAP_MAX,
     message::PeerMessage,
@@ -200,7 +200,7 @@ impl Replica {
             let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");
             let batches: Vec<_> = (first.0..).map(Index).zip(batches).collect();
             if batches.is_empty() && first > self.member.log().base() {
-                turn.note(Note::BatchUnreadable { index: first });
+                turn.emit_event(NodeEvent::BatchUnreadable { index: first });
                 self.catch_up.request_snapshot(first);
             }
             match request {

@@ -26,7 +26,7 @@ use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
     flow_control::pipeline::{PIECES_MAX, next_depth},
     ids::{Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note, StepDown},
+    interface::{Ignored, NodeEvent, StepDown},
     limits::Limit,
     message::{PeerMessage, Quarantine},
     paxos::Diverged,
@@ -101,7 +101,7 @@ struct Fetch {
 
 impl Fetches {
     /// Records the echo of a probe that was sent to `peer` at `sent`.
-    fn note_latency(&mut self, peer: NodeId, sent: Time, now: Time) {
+    fn record_latency(&mut self, peer: NodeId, sent: Time, now: Time) {
         if let Some(fetch) = self.unanswered.get_mut(&peer).filter(|fetch| fetch.at == sent) {
             fetch.latency.get_or_insert(now.since(sent));
         }
@@ -191,7 +191,7 @@ impl CatchUp {
         }
         self.fetches.awaited = Some(peer);
         self.fetches.search.record_goal(member, turn.now, last);
-        turn.note(Note::Fetching { from, to });
+        turn.emit_event(NodeEvent::Fetching { from, to });
         self.send_fetch(turn, member, peer, to, pieces, None);
     }
 

@@ -114,7 +114,7 @@ impl CatchUp {
         transfer.probed_at.take_if(|at| *at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
         transfer.drained_until = transfer.drained_until.max(probe.chosen.min(member.paxos.highest_chosen()));
-        self.fetches.note_latency(from, probe.sent, turn.now);
+        self.fetches.record_latency(from, probe.sent, turn.now);
         if self.forget_lost_fetch(from) || member.followed_leader == Some(from) {
             self.fetch_if_missing(turn, member, from);
         }

@@ -49,7 +49,7 @@ use crate::{
     flow_control::pipeline::{PIECES_MAX, Pipeline},
     history::ConfigurationHistory,
     ids::{Index, NodeId},
-    interface::{Ignored, Note, StepDown},
+    interface::{Ignored, NodeEvent, StepDown},
     journal::{BlockRead, SnapshotMeta},
     message::PeerMessage,
     options::SNAPSHOT_BLOCK_MAX,
@@ -217,7 +217,7 @@ impl CatchUp {
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
-        turn.note(Note::Receiving { from, index: meta.index, number });
+        turn.emit_event(NodeEvent::Receiving { from, index: meta.index, number });
         self.continue_receiving(turn, member);
     }
 
@@ -285,7 +285,7 @@ impl CatchUp {
         let Some(receiving) = self.snapshots.receiving.take() else { return };
         self.snapshots.pending_events.clear();
         turn.journal.abandon_snapshot(turn.out);
-        turn.note(Note::TransferAborted { index: receiving.meta.index });
+        turn.emit_event(NodeEvent::TransferAborted { index: receiving.meta.index });
     }
 
     pub(super) fn is_reading_blocks_for(&self, peer: NodeId) -> bool {
@@ -330,7 +330,7 @@ impl Replica {
         if !plausible || !(1..u64::MAX / 2).contains(&meta.index.0) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.member.paxos.note_commit_index(meta.index);
+        self.member.paxos.observe_commit_index(meta.index);
         if self.catch_up.is_sampling_batches_of(from) {
             // The current source still has the batches, and the snapshot may be far larger than they are.
             self.catch_up.judge_sample(&self.member, turn.now, from, false);
@@ -404,7 +404,7 @@ impl Replica {
         }
         let from = self.catch_up.snapshots.receiving.take().map(|receiving| receiving.from);
         self.catch_up.snapshots.installed_from = from;
-        turn.note(Note::Installed { index, state_hash });
+        turn.emit_event(NodeEvent::Installed { index, state_hash });
         if index > self.member.commit_index() {
             self.catch_up.retention.exempt = (0, 0);
         }
@@ -429,7 +429,7 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         self.member.links.record_lag(from, turn.now);
-        self.member.paxos.note_commit_index(above);
+        self.member.paxos.observe_commit_index(above);
         if turn.journal.snapshot().is_none_or(|meta| meta.index < above) {
             self.catch_up.request_snapshot(above);
         }

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note, StepDown},
+    interface::{Ignored, NodeEvent, StepDown},
     limits::Limits,
     message::PeerMessage,
     options::Options,
@@ -112,7 +112,7 @@ impl Election {
         self.backoff = HandoverBackoff::new(options.durations.handover_wait);
     }
 
-    pub(super) fn note_view(&mut self, view: View) {
+    pub(super) fn observe_view(&mut self, view: View) {
         self.highest_round = self.highest_round.max(view.round);
     }
 
@@ -155,7 +155,7 @@ impl Replica {
         let view = self.election.next_view(&self.member);
         let me = NodeSet::only(self.member.id);
         self.member.role = Role::PreCandidate(PreCandidate { view, missing: me, replied: me });
-        turn.note(Note::PreVoteStarted { view });
+        turn.emit_event(NodeEvent::PreVoteStarted { view });
         turn.send(self.member.others(), PeerMessage::PreVote { view, commit_index: self.member.commit_index() });
         self.conclude_pre_vote(turn);
     }
@@ -190,7 +190,7 @@ impl Replica {
         (missing_leader, is_far_ahead): (bool, bool),
         promised: View,
     ) {
-        self.election.note_view(promised);
+        self.election.observe_view(promised);
         let Role::PreCandidate(pre_vote) = &mut self.member.role else {
             return turn.ignore(Ignored::Unsolicited);
         };

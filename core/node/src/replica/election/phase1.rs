@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ids::{Index, NodeId, View},
-    interface::{Ignored, Note, StepDown},
+    interface::{Ignored, NodeEvent, StepDown},
     limits::{Limit, Limits},
     message::{PeerMessage, Promise},
     paxos::{Campaign, Outcome, Paxos},
@@ -87,7 +87,7 @@ impl Replica {
             // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
             // others from campaigning.
             if promise.commit_index > self.member.commit_index() {
-                self.member.paxos.note_chosen(promise.commit_index);
+                self.member.paxos.record_chosen(promise.commit_index);
                 self.become_follower(turn, StepDown::Overtaken);
                 self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
@@ -169,7 +169,7 @@ impl Replica {
     // ---- A higher promise.
 
     pub(crate) fn reject_received(&mut self, turn: &mut Turn, from: NodeId, view: View, promised: View) {
-        self.election.note_view(promised);
+        self.election.observe_view(promised);
         if view != self.member.promised() || promised <= view {
             return turn.ignore(Ignored::OldView);
         }
@@ -196,7 +196,7 @@ impl Replica {
     /// by delayed promises may already have lost its followers, and then must not move. Without this condition two
     /// leaders would depose each other for ever.
     pub(crate) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
-        self.election.note_view(promised);
+        self.election.observe_view(promised);
         let Role::Leader(leader) = &self.member.role else { return };
         let renewed_recently = self.election.renewed_at.is_some_and(|at| turn.now.since(at) < self.member.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
@@ -208,7 +208,7 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         self.election.renewed_at = Some(turn.now);
-        turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
+        turn.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
         self.election.abort_requested_transfer(turn);
         let view = self.election.next_view(&self.member);
         // Requests already proposed keep their indexes and their clients: recovery proposes them again.

@@ -34,7 +34,7 @@
 use super::{Election, can_lead, is_far_ahead_of};
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},
-    interface::{Ignored, Note, Output, StepDown},
+    interface::{Ignored, NodeEvent, Output, StepDown},
     message::{ClientResponse, PeerMessage, Rejection, RequestKey},
     replica::{
         Replica,
@@ -127,7 +127,7 @@ impl Replica {
         let is_wanted = |to: &NodeId| member.role_of(*to) < role && self.election.backoff.allows(now, *to);
         let to = successors(member, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
         if let Some(to) = to.filter(|_| member.quorums().has_both_quorums(fit)) {
-            turn.note(Note::HandingOver { to });
+            turn.emit_event(NodeEvent::HandingOver { to });
             self.election.backoff.observe_leader(now, to, member.role_of(to));
             self.hand_over(turn, to, None);
         }

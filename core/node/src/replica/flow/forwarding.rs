@@ -41,7 +41,7 @@ use crate::{
     audit::{self, AuditResult},
     batch::{Batch, BatchBuilder, Stamp},
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note, Output},
+    interface::{Ignored, NodeEvent, Output},
     message::{ForwardOptions, ForwardOutcome, PeerMessage, Rejection, RequestKey},
     options::{Delegate, Options, Participant},
     replica::{
@@ -417,7 +417,7 @@ impl Forwards {
         if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
             && index > self.applied
         {
-            turn.note(Note::ForwardProposed { index });
+            turn.emit_event(NodeEvent::ForwardProposed { index });
             let proposed =
                 self.proposed.entry(index).or_insert(ProposedForward { digest, at: turn.now, commands: Vec::new() });
             if proposed.digest == digest {
@@ -532,7 +532,7 @@ impl Replica {
             return reply(turn, ForwardOutcome::Rejected { first: 0, count: batch.len() as u32 });
         };
         *latest_nonce = nonce;
-        turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
+        turn.emit_event(NodeEvent::ForwardQueued { from, commands: batch.len() as u32 });
         let backlog = &self.requests.backlog;
         let will_wait = backlog.is_congested(turn.now) || backlog.send_window().base() > backlog.send_window().target();
         for ((position, (caller, command)), timeout) in
@@ -586,7 +586,7 @@ pub(super) fn report_rejection(
     };
     let to = NodeSet::only(node);
     if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
-        turn.out.iter_mut().rev().take(MERGE_LOOKBACK_OUTPUTS).find(|output| !matches!(output, Output::Note(_)))
+        turn.out.iter_mut().rev().take(MERGE_LOOKBACK_OUTPUTS).find(|output| !matches!(output, Output::Event(_)))
         && let (first, count) = last.range()
         && (*last_to, *last_nonce, first + count) == (to, nonce, position as usize)
         && *last == outcome(first as u32, count as u32)

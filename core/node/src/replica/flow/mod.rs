@@ -21,7 +21,7 @@ use super::{
 use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
     ids::{ConnectionId, Epoch, Index},
-    interface::Note,
+    interface::NodeEvent,
     message::Rejection,
     service::Lifetimes,
     time::{
@@ -247,7 +247,7 @@ impl Replica {
             leader.fill_until(Some(self.member.paxos.epoch_start()));
         }
         let view = leader.view;
-        turn.note(Note::WindowOpened { view, commit_index });
+        turn.emit_event(NodeEvent::WindowOpened { view, commit_index });
         self.heartbeat_due(turn);
     }
 

@@ -29,7 +29,7 @@ use crate::{
     audit::{self, AuditResult},
     batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Stamp},
     ids::{ConnectionId, Index, NodeId, Sequence, SessionId},
-    interface::Note,
+    interface::NodeEvent,
     message::{Rejection, RequestKey},
     options::{Delegate, Options},
     replica::turn::Turn,
@@ -96,11 +96,11 @@ struct ProposedBatch {
 impl ProposedBatch {
     /// The trace event for a slow batch. It reports the time spent in the queue, in the disk sync and in consensus.
     #[cold]
-    fn slow_note(&self, now: Time, batch: &Batch) -> Note {
+    fn slow_note(&self, now: Time, batch: &Batch) -> NodeEvent {
         let durable = self.durable.unwrap_or(self.proposed);
         let first = batch.commands_with_callers().next();
         let first = first.map(|(caller, command)| (caller.to_caller(), command.payload().unwrap_or_default().to_vec()));
-        Note::Slow {
+        NodeEvent::Slow {
             index: self.index,
             requests: self.batch.len() as u32,
             first: first.unwrap_or_default().into(),
@@ -260,7 +260,7 @@ impl RequestQueue {
 
     /// Records when the proposal at `index` became durable on this disk.
     #[inline]
-    pub(crate) fn note_durable(&mut self, index: Index, now: Time) {
+    pub(crate) fn record_durable(&mut self, index: Index, now: Time) {
         if let Ok(at) = self.proposed_batches.binary_search_by_key(&index, |batch| batch.index) {
             self.proposed_batches[at].durable.get_or_insert(now);
         }
@@ -343,7 +343,7 @@ impl RequestQueue {
             return self.waiters.drain(..0);
         }
         if options.is_slow(turn.now.since(first.first_arrival)) {
-            turn.note(first.slow_note(turn.now, batch));
+            turn.emit_event(first.slow_note(turn.now, batch));
         }
         self.waiters.range(..first.batch.len()).for_each(|waiter| self.backlog.finish(waiter));
         self.waiters.drain(..first.batch.len())

@@ -29,7 +29,7 @@
 use super::{Witness, links::reason_to_reject};
 use crate::{
     ids::{DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note, Output},
+    interface::{Ignored, NodeEvent, Output},
     message::{
         Hello, LinkRejection, PeerMessage, Quarantine,
         lineage::{Conflict, RecoveredVotes, Sighting, Start},
@@ -226,7 +226,7 @@ impl Witness {
         (nonce, start): (DiskNonce, Start),
         why: LinkRejection,
     ) {
-        turn.note(Note::LinkRejected { peer, why });
+        turn.emit_event(NodeEvent::LinkRejected { peer, why });
         let hello = PeerMessage::Hello(self.hello(turn, member, false));
         let rejection = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
         for message in [hello, rejection] {
@@ -242,7 +242,7 @@ impl Replica {
         let may_be_clone =
             self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
         if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
-            return turn.note(Note::LinkRejected { peer: hello.node, why });
+            return turn.emit_event(NodeEvent::LinkRejected { peer: hello.node, why });
         }
         let (with_loss, lineage) =
             (RecoveredVotes { last: Index::MAX, ..self.witness.copies.recovered }, &turn.journal.identity().lineage);

@@ -21,7 +21,7 @@
 use super::Witness;
 use crate::{
     ids::{Index, NodeId},
-    interface::{Fault, Ignored, Note},
+    interface::{Fault, Ignored, NodeEvent},
     message::PeerMessage,
     replica::{Replica, turn::Turn},
 };
@@ -91,7 +91,7 @@ impl Replica {
             compared.insert(from, Comparison::Agrees(index));
             return;
         }
-        turn.note(Note::StateDiffers { from, index });
+        turn.emit_event(NodeEvent::StateDiffers { from, index });
         let newest = Comparison::Differs(index, state_hash);
         let (index, state_hash) = match compared.get(&from) {
             Some(&Comparison::Differs(disputed, state_hash)) => (disputed, state_hash),

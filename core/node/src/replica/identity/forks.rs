@@ -20,7 +20,7 @@
 use super::Witness;
 use crate::{
     ids::{DiskNonce, NodeId, NodeSet},
-    interface::{Ignored, Note},
+    interface::{Ignored, NodeEvent},
     message::{PeerMessage, Prefix, Quarantine},
     quorum::QuorumSystem,
     replica::{Replica, turn::Turn},
@@ -29,7 +29,7 @@ use crate::{
 impl Witness {
     pub(crate) fn report_forks(&self, turn: &mut Turn) {
         for (peer, prefix) in &self.forks {
-            turn.note(Note::StateDiffers { from: *peer, index: prefix.index });
+            turn.emit_event(NodeEvent::StateDiffers { from: *peer, index: prefix.index });
             turn.send_to(*peer, PeerMessage::Forked(*prefix));
         }
     }

@@ -79,7 +79,7 @@ impl Witness {
         self.forks.contains_key(&peer)
     }
 
-    pub(super) fn note_own_acceptance(&mut self, index: Index) {
+    pub(super) fn record_own_acceptance(&mut self, index: Index) {
         self.copies.accepted = self.copies.accepted.max(index);
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     caller::Caller,
     configuration::{Change, Configuration},
     ids::{ConnectionId, DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note},
+    interface::{Ignored, NodeEvent},
     message::{Admin, ForwardedChange, PeerMessage, Rejection},
     replica::{
         Replica,
@@ -110,7 +110,7 @@ impl Replica {
         }
         *latest_nonce = nonce;
         let rejection = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
-        turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
+        turn.emit_event(NodeEvent::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
         turn.send_to(from, PeerMessage::ChangeReply { nonce, rejection });
     }
 

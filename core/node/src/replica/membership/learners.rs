@@ -171,7 +171,7 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         if !self.member.votes() {
-            self.member.paxos.note_commit_index(status.commit_index);
+            self.member.paxos.observe_commit_index(status.commit_index);
             // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
             if status.commit_index > self.member.commit_index() {
                 self.catch_up.fetch_if_missing(turn, &self.member, from);

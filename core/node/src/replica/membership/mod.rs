@@ -84,7 +84,7 @@ use super::{
 };
 use crate::{
     ids::{Index, NodeId, View},
-    interface::{Ignored, Note, StepDown},
+    interface::{Ignored, NodeEvent, StepDown},
     message::{InForce, PeerMessage, Quarantine},
     paxos::AfterSync,
     time::Time,
@@ -203,7 +203,7 @@ impl Replica {
         if let Role::Leader(leader) = &self.member.role
             && campaigns
         {
-            turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
+            turn.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
             self.election.abort_requested_transfer(turn);
             // Waiting requests stay queued; their clients are not refused.
             self.campaign(turn, view);
@@ -229,7 +229,7 @@ impl Replica {
         self.member.epochs.is_entering = false;
         self.rebase_request_numbers();
         let (epoch, first) = (self.member.paxos.epoch(), self.member.paxos.epoch_start());
-        turn.note(Note::Entered { epoch, first });
+        turn.emit_event(NodeEvent::Entered { epoch, first });
         if !self.member.votes() {
             // No peer answers the quorum reads of a learner. Clients are referred to the leader.
             self.reads.give_up_quorum_reads(turn, &self.member, Time::NEVER);
@@ -279,7 +279,7 @@ impl Replica {
         // If the change is not committed here yet, it lies above the commit index. So the epoch ends at least one
         // window above the commit index.
         let earliest_boundary = self.member.commit_index().plus(self.member.paxos.configuration().window());
-        self.member.paxos.note_commit_index(self.member.paxos.epoch_boundary().unwrap_or(earliest_boundary));
+        self.member.paxos.observe_commit_index(self.member.paxos.epoch_boundary().unwrap_or(earliest_boundary));
         self.catch_up.fetch_if_missing(turn, &self.member, peer);
     }
 
@@ -299,14 +299,14 @@ impl Replica {
                 *commit_index
             }
             PeerMessage::Chosen { index, .. } if self.member.links.is_verified(from) && !self.member.votes() => {
-                self.member.paxos.note_chosen(*index);
+                self.member.paxos.record_chosen(*index);
                 return self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
             _ => return turn.ignore(Ignored::Unverified),
         };
         self.election.observe(turn, Evidence::WaitBegan);
         self.follow_as_learner(turn, view);
-        self.member.paxos.note_commit_index(commit_index);
+        self.member.paxos.observe_commit_index(commit_index);
         self.catch_up.fetch_if_missing(turn, &self.member, from);
     }
 }

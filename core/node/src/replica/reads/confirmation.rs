@@ -4,7 +4,7 @@
 use super::lease::LeaderLease;
 use crate::{
     ids::{Index, NodeSet},
-    interface::Note,
+    interface::NodeEvent,
     options::Delegate,
     replica::{member::Member, turn::Turn},
 };
@@ -20,7 +20,7 @@ impl Confirmed {
 }
 
 /// The index that a read arriving now must see.
-pub(super) fn note_read_index(member: &Member) -> Index {
+pub(super) fn record_read_index(member: &Member) -> Index {
     let index = match member.options.delegate {
         Delegate::None => member.commit_index(),
         Delegate::Rotate(_) | Delegate::Forwarder => member.paxos.next_index().minus(1),
@@ -40,10 +40,10 @@ pub(super) fn confirm_lease_read(turn: &mut Turn, member: &Member, held: &Leader
     let lease = member.paxos.configuration().lease()?;
     let expiry = held.since().filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
     if turn.now >= expiry {
-        turn.note(Note::LeaseExpired { at: expiry });
+        turn.emit_event(NodeEvent::LeaseExpired { at: expiry });
         return None;
     }
-    let index = note_read_index(member);
-    turn.note(Note::LeaseRead { index });
+    let index = record_read_index(member);
+    turn.emit_event(NodeEvent::LeaseRead { index });
     Some(Confirmed(index))
 }

@@ -29,14 +29,14 @@ use super::{leader::Leader, member::Member, turn::Turn};
 use crate::{
     caller::{Caller, fair::Tenant},
     ids::{ConnectionId, Index, NodeId},
-    interface::{Note, Output},
+    interface::{NodeEvent, Output},
     limits::Limit,
     message::{ClientResponse, Rejection, RequestKey},
     time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
-use confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, note_read_index};
+use confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, record_read_index};
 use lease::{Grants, LeaderLease};
 use pending_reads::PendingReads;
 use quorum_read::QuorumReads;
@@ -257,7 +257,7 @@ impl Reads {
             if member.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
-                turn.note(Note::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
+                turn.emit_event(NodeEvent::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
             }
             self.at_leader.confirmed.push_back((confirmed, reads));
         }
@@ -273,9 +273,9 @@ impl Reads {
         if !member.paxos.has_recovered() || !member.may_vote() {
             return;
         }
-        let index = note_read_index(member);
+        let index = record_read_index(member);
         if !self.at_leader.unsent.is_empty() {
-            turn.note(Note::ReadQueued { index });
+            turn.emit_event(NodeEvent::ReadQueued { index });
             let (since, reads) = (self.at_leader.since, core::mem::take(&mut self.at_leader.unsent));
             self.at_leader.sent.push_back(SentReads { number, index, since, at: turn.now, reads });
         }

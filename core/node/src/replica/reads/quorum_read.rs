@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note},
+    interface::{Ignored, NodeEvent},
     message::{PeerMessage, ReadMode, Rejection},
     replica::{Replica, member::Member, turn::Turn},
     time::Time,
@@ -124,7 +124,7 @@ impl Reads {
             return;
         };
         if member.quorums().has_phase1_quorum(answered) {
-            turn.note(Note::QuorumReadConfirmed { high, commit_index: member.commit_index() });
+            turn.emit_event(NodeEvent::QuorumReadConfirmed { high, commit_index: member.commit_index() });
             self.quorum_reads.respond(high);
         }
     }
@@ -160,10 +160,10 @@ impl Replica {
         if !self.reads.raise_high_water(&self.member, from, nonce, reply) {
             return turn.ignore(Ignored::Unsolicited);
         }
-        self.election.note_view(reply.view);
+        self.election.observe_view(reply.view);
         // A leader has proposals of its own at the indexes that it would fetch.
         if !self.member.paxos.is_leader() {
-            self.member.paxos.note_chosen(reply.commit_index);
+            self.member.paxos.record_chosen(reply.commit_index);
             self.catch_up.fetch_if_missing(turn, &self.member, from);
         }
         self.reads.confirm_quorum_read(turn, &self.member);

@@ -42,14 +42,14 @@
 
 use super::{
     Read, Reads,
-    confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, note_read_index},
+    confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, record_read_index},
     is_read_queue_full,
     pending_reads::InFlight,
     reject_read,
 };
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Note},
+    interface::{Ignored, NodeEvent},
     message::{PeerMessage, Prefix, Rejection},
     replica::{member::Member, turn::Turn},
     time::Time,
@@ -121,7 +121,7 @@ impl ReadIndexRequests {
 
 fn respond(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), confirmed: Confirmed, time: Time, prefix: Prefix) {
     let index = confirmed.index();
-    turn.note(Note::ReadIndexServed { to, index });
+    turn.emit_event(NodeEvent::ReadIndexServed { to, index });
     turn.send_to(to, PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
 }
 
@@ -229,7 +229,7 @@ impl Reads {
         }
         let leader = member.role.leader();
         let follows = member.links.is_verified(from) && promised == leader.view;
-        let index = (follows && member.paxos.has_recovered() && member.may_vote()).then(|| note_read_index(member));
+        let index = (follows && member.paxos.has_recovered() && member.may_vote()).then(|| record_read_index(member));
         let confirmed = index.and_then(|index| confirm_leader_read(member, index, NodeSet::only(from)));
         match confirmed.or_else(|| confirm_lease_read(turn, member, &self.lease)) {
             Some(confirmed) => {

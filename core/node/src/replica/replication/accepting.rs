@@ -92,7 +92,7 @@ impl Replica {
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
             // is wider than `gap`, so every index up to `index - gap` is chosen.
             let window = if is_too_far_behind { self.member.paxos.configuration().window() } else { gap as u64 };
-            self.member.paxos.note_chosen(index.minus(window));
+            self.member.paxos.record_chosen(index.minus(window));
             let needed = if is_gap_too_large(&self.member, index) { index.minus(1) } else { Index::ZERO };
             self.catch_up.fetch_up_to(turn, &self.member, view.node, needed.max(self.member.paxos.highest_chosen()));
             return turn.ignore(Ignored::OutOfRange);

@@ -29,7 +29,7 @@ impl Replica {
         if self.member.log().at(index).committed || index <= self.member.log().base() {
             return turn.ignore(Ignored::Duplicate);
         }
-        self.member.paxos.note_chosen(index);
+        self.member.paxos.record_chosen(index);
         if self.member.paxos.holds(chosen) {
             self.commit_chosen(turn, chosen, Learned::Chosen);
         } else {
@@ -46,7 +46,7 @@ impl Replica {
 
     /// Learns from the commit index in a message of `view`.
     pub(crate) fn learn_commit_index(&mut self, turn: &mut Turn, view: View, commit_index: Index) {
-        let Some(covered) = self.member.paxos.note_advertised(view, commit_index) else { return };
+        let Some(covered) = self.member.paxos.record_advertised(view, commit_index) else { return };
         covered.for_each(|index| self.commit_if_covered(turn, Index(index)));
         self.after_commit(turn);
         self.catch_up.fetch_if_missing(turn, &self.member, view.node);

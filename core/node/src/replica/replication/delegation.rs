@@ -21,7 +21,7 @@ use crate::{
     batch::Batch,
     configuration::WINDOW_MAX,
     ids::{Index, NodeId, NodeSet},
-    interface::{Ignored, Learned, Note},
+    interface::{Ignored, Learned, NodeEvent},
     message::PeerMessage,
     options::{Delegate, Participant},
     paxos::Proposal,
@@ -84,7 +84,7 @@ impl Replication {
         (flight.late_delegates, flight.sent) = (tried, turn.now);
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
         let next = if batch.is_large() { member.id } else { self.replacement_coordinator(member, turn.now, tried) };
-        turn.note(Note::Reassigned { index, from: late, to: next });
+        turn.emit_event(NodeEvent::Reassigned { index, from: late, to: next });
         self.proposals.get_mut(index)?.coordinator = next;
         Some(next)
     }

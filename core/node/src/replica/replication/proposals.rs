@@ -3,7 +3,7 @@
 use super::{Accept, latency::PeerLatency};
 use crate::{
     ids::{Index, NodeId, NodeSet},
-    interface::Note,
+    interface::NodeEvent,
     options::Options,
     paxos::{Proposal, Tally},
     replica::{member::Member, turn::Turn},
@@ -90,12 +90,12 @@ impl Flight {
         let (Proposal { view, index, digest }, accepted) = (self.tally.proposal(), self.tally.accepted());
         let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
         if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
-            turn.note(Note::Widened { index });
+            turn.emit_event(NodeEvent::Widened { index });
             latency.batch_took(self.sent, turn.now, &member.options);
             targets.difference(accepted).iter().for_each(|late| latency.suspect(late, turn.now, &member.options));
         }
         (self.sent, self.resent) = (turn.now, self.resent + 1);
-        turn.note(Note::Retransmitted { index });
+        turn.emit_event(NodeEvent::Retransmitted { index });
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
         turn.send(member.others().difference(accepted), accept.retransmission(self.resent));
     }

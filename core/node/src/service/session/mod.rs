@@ -65,7 +65,7 @@ use crate::{
     },
     history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
-    interface::{Note, Output},
+    interface::{NodeEvent, Output},
     limits::{Limit, Limits},
     message::Rejection,
     service::{
@@ -282,7 +282,7 @@ impl<S: Service> Machine<S> {
             self.service.set_time_of_day(UnixTime::from_nanos(unix_ns), None);
         }
         if let Some(capacities) = batch.as_capacities() {
-            Output::put_note(out, Note::Resized { batch: batch.clone() });
+            Output::put_event(out, NodeEvent::Resized { batch: batch.clone() });
             self.set_capacities(capacities);
         }
         let Some(stamp) = batch.stamp() else { return };
@@ -290,9 +290,9 @@ impl<S: Service> Machine<S> {
         if self.stamp_filter.counts(index, &stamp) {
             self.log_time = self.log_time.max(stamp.time);
         }
-        self.sessions.expire(self.log_time, |session| out.push(Output::Note(Note::Expired { session })));
+        self.sessions.expire(self.log_time, |session| out.push(Output::Event(NodeEvent::Expired { session })));
         if stamp.time_of_day.is_known() {
-            Output::put_note(out, Note::Timed { batch: batch.clone() });
+            Output::put_event(out, NodeEvent::Timed { batch: batch.clone() });
             self.service.set_time_of_day(stamp.time_of_day, stamp.has_stepped.then(|| self.log_time.since(previous)));
         }
         self.service.advance(&ApplyContext {
@@ -424,7 +424,7 @@ impl<S: Service> Machine<S> {
                 Lookup::Stale => CommandResult::Stale,
                 Lookup::OutOfWindow => CommandResult::OutOfWindow,
                 Lookup::Cached(kept) => {
-                    out.push(Output::Note(Note::Repeated { session: id, sequence }));
+                    out.push(Output::Event(NodeEvent::Repeated { session: id, sequence }));
                     replies.repeat(position, kept)
                 }
                 Lookup::New if replies.bytes.len() >= self.limits.batch_reply_bytes.min(reply_bytes) => {
@@ -444,14 +444,14 @@ impl<S: Service> Machine<S> {
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
                     if let Some(what) = self.service.describe(payload, reply) {
-                        out.push(Output::Note(Note::Audit { index, caller: caller.to_caller(), what: what.into() }));
+                        out.push(Output::Event(NodeEvent::Audit { index, caller: caller.to_caller(), what: what.into() }));
                     }
                     let room = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
                     session.insert(sequence, revision, reply, room, |brief| {
                         Output::put_limit(out, Limit::CachedReplyBytes);
                         self.service.write_brief_reply(reply, brief);
                     });
-                    Output::put_note(out, Note::Executed { index, position, session: id, sequence });
+                    Output::put_event(out, NodeEvent::Executed { index, position, session: id, sequence });
                     CommandResult::Reply { revision, payload: Bytes::new(), first: true }
                 }
             }

@@ -23,7 +23,7 @@ struct Log {
     machine: Machine<Tape>,
     index: u64,
     sessions: Vec<SessionId>,
-    notes: Vec<Note>,
+    notes: Vec<NodeEvent>,
 }
 
 impl Log {
@@ -62,7 +62,7 @@ impl Log {
         self.notes = out
             .into_iter()
             .map(|output| match output {
-                Output::Note(note) => note,
+                Output::Event(node_event) => node_event,
                 other => panic!("the machine outputs only trace events: {other:?}"),
             })
             .collect();
@@ -100,8 +100,8 @@ fn a_repeated_request_gets_the_first_reply_and_executes_once() {
     let request = log.request(0, 1, 0);
     assert_eq!(log.apply(0, &[request.clone(), request.clone()]), [reply(1, true), reply(1, false)]);
     let (session, sequence) = (log.sessions[0], Sequence(1));
-    let executed = Note::Executed { index: Index(2), position: 0, session, sequence };
-    assert_eq!(log.notes, [executed, Note::Repeated { session, sequence }]);
+    let executed = NodeEvent::Executed { index: Index(2), position: 0, session, sequence };
+    assert_eq!(log.notes, [executed, NodeEvent::Repeated { session, sequence }]);
     let second = log.request(0, 2, 0);
     assert_eq!(log.apply(0, &[second, request]), [reply(2, true), reply(1, false)]);
     assert_eq!(log.executed(), 2);
@@ -209,12 +209,12 @@ fn sessions_expire_by_log_time_alone() {
     // A request comes too late if its own batch advances log time to the session's expiry.
     let late = Command::KeepAlive { session: log.sessions[0] };
     assert_eq!(log.apply(100, &[late]), [CommandResult::Expired]);
-    assert_eq!(log.notes, [Note::Expired { session: log.sessions[0] }]);
+    assert_eq!(log.notes, [NodeEvent::Expired { session: log.sessions[0] }]);
     assert_eq!(log.machine.expiries().session, Some(Time(150)));
     let (of_renewed, of_expired) = (log.request(1, 1, 0), log.request(0, 1, 0));
     assert_eq!(log.apply(149, &[of_renewed, of_expired]), [reply(2, true), CommandResult::Expired]);
     log.apply(150, &[]);
-    assert_eq!(log.notes, [Note::Expired { session: log.sessions[2] }]);
+    assert_eq!(log.notes, [NodeEvent::Expired { session: log.sessions[2] }]);
     log.apply(u64::MAX, &[]);
     assert_eq!((log.machine.sessions(), log.machine.expiries().session), (0, None));
     log.register(u64::MAX);

@@ -216,7 +216,7 @@ impl Peers {
             rejection_log: LogLimiter::with_burst(REJECTION_LOG_BURST),
             setup_failure_log: LogLimiter::default(),
         };
-        peers.note_schemes_and_names(&options.addresses);
+        peers.record_schemes_and_names(&options.addresses);
         peers.set_dials(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
         peers
     }
@@ -236,7 +236,7 @@ impl Peers {
         self.set_dials(now, members, is_voter);
     }
 
-    pub(crate) fn note_schemes_and_names(&mut self, members: &BTreeMap<NodeId, Addresses>) {
+    pub(crate) fn record_schemes_and_names(&mut self, members: &BTreeMap<NodeId, Addresses>) {
         self.https = self.https.union(members.iter().filter(|(_, it)| it.is_https()).map(|(id, _)| *id).collect());
         self.admission.names = members.iter().filter_map(|(id, it)| Some((*id, it.name.clone()?))).collect();
     }

@@ -2,7 +2,7 @@
 
 use super::fixture_with_connections;
 use iosdb_core::{
-    Input, Note, Nanos,
+    Input, NodeEvent, Nanos,
     message::{Body, ClientRequest, ReadMode, Role, Storage},
 };
 use iosdb_server::{
@@ -279,7 +279,7 @@ fn a_follower_passes_a_leader_read_to_its_node() {
 #[test]
 fn metrics_show_the_status_of_the_node() {
     let mut fixture = fixture_with_connections(CONNECTIONS);
-    fixture.count_node_event(&Note::Whole);
+    fixture.count_node_event(&NodeEvent::Whole);
     let (_, page) = fixture.get("/metrics");
     let samples: BTreeMap<&str, &str> =
         page.lines().filter(|line| !line.starts_with('#')).map(|line| line.rsplit_once(' ').unwrap()).collect();

@@ -35,7 +35,7 @@ use crate::{
 };
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, DiskError, DiskResult, Epoch, Index, Input,
-    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, Note, Options, SYNTHETIC_LEVEL, Nanos, Time, View,
+    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, NodeEvent, Options, SYNTHETIC_LEVEL, Nanos, Time, View,
     journal::DISK_FULL_RETRY_INTERVAL,
     message::{
         Admin, Body, ClientRequest, ClientResponse, LinkRejection, PeerMessage, ReadMode, Rejection, RequestKey, Role,
@@ -248,7 +248,7 @@ impl Availability {
                 local_time,
                 input: Input::Disk { result: DiskResult::Failed(DiskError::Full), .. },
             } => self.members[usize::from(id.0)].disk_retry_at = Some(local_time + DISK_FULL_RETRY_INTERVAL),
-            Kind::Note { id, note } => self.on_note(id, note, event.now),
+            Kind::NodeEvent { id, node_event } => self.on_node_event(id, node_event, event.now),
             Kind::DiskSubmitted { id, latency } | Kind::DiskQueued { id, delay: latency } => {
                 self.observe_disk_latency(event, id, latency)
             }
@@ -298,15 +298,15 @@ impl Availability {
     }
 
     #[inline]
-    fn on_note(&mut self, id: NodeId, note: &Note, now: Time) {
+    fn on_node_event(&mut self, id: NodeId, node_event: &NodeEvent, now: Time) {
         let is_taking_snapshot = &mut self.members[usize::from(id.0)].is_taking_snapshot;
-        match note {
-            Note::SnapshotBegun { .. } => *is_taking_snapshot = true,
-            Note::SnapshotTaken { .. } | Note::Receiving { .. } => *is_taking_snapshot = false,
-            Note::HandingOver { .. } => (0..self.nodes as u8).for_each(|id| self.disturb(NodeId(id), now)),
-            Note::Opened { loss, .. } => self.may_fill_window |= loss,
-            Note::Admin { request, .. } => self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. }),
-            Note::Applied { digest, .. } => self.on_execute(id, *digest, now),
+        match node_event {
+            NodeEvent::SnapshotBegun { .. } => *is_taking_snapshot = true,
+            NodeEvent::SnapshotTaken { .. } | NodeEvent::Receiving { .. } => *is_taking_snapshot = false,
+            NodeEvent::HandingOver { .. } => (0..self.nodes as u8).for_each(|id| self.disturb(NodeId(id), now)),
+            NodeEvent::Opened { loss, .. } => self.may_fill_window |= loss,
+            NodeEvent::Admin { request, .. } => self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. }),
+            NodeEvent::Applied { digest, .. } => self.on_execute(id, *digest, now),
             _ => {}
         }
     }

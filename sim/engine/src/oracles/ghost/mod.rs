@@ -20,7 +20,7 @@ mod log;
 mod loss;
 mod member;
 mod messages;
-mod notes;
+mod node_events;
 mod quorum;
 pub mod refinement;
 mod rules;
@@ -44,7 +44,7 @@ use crate::{
     outcome::StepCounts,
 };
 use iosdb_core::{
-    Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, NodeId, NodeSet, Note, Options,
+    Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, NodeId, NodeSet, NodeEvent, Options,
     Output, Revision, Sequence, SessionId, Nanos, Time, View,
     journal::{Fact, Recovered, SnapshotMeta},
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
@@ -530,13 +530,13 @@ impl Ghost {
     }
 
     /// Checks a trace event that a node reports.
-    pub fn on_note(&mut self, now: Time, node: NodeId, note: &Note) {
+    pub fn on_node_event(&mut self, now: Time, node: NodeId, node_event: &NodeEvent) {
         if self.rejected_members.contains(node) {
             return;
         }
         self.now = now;
-        self.refine(now, node, |mapping| mapping.on_note(node, note));
-        let result = self.check_note(now, node, note);
+        self.refine(now, node, |mapping| mapping.on_node_event(node, node_event));
+        let result = self.check_node_event(now, node, node_event);
         self.record_violation(now, result);
     }
 

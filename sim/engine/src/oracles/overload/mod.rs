@@ -26,8 +26,8 @@ use crate::{
     scenario::{Action, GATEWAY_REQUEST_TIMEOUT, Links, Order, Reach, Scenario, faults::Writes},
 };
 use iosdb_core::{
-    Batch, Command, Digest, Index, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Nanos, StepDown, Time, View,
-    client::{ClientInput, ClientNote, ClientOutput, EndpointId},
+    Batch, Command, Digest, Index, Limits, NodeId, NodeSet, NodeEvent, Sequence, SessionId, Nanos, StepDown, Time, View,
+    client::{ClientInput, ClientEvent, ClientOutput, EndpointId},
     message::{Admin, Body, PeerMessage, Role},
 };
 use iosdb_store::recipes::End;
@@ -65,7 +65,7 @@ pub struct Overload {
     has_other_disturbance: bool,
     /// Until the cluster has settled after the latest disturbance.
     settling: Option<Settling>,
-    /// The most recent view whose leader began to accept requests (`Note::WindowOpened`), and when that happened.
+    /// The most recent view whose leader began to accept requests (`NodeEvent::WindowOpened`), and when that happened.
     leader_view: Option<(View, Time)>,
     /// When the capacity of a resource last changed.
     capacity_changed_at: Option<Time>,
@@ -251,7 +251,7 @@ impl Overload {
             Kind::ProbeBegan => (self.probe_started_at, self.needs_probe) = (Some(event.now), false),
             Kind::WaitEnded { position, is_done } => self.observe_completion(event, position, is_done),
             _ if !self.applies => {}
-            Kind::Note { id, note } => self.check_overload_note(event, id, note)?,
+            Kind::NodeEvent { id, node_event } => self.check_overload_note(event, id, node_event)?,
             Kind::Sent { from, to, message, bytes } => self.check_traffic(event, from, to, message, bytes)?,
             Kind::RequestSent { to, bytes } => self.check_request(event, to, bytes)?,
             Kind::Overflowed { link, queued_bytes, budget } => {
@@ -405,44 +405,44 @@ impl Overload {
         self.checks_overload(event) && *has_load_begun && settling.is_none() && leader_view.is_some()
     }
 
-    fn check_overload_note(&mut self, event: &Event<'_>, id: NodeId, note: &Note) -> Verdict {
-        match note {
-            Note::Executed { session, sequence, .. } if event.member(id).leading.is_some() => {
+    fn check_overload_note(&mut self, event: &Event<'_>, id: NodeId, node_event: &NodeEvent) -> Verdict {
+        match node_event {
+            NodeEvent::Executed { session, sequence, .. } if event.member(id).leading.is_some() => {
                 let write = event.cluster.pending_load_write((*session, *sequence));
                 self.goodput_bytes += write.map_or(0, |write| write.request.len() as u64);
             }
             // A new leader has to estimate the rate again, so the measurement restarts.
-            Note::WindowOpened { view, .. } => {
+            NodeEvent::WindowOpened { view, .. } => {
                 (self.leader_view, self.measurement) = (Some((*view, event.now)), None);
             }
-            Note::SnapshotBegun { .. } => {
+            NodeEvent::SnapshotBegun { .. } => {
                 self.snapshots.insert(id, event.now);
             }
-            Note::SnapshotTaken { .. } => self.snapshots.retain(|member, _| *member != id),
+            NodeEvent::SnapshotTaken { .. } => self.snapshots.retain(|member, _| *member != id),
             // Not a violation: a leader with a throttled disk steps down in favour of a member with a faster disk.
-            Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(event, id) => {
+            NodeEvent::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(event, id) => {
                 self.observe_disturbance(event);
             }
-            Note::Candidate { .. } | Note::SteppedDown { why: StepDown::NoQuorum, .. }
+            NodeEvent::Candidate { .. } | NodeEvent::SteppedDown { why: StepDown::NoQuorum, .. }
                 if event.now < self.heartbeats_late_until =>
             {
                 self.observe_disturbance(event);
             }
-            Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
-                self.check_election(event, id, note, *view)?;
+            NodeEvent::Candidate { view } | NodeEvent::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
+                self.check_election(event, id, node_event, *view)?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn check_election(&self, event: &Event<'_>, id: NodeId, note: &Note, view: View) -> Verdict {
+    fn check_election(&self, event: &Event<'_>, id: NodeId, node_event: &NodeEvent, view: View) -> Verdict {
         // Two kinds of election are not violations: the first election of a new epoch, and an election that a
         // competing candidate starts within one election timeout after a leader began to accept requests.
         let is_settled =
             |(leader_view, at): (View, Time)| leader_view.epoch() == view.epoch() && at + event.timeouts(1) < event.now;
         if self.leader_view.is_some_and(is_settled) {
-            self.check_stability(event, || format!("its leader ({id} reports \"{note}\")"))?;
+            self.check_stability(event, || format!("its leader ({id} reports \"{node_event}\")"))?;
         }
         Ok(())
     }
@@ -750,7 +750,7 @@ fn throughput(event: &Event<'_>, id: NodeId) -> u64 {
 }
 
 fn gives_up_session(output: &ClientOutput) -> bool {
-    matches!(output, ClientOutput::Note(ClientNote::GaveUpSession { .. }))
+    matches!(output, ClientOutput::Event(ClientEvent::GaveUpSession { .. }))
 }
 
 #[cfg(test)]

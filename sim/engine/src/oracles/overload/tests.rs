@@ -34,8 +34,8 @@ impl Run {
 fn loaded() -> Run {
     let fixture = Fixture::new("network bandwidth=100000 buffer=50000\nat 3s load\nrun 4s");
     let mut run = Run { overload: Overload::new(&fixture.scenario), fixture, violated: None };
-    let note = &Note::WindowOpened { view: View { round: 1, node: N0 }, commit_index: Index::ZERO };
-    run.emit(Kind::Note { id: N0, note });
+    let node_event = &NodeEvent::WindowOpened { view: View { round: 1, node: N0 }, commit_index: Index::ZERO };
+    run.emit(Kind::NodeEvent { id: N0, node_event });
     run.fixture.now = Time::ZERO + Nanos::secs(3);
     run.emit(Kind::LoadBegan(Writes { writes: 1, value: 1, over: Nanos::ZERO }));
     run
@@ -57,7 +57,7 @@ fn an_election_is_a_violation_unless_a_member_has_crashed() {
         if crashes {
             run.emit(Kind::Stops(N1));
         }
-        run.emit(Kind::Note { id: N0, note: &Note::Candidate { view: View { round: 9, node: N0 } } });
+        run.emit(Kind::NodeEvent { id: N0, node_event: &NodeEvent::Candidate { view: View { round: 9, node: N0 } } });
         assert_eq!(run.violated, verdict);
     }
 }

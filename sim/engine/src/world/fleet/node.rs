@@ -7,14 +7,14 @@ use crate::{
     subject::AnyService,
     world::{
         World,
-        notes::counter_of,
+        node_events::counter_of,
         plan::ProtocolEvent,
         trace_event::{Origin, TraceEvent},
     },
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    ConnectionId, DiskAction, DiskResult, Input, Node, NodeId, NodeSet, Note, OpId, Output, ReadDisk, Sequence, Nanos,
+    ConnectionId, DiskAction, DiskResult, Input, Node, NodeId, NodeSet, NodeEvent, OpId, Output, ReadDisk, Sequence, Nanos,
     Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode},
 };
@@ -73,9 +73,9 @@ impl World {
             }),
             Output::Reply { connection, response } => self.take_response(at, connection, &response),
             Output::Newcomer { peer, start, rejection } => self.respond_to_newcomer(at, (peer, start), rejection),
-            Output::Note(note) => {
+            Output::Event(node_event) => {
                 let event = |(kind, view, index)| ProtocolEvent { view, index, ..event_at(at, kind) };
-                self.around(EventKind::of_note(&note).map(event), |world| world.take_note(at, note));
+                self.around(EventKind::of_node_event(&node_event).map(event), |world| world.take_note(at, node_event));
             }
             Output::Fence(fault) => {
                 self.check_stop(at, &fault);
@@ -97,16 +97,16 @@ impl World {
         }
     }
 
-    fn take_note(&mut self, at: NodeId, note: Note) {
-        match &note {
-            Note::Leading { view, .. } => self.processes[usize::from(at.0)].leading = Some(*view),
-            Note::SteppedDown { .. } => self.processes[usize::from(at.0)].leading = None,
-            Note::Quarantined(reason) => self.check_quarantine(at, reason),
-            Note::Bootstrapped { .. } => self.record_disk(at),
+    fn take_note(&mut self, at: NodeId, node_event: NodeEvent) {
+        match &node_event {
+            NodeEvent::Leading { view, .. } => self.processes[usize::from(at.0)].leading = Some(*view),
+            NodeEvent::SteppedDown { .. } => self.processes[usize::from(at.0)].leading = None,
+            NodeEvent::Quarantined(reason) => self.check_quarantine(at, reason),
+            NodeEvent::Bootstrapped { .. } => self.record_disk(at),
             _ => {}
         }
-        counter_of(&note).into_iter().for_each(|counter| self.outcome.counters.count(counter));
-        self.trace(TraceEvent::NodeNote { node: at, note });
+        counter_of(&node_event).into_iter().for_each(|counter| self.outcome.counters.count(counter));
+        self.trace(TraceEvent::NodeEvent { node: at, node_event });
     }
 
     pub(super) fn complete_disk_operation(&mut self, at: NodeId, op: OpId) {

@@ -7,7 +7,7 @@ use crate::{
     world::disk::CrashDamage,
 };
 use iosdb_checker::history::{CommandReply, Outcome};
-use iosdb_core::{Note, Nanos, journal::Fact};
+use iosdb_core::{NodeEvent, Nanos, journal::Fact};
 use std::fmt;
 
 fn short(text: &dyn fmt::Display) -> String {
@@ -60,7 +60,7 @@ impl fmt::Display for TraceEvent {
             | TraceEvent::Durable { .. } => self.write_disk(f),
             TraceEvent::OperationBegan { .. }
             | TraceEvent::OperationEnded { .. }
-            | TraceEvent::ClientNote { .. }
+            | TraceEvent::ClientEvent { .. }
             | TraceEvent::Connecting { .. }
             | TraceEvent::Connected { .. }
             | TraceEvent::ConnectionBroken { .. }
@@ -117,10 +117,10 @@ impl TraceEvent {
             TraceEvent::Link { node, peer, up } => {
                 write!(f, "{node} link to {peer} {}", if *up { "up" } else { "down" })
             }
-            TraceEvent::NodeNote { node, note: Note::Denied { caller, denial, request } } => {
+            TraceEvent::NodeEvent { node, node_event: NodeEvent::Denied { caller, denial, request } } => {
                 write!(f, "    {node} denies {request} by {caller}: {denial}")
             }
-            TraceEvent::NodeNote { node, note } => write!(f, "    {node} {}", short(note)),
+            TraceEvent::NodeEvent { node, node_event } => write!(f, "    {node} {}", short(node_event)),
             TraceEvent::Chosen { view, index, digest } => {
                 write!(f, "    chosen by a quorum: {view} {} {digest}", short(index))
             }
@@ -187,7 +187,7 @@ impl TraceEvent {
             TraceEvent::OperationEnded { client, number, outcome, why } => {
                 write!(f, "c{client}.{number} ends: {}", Reply(outcome, why.as_deref()))
             }
-            TraceEvent::ClientNote { client, note } => write!(f, "    c{client} {}", brief(note)),
+            TraceEvent::ClientEvent { client, node_event } => write!(f, "    c{client} {}", brief(node_event)),
             TraceEvent::Connecting { client, node } => write!(f, "c{client} connects to {node}"),
             TraceEvent::Connected { client, node } => write!(f, "c{client} is connected to {node}"),
             TraceEvent::ConnectionBroken { client, node } => write!(f, "c{client} has lost its connection to {node}"),

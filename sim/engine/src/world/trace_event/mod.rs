@@ -26,7 +26,7 @@ use crate::{
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    Digest, DiskError, Fault, FileId, Index, NodeId, NodeSet, Note, OpId, Nanos, Time, View, client::ClientNote,
+    Digest, DiskError, Fault, FileId, Index, NodeId, NodeSet, NodeEvent, OpId, Nanos, Time, View, client::ClientEvent,
     journal::Fact,
 };
 
@@ -171,9 +171,9 @@ pub enum TraceEvent {
     },
     /// A member reports a trace event of its own: a promise, an acceptance, a commit, a change of leader. This is what
     /// the member believes, which need not be true.
-    NodeNote {
+    NodeEvent {
         node: NodeId,
-        note: Note,
+        node_event: NodeEvent,
     },
     /// A batch is in fact chosen: a phase 2 quorum has it on durable storage, whether or not any member knows yet.
     Chosen {
@@ -303,9 +303,9 @@ pub enum TraceEvent {
         why: Option<String>,
     },
     /// A client reports a trace event of its own, for example that it retries or tries another member.
-    ClientNote {
+    ClientEvent {
         client: u8,
-        note: ClientNote,
+        node_event: ClientEvent,
     },
     /// A client opens a connection to a member.
     Connecting {

@@ -33,7 +33,7 @@ use crate::{
     },
     flow_control::send_window::{Path, SEND_WINDOW_MIN, SendWindow},
     ids::{ConnectionId, Incarnation, NodeId},
-    interface::{Note, Output},
+    interface::{NodeEvent, Output},
     limits::Limit,
     message::{ClientResponse, Rejection, RequestKey},
     options::Options,
@@ -723,7 +723,7 @@ fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
 #[cold]
 pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Nanos) {
     reject(turn, waiter, Rejection::Overloaded { retry_after });
-    turn.note(Note::Shed);
+    turn.emit_event(NodeEvent::Shed);
 }
 
 /// Sends a refusal to the command's client, or to the follower that forwarded the command.

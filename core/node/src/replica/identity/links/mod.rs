@@ -43,7 +43,7 @@ use crate::{
     configuration::{capacity::Capacity, level, program::Program, roster::Addresses},
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Note},
+    interface::{Fault, Ignored, NodeEvent},
     journal::Identity,
     message::{BootstrapInfo, Hello, Launch, LinkRejection, PeerMessage, PeerStatus, Quarantine, lineage::Start},
     options::NodeConfig,
@@ -556,7 +556,7 @@ impl Replica {
             {
                 self.witness.rejected_copies.insert(from);
             }
-            turn.note(Note::LinkRejected { peer: from, why });
+            turn.emit_event(NodeEvent::LinkRejected { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
         }
@@ -582,7 +582,7 @@ impl Replica {
         let is_learner = self.member.links.is_learner(from, &hello);
         let is_newly_bound = self.member.links.record_hello(from, &hello, turn.now);
         if is_newly_bound {
-            turn.note(Note::Verified { peer: from, incarnation: hello.incarnation });
+            turn.emit_event(NodeEvent::Verified { peer: from, incarnation: hello.incarnation });
         }
         if is_learner {
             // Nothing to record: a learner's `Hello` does not count towards the bootstrap.
@@ -657,7 +657,7 @@ impl Replica {
         if peer_is_complete || votes && are_all_known && self.member.quorums().has_both_quorums(stored) {
             self.member.links.is_bootstrap_complete = true;
             let cluster = self.member.links.cluster().expect("the bootstrap is durable here");
-            turn.note(Note::Bootstrapped { cluster });
+            turn.emit_event(NodeEvent::Bootstrapped { cluster });
             self.await_leader(turn);
             self.witness.send_hello(turn, &self.member, self.member.links.connected, false);
         }
@@ -690,7 +690,7 @@ impl Replica {
             // A refusal proves nothing, and the peer counts no vote of this process. `Hello` is repeated.
             _ => {
                 self.member.links.rejection = Some((by, why, turn.now));
-                turn.note(Note::LinkRejected { peer: by, why });
+                turn.emit_event(NodeEvent::LinkRejected { peer: by, why });
             }
         }
     }

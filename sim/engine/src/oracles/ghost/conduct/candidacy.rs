@@ -2,7 +2,7 @@
 
 use super::{EpochRange, Finding, Process};
 use crate::oracle::Oracle::{Epoch, Leadership};
-use iosdb_core::{Index, NodeId, NodeSet, Note, Output, StepDown, Time, View, message::PeerMessage};
+use iosdb_core::{Index, NodeId, NodeSet, NodeEvent, Output, StepDown, Time, View, message::PeerMessage};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -50,15 +50,15 @@ impl Candidacy {
 
     #[inline]
     pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
-        let Output::Note(note) = output else { return Ok(()) };
+        let Output::Event(node_event) = output else { return Ok(()) };
         let Process { node, now, promised, commit_index, .. } = *process;
-        match *note {
-            Note::PreVoteStarted { view } => {
+        match *node_event {
+            NodeEvent::PreVoteStarted { view } => {
                 let only_self = NodeSet::only(node);
                 self.pre_vote = Some(PreVote { view, replied: only_self, missing_leader: only_self });
             }
-            Note::SteppedDown { why: StepDown::Renewed, .. } => self.exempt_at = Some(now),
-            Note::Promised { view } => {
+            NodeEvent::SteppedDown { why: StepDown::Renewed, .. } => self.exempt_at = Some(now),
+            NodeEvent::Promised { view } => {
                 let Self { pre_vote, exempt_at, .. } = std::mem::take(self);
                 let is_candidacy = view.node == node && view != View::first_of(view.epoch());
                 let has_won = pre_vote.is_some_and(|PreVote { replied, missing_leader, .. }| {
@@ -68,10 +68,10 @@ impl Candidacy {
                     format!("campaigns for {view} without a won pre-vote, or a handover of {promised}")
                 })?;
             }
-            Note::Candidate { view } => process.require(commit_index.next() >= epoch.first, Epoch, || {
+            NodeEvent::Candidate { view } => process.require(commit_index.next() >= epoch.first, Epoch, || {
                 format!("campaigns for {view} with commit index {commit_index}; its epoch begins at {}", epoch.first)
             })?,
-            Note::Leading { view, .. } => {
+            NodeEvent::Leading { view, .. } => {
                 let complete = self.complete.with(node);
                 process.require(view == promised && epoch.quorums.phase1(complete), Leadership, || {
                     format!("leads {view}, but has whole promises of {promised} only from {complete}")

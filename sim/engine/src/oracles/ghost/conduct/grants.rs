@@ -2,7 +2,7 @@
 
 use super::{EpochRange, Finding, Process};
 use crate::oracle::Oracle::Read;
-use iosdb_core::{Note, Output, Time, View, message::PeerMessage};
+use iosdb_core::{NodeEvent, Output, Time, View, message::PeerMessage};
 
 #[derive(Debug)]
 pub(super) struct Grants {
@@ -36,12 +36,12 @@ impl Grants {
                 self.granted = self.heartbeat.filter(|heartbeat| *heartbeat == (view, process.now)).or(self.granted);
                 return Ok(());
             }
-            Output::Note(Note::Promised { view }) if view.epoch() > process.promised.epoch() => {
+            Output::Event(NodeEvent::Promised { view }) if view.epoch() > process.promised.epoch() => {
                 (self.started_at, self.granted) = (None, None);
                 return Ok(());
             }
-            Output::Note(Note::Promised { view }) if view > process.led_view => ("promises", view),
-            Output::Note(Note::PreVoteStarted { view }) => ("starts a pre-vote for", view),
+            Output::Event(NodeEvent::Promised { view }) if view > process.led_view => ("promises", view),
+            Output::Event(NodeEvent::PreVoteStarted { view }) => ("starts a pre-vote for", view),
             Output::Send { message: PeerMessage::PreVoteReply { view, missing_leader: true, .. }, .. } => {
                 ("supports a pre-vote for", view)
             }

@@ -3,7 +3,7 @@
 use super::{EpochRange, Finding, Process};
 use crate::oracle::Oracle::{self, Leadership, Once, Read, Recovery, Window};
 use iosdb_core::{
-    ConnectionId, Incarnation, Index, NodeId, NodeSet, Note, Output, Nanos, StepDown, Time, View,
+    ConnectionId, Incarnation, Index, NodeId, NodeSet, NodeEvent, Output, Nanos, StepDown, Time, View,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +66,7 @@ impl Leading {
     #[inline]
     pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
         match output {
-            Output::Note(note) => self.on_note(process, note, epoch),
+            Output::Event(node_event) => self.on_node_event(process, node_event, epoch),
             Output::Send { to, message } => self.on_send(process, *to, message, epoch),
             Output::Reply { connection, response: ClientResponse::Done { tag } }
                 if self.transfer_requests.remove(&(*connection, *tag)) =>
@@ -79,14 +79,14 @@ impl Leading {
         }
     }
 
-    fn on_note(&mut self, process: &Process, note: &Note, epoch: &EpochRange) -> Result<(), Finding> {
+    fn on_node_event(&mut self, process: &Process, node_event: &NodeEvent, epoch: &EpochRange) -> Result<(), Finding> {
         let commit_index = process.commit_index;
-        match *note {
-            Note::Leading { view, recovered } => {
+        match *node_event {
+            NodeEvent::Leading { view, recovered } => {
                 (self.view, self.stage) = (view, Stage::RecoveringUntil(recovered));
                 (self.rounds, self.acknowledged, self.queued_forwards) = Default::default();
             }
-            Note::WindowOpened { view, .. } => {
+            NodeEvent::WindowOpened { view, .. } => {
                 let has_recovered = matches!(self.stage, Stage::RecoveringUntil(last) if last <= commit_index);
                 process.require(has_recovered, Leadership, || {
                     format!("opens the window of {view} before it has committed its recovered range")
@@ -94,31 +94,31 @@ impl Leading {
                 self.stage = Stage::Serving;
             }
             // The last leader of an epoch campaigns in the next one, whoever follows it.
-            Note::SteppedDown { view, why: StepDown::Renewed } if epoch.last.is_none_or(|last| commit_index < last) => {
+            NodeEvent::SteppedDown { view, why: StepDown::Renewed } if epoch.last.is_none_or(|last| commit_index < last) => {
                 let followers = self.followers_since(process, Time::ZERO);
                 process.require(epoch.quorums.phase2(followers), Leadership, || {
                     format!("moves above {view} without a pre-vote, but only {followers} have followed it")
                 })?;
             }
-            Note::SteppedDown { .. } | Note::Promised { .. } => self.stage = Stage::SteppedDown,
-            Note::Proposed { view, index, .. } => {
+            NodeEvent::SteppedDown { .. } | NodeEvent::Promised { .. } => self.stage = Stage::SteppedDown,
+            NodeEvent::Proposed { view, index, .. } => {
                 self.require_leading(process, view, "proposes")?;
                 let limit = commit_index.plus(epoch.draft.window);
                 process.require(index <= limit, Window, || format!("proposes {index}; its window ends at {limit}"))?;
             }
-            Note::Installed { index, .. } if index > commit_index => {
+            NodeEvent::Installed { index, .. } if index > commit_index => {
                 process.require(self.stage == Stage::SteppedDown, Leadership, || {
                     format!("installs a snapshot of {index} while it leads {}", self.view)
                 })?;
             }
             // Otherwise a command that is refused as overloaded could still take effect.
-            Note::ForwardQueued { from, .. } => {
+            NodeEvent::ForwardQueued { from, .. } => {
                 self.require_leading(process, self.forward.1, "queues forwarded commands")?;
                 let is_new = self.queued_forwards.insert(self.forward.0);
                 process.require(is_new, Once, || format!("queues the commands of one message of {from} twice"))?;
             }
-            Note::ReadQueued { .. } => self.require_serving(process, Read, "picks a read index")?,
-            Note::LeaseRead { .. } => {
+            NodeEvent::ReadQueued { .. } => self.require_serving(process, Read, "picks a read index")?,
+            NodeEvent::LeaseRead { .. } => {
                 self.require_serving(process, Read, "relies on a lease")?;
                 process.require(self.has_lease(process, epoch), Read, || {
                     format!("relies on a lease of {}, but no quorum has acknowledged a recent heartbeat", self.view)

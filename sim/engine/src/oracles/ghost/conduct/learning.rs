@@ -3,7 +3,7 @@
 use super::{EpochRange, Finding, Process};
 use crate::oracle::Oracle::Commit;
 use iosdb_core::{
-    Digest, Index, Learned, NodeId, NodeSet, Note, Output, View, journal::Recovered, message::PeerMessage,
+    Digest, Index, Learned, NodeId, NodeSet, NodeEvent, Output, View, journal::Recovered, message::PeerMessage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,17 +59,17 @@ impl Learning {
 
     #[inline]
     pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
-        let Output::Note(note) = output else { return Ok(()) };
-        match *note {
-            Note::Chosen { index, .. } | Note::Committed { index, .. } if index <= process.commit_index => {}
-            Note::Applied { .. } => {
+        let Output::Event(node_event) = output else { return Ok(()) };
+        match *node_event {
+            NodeEvent::Chosen { index, .. } | NodeEvent::Committed { index, .. } if index <= process.commit_index => {}
+            NodeEvent::Applied { .. } => {
                 while self.proposals.first_key_value().is_some_and(|(key, _)| key.0 <= process.commit_index) {
                     self.proposals.pop_first();
                 }
             }
-            Note::Proposed { view, index, digest, .. } => _ = self.acceptors(view, index, digest),
-            Note::Accepted { view, index, digest } => _ = self.acceptors(view, index, digest).insert(process.node),
-            Note::Chosen { view, index, digest } => {
+            NodeEvent::Proposed { view, index, digest, .. } => _ = self.acceptors(view, index, digest),
+            NodeEvent::Accepted { view, index, digest } => _ = self.acceptors(view, index, digest).insert(process.node),
+            NodeEvent::Chosen { view, index, digest } => {
                 let acceptors = *self.acceptors(view, index, digest);
                 self.chosen.insert((index, digest));
                 process.require(epoch.quorums.phase2(acceptors), Commit, || {
@@ -77,8 +77,8 @@ impl Learning {
                 })?;
             }
             // The member's own disk and the promises are checked when it reads them.
-            Note::Committed { how: Learned::Journal | Learned::Recovered, .. } => {}
-            Note::Committed { index, digest, .. } => {
+            NodeEvent::Committed { how: Learned::Journal | Learned::Recovered, .. } => {}
+            NodeEvent::Committed { index, digest, .. } => {
                 let is_covered = |(view, commit_index): (&View, &Index)| {
                     index <= *commit_index && self.proposals.contains_key(&(index, digest, *view))
                 };

@@ -19,7 +19,7 @@ use super::{
 use crate::oracle::Oracle;
 use candidacy::Candidacy;
 use grants::Grants;
-use iosdb_core::{Index, Input, NodeId, Note, Output, Time, View, journal::Recovered, message::PeerMessage};
+use iosdb_core::{Index, Input, NodeId, NodeEvent, Output, Time, View, journal::Recovered, message::PeerMessage};
 use leading::Leading;
 use learning::Learning;
 use repair::Repair;
@@ -112,11 +112,11 @@ impl Conduct {
         self.repair.on_output(process, output, epoch)?;
         self.serving.on_output(process, output, (epoch, epochs))?;
         match *output {
-            Output::Note(Note::Promised { view }) => self.process.promised = view,
-            Output::Note(Note::Committed { index, .. }) if index > process.commit_index.next() => {
+            Output::Event(NodeEvent::Promised { view }) => self.process.promised = view,
+            Output::Event(NodeEvent::Committed { index, .. }) if index > process.commit_index.next() => {
                 self.committed.insert(index);
             }
-            Output::Note(Note::Committed { index, .. } | Note::Installed { index, .. }) => self.commit_through(index),
+            Output::Event(NodeEvent::Committed { index, .. } | NodeEvent::Installed { index, .. }) => self.commit_through(index),
             _ => {}
         }
         Ok(())

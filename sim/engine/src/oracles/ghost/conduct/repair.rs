@@ -2,7 +2,7 @@
 
 use super::{EpochRange, Epochs, Finding, Process};
 use crate::oracle::Oracle::Recovery;
-use iosdb_core::{Incarnation, Index, Note, Output, journal::Recovered, message::PeerMessage};
+use iosdb_core::{Incarnation, Index, NodeEvent, Output, journal::Recovered, message::PeerMessage};
 
 #[derive(Debug)]
 pub(super) struct Repair {
@@ -43,8 +43,8 @@ impl Repair {
     #[inline]
     pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
         match output {
-            Output::Note(Note::WindowOpened { commit_index, .. }) => self.lower_target(*commit_index, epoch),
-            Output::Note(Note::Whole) => {
+            Output::Event(NodeEvent::WindowOpened { commit_index, .. }) => self.lower_target(*commit_index, epoch),
+            Output::Event(NodeEvent::Whole) => {
                 self.lost_through = Index::ZERO;
                 process.require(process.commit_index >= self.target, Recovery, || match self.target {
                     Index::MAX => "ends its repair before a current leader has answered this incarnation".to_string(),

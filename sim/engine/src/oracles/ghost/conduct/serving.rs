@@ -3,7 +3,7 @@
 use super::{EpochRange, Epochs, Finding, Process};
 use crate::oracle::Oracle::{Once, Read};
 use iosdb_core::{
-    ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, Note, Output,
+    ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, NodeEvent, Output,
     message::{Body, ClientRequest, ClientResponse, ForwardOutcome, PeerMessage, ReadMode, Rejection, RequestKey},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,13 +75,13 @@ impl Serving {
         (epoch, epochs): (&EpochRange, &Epochs),
     ) -> Result<(), Finding> {
         match *output {
-            Output::Note(
-                Note::Applied { index, .. } | Note::Installed { index, .. } | Note::Restored { index, .. },
+            Output::Event(
+                NodeEvent::Applied { index, .. } | NodeEvent::Installed { index, .. } | NodeEvent::Restored { index, .. },
             ) => {
                 self.applied = index;
             }
-            Output::Note(Note::ReadQueued { .. } | Note::LeaseRead { .. }) => self.own_reads = self.reads.len(),
-            Output::Note(Note::QuorumReadConfirmed { .. }) if epoch.quorums.phase1(NodeSet::only(process.node)) => {
+            Output::Event(NodeEvent::ReadQueued { .. } | NodeEvent::LeaseRead { .. }) => self.own_reads = self.reads.len(),
+            Output::Event(NodeEvent::QuorumReadConfirmed { .. }) if epoch.quorums.phase1(NodeSet::only(process.node)) => {
                 self.own_reads = self.reads.len();
             }
             Output::Send { message: PeerMessage::ReadIndexAsk { nonce, .. }, .. } => self.begin_round((false, nonce)),

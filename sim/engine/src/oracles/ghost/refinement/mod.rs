@@ -21,7 +21,7 @@ pub use model::action_names;
 
 use crate::outcome::StepCounts;
 use iosdb_core::{
-    Change, Configuration, Digest, Epoch, Incarnation, Index, Learned, NodeId, NodeSet, Note, View,
+    Change, Configuration, Digest, Epoch, Incarnation, Index, Learned, NodeId, NodeSet, NodeEvent, View,
     message::PeerMessage,
 };
 use iosdb_proof::eval::Value;
@@ -122,42 +122,42 @@ impl Mapping {
         self.count_outside("rejected_copies");
     }
 
-    pub fn on_note(&mut self, node: NodeId, note: &Note) -> Checked {
+    pub fn on_node_event(&mut self, node: NodeId, node_event: &NodeEvent) -> Checked {
         let Member { id: m, commit_index, .. } = *self.member(node);
-        match *note {
-            Note::Promised { view } => self.member(node).promised = view,
-            Note::Candidate { view } => self.campaign(node, view)?,
-            Note::Leading { view, recovered } => self.lead(node, view, recovered)?,
-            Note::WindowOpened { view, commit_index } => self.answer_repair(node, view, commit_index)?,
-            Note::Proposed { view, index, digest, recovered } => {
+        match *node_event {
+            NodeEvent::Promised { view } => self.member(node).promised = view,
+            NodeEvent::Candidate { view } => self.campaign(node, view)?,
+            NodeEvent::Leading { view, recovered } => self.lead(node, view, recovered)?,
+            NodeEvent::WindowOpened { view, commit_index } => self.answer_repair(node, view, commit_index)?,
+            NodeEvent::Proposed { view, index, digest, recovered } => {
                 self.raise_commit_index(node, view, commit_index)?;
                 if recovered {
                     self.pick(view, index, digest)?;
                 }
                 self.model.step(Action::Propose, &[view_value(view), index.0, digest.0])?;
             }
-            Note::Accepted { view, .. } => self.announce(node, view)?,
-            Note::Chosen { view, index, digest } => {
+            NodeEvent::Accepted { view, .. } => self.announce(node, view)?,
+            NodeEvent::Chosen { view, index, digest } => {
                 self.model.step(Action::Count, &[m, view_value(view), index.0, digest.0])?;
             }
-            Note::Committed { index, digest, how } => self.commit(node, index, digest, how)?,
-            Note::Applied { index, digest, .. } => {
+            NodeEvent::Committed { index, digest, how } => self.commit(node, index, digest, how)?,
+            NodeEvent::Applied { index, digest, .. } => {
                 // The member's committed prefix in the model already includes this index. The step checks that the
                 // executed batch is the committed one.
                 self.model.step(Action::ExtendPrefix, &[m, index.minus(1).0, index.0, digest.0])?;
                 self.member(node).reader.applied = index;
             }
-            Note::Restored { index, .. } | Note::Installed { index, .. } => {
+            NodeEvent::Restored { index, .. } | NodeEvent::Installed { index, .. } => {
                 self.install(node, index)?;
                 self.member(node).reader.applied = index;
             }
-            Note::Whole if self.model.holds("incomplete", &[m]) => {
+            NodeEvent::Whole if self.model.holds("incomplete", &[m]) => {
                 self.model.step(Action::FinishRepair, &[m, commit_index.0])?
             }
-            Note::Entered { epoch, first } => self.enter(m, epoch, first)?,
-            Note::ReadQueued { index } => self.on_read_queued(node, index)?,
-            Note::QuorumReadConfirmed { high, .. } => self.confirm_quorum_read(node, high)?,
-            Note::LeaseRead { index } => self.on_lease_read(node, index)?,
+            NodeEvent::Entered { epoch, first } => self.enter(m, epoch, first)?,
+            NodeEvent::ReadQueued { index } => self.on_read_queued(node, index)?,
+            NodeEvent::QuorumReadConfirmed { high, .. } => self.confirm_quorum_read(node, high)?,
+            NodeEvent::LeaseRead { index } => self.on_lease_read(node, index)?,
             _ => {}
         }
         Ok(())

@@ -142,13 +142,13 @@ fn detects_leading_a_view_of_another_member_or_incarnation() {
     let owned = view(1, N0);
     for (node, valid) in [(N0, true), (N1, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
-        test.note(node, Note::WindowOpened { view: owned, commit_index: Index::ZERO });
+        test.emit_event(node, NodeEvent::WindowOpened { view: owned, commit_index: Index::ZERO });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Leadership, "a view of n0") }
     }
     for (round, valid) in [(2, true), (1, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.opens(N0, owned, 2);
-        test.note(N0, Note::Candidate { view: view(round, N0) });
+        test.emit_event(N0, NodeEvent::Candidate { view: view(round, N0) });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Leadership, "after incarnation 1 led it") }
     }
 }
@@ -166,7 +166,7 @@ fn detects_conflict_with_batch_that_may_still_be_chosen() {
         if promised {
             test.stores_identity(N1, new, 1);
         }
-        test.note(N2, Note::Proposed { view: new, index: Index(1), digest: digest(number), recovered: true });
+        test.emit_event(N2, NodeEvent::Proposed { view: new, index: Index(1), digest: digest(number), recovered: true });
         if valid {
             test.assert_ok()
         } else {
@@ -283,7 +283,7 @@ fn detects_unconfirmed_read_index() {
 fn detects_read_index_that_omits_entries_recovered_by_the_leader() {
     let (mut test, view) = (Fixture::with_leader(N0, N1, 1), view(1, N0));
     test.chooses(1, 1);
-    test.note(N0, Note::WindowOpened { view, commit_index: Index(1) });
+    test.emit_event(N0, NodeEvent::WindowOpened { view, commit_index: Index(1) });
     test.sends(
         N0,
         PeerMessage::ReadIndex {
@@ -434,7 +434,7 @@ fn detects_inconsistent_or_unrequested_reply() {
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Once, "") }
     }
     let mut test = Fixture::with_leader(N0, N1, 1);
-    test.note(N0, Note::Repeated { session: SESSION, sequence: Sequence(1) });
+    test.emit_event(N0, NodeEvent::Repeated { session: SESSION, sequence: Sequence(1) });
     test.assert_violation(Oracle::Once, "never took effect");
 }
 
@@ -484,7 +484,7 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
             },
         );
         test.now = test.now + Nanos::micros(micros);
-        test.note(N0, Note::LeaseRead { index: Index(0) });
+        test.emit_event(N0, NodeEvent::LeaseRead { index: Index(0) });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "only {n0} are certain to honour it") }
     }
 }
@@ -514,9 +514,9 @@ fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
         let mut failover = Fixture::with_leader(N0, N1, 1);
         failover.chooses(1, 100);
         failover.applies(N0, 1, 100, Nanos::millis(100), 0);
-        failover.note(N1, Note::Promised { view: new_view });
+        failover.emit_event(N1, NodeEvent::Promised { view: new_view });
         failover.stores_identity(N1, new_view, 1);
-        failover.note(N1, Note::WindowOpened { view: new_view, commit_index: Index(1) });
+        failover.emit_event(N1, NodeEvent::WindowOpened { view: new_view, commit_index: Index(1) });
         for (mut test, view) in [(test, view(1, N0)), (failover, new_view)] {
             test.sends_accept(view, 2, stamp, 0);
             if valid {
@@ -548,7 +548,7 @@ fn detects_early_session_expiry() {
         test.applies(N0, 2, 2, Nanos::millis(600), 0);
         test.now = test.now + Nanos::secs(1);
         test.chooses(3, 3);
-        test.note(N0, Note::Expired { session: SESSION });
+        test.emit_event(N0, NodeEvent::Expired { session: SESSION });
         test.applies(N0, 3, 3, Nanos::millis(log_time), 0);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::LogTime, "expires on n0 after") }
     }
@@ -564,7 +564,7 @@ fn detects_session_that_outlives_its_close() {
     // n1 has not executed the `Close` yet, so it may still execute a request of the session.
     test.executes(N1, 1, 0, 1);
     test.assert_ok();
-    test.note(N0, Note::Expired { session: SESSION });
+    test.emit_event(N0, NodeEvent::Expired { session: SESSION });
     test.assert_violation(Oracle::Once, "which was closed at 1");
 }
 

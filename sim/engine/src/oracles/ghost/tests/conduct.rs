@@ -28,7 +28,7 @@ impl Run {
     }
 
     fn elected(recovered: u64) -> Self {
-        Self::candidate().gets(chunk(1, 10)).notes(Note::Leading { view: OWN, recovered: Index(recovered) })
+        Self::candidate().gets(chunk(1, 10)).notes(NodeEvent::Leading { view: OWN, recovered: Index(recovered) })
     }
 
     fn leader() -> Self {
@@ -57,8 +57,8 @@ impl Run {
         self
     }
 
-    fn notes(self, note: Note) -> Self {
-        self.outputs(Output::Note(note))
+    fn notes(self, node_event: NodeEvent) -> Self {
+        self.outputs(Output::Event(node_event))
     }
 
     fn sends(self, message: PeerMessage) -> Self {
@@ -66,15 +66,15 @@ impl Run {
     }
 
     fn promises(self, view: View) -> Self {
-        self.notes(Note::Promised { view })
+        self.notes(NodeEvent::Promised { view })
     }
 
     fn opens(self) -> Self {
-        self.notes(Note::WindowOpened { view: OWN, commit_index: Index::ZERO })
+        self.notes(NodeEvent::WindowOpened { view: OWN, commit_index: Index::ZERO })
     }
 
     fn steps_down(self, why: StepDown) -> Self {
-        self.notes(Note::SteppedDown { view: OWN, why })
+        self.notes(NodeEvent::SteppedDown { view: OWN, why })
     }
 
     fn commits(self, index: u64) -> Self {
@@ -82,7 +82,7 @@ impl Run {
     }
 
     fn learns(self, index: u64, how: Learned) -> Self {
-        self.notes(Note::Committed { index: Index(index), digest: digest(1), how })
+        self.notes(NodeEvent::Committed { index: Index(index), digest: digest(1), how })
     }
 
     fn gets_request(self, body: Body) -> Self {
@@ -124,7 +124,7 @@ fn repair_answer(incarnation: u64, view: View) -> PeerMessage {
 
 #[test]
 fn a_candidacy_needs_a_pre_vote_a_handover_or_followers() {
-    let after = |message| Run::follower().notes(Note::PreVoteStarted { view: OWN }).gets(message).promises(OWN);
+    let after = |message| Run::follower().notes(NodeEvent::PreVoteStarted { view: OWN }).gets(message).promises(OWN);
     after(vote(OWN, true)).passes();
     for message in [vote(OWN, false), vote(view(1, N0), true), PeerMessage::Transfer { view: view(0, N1) }] {
         after(message).fails("without a won pre-vote");
@@ -141,20 +141,20 @@ fn a_candidate_has_its_state_and_all_earlier_epochs() {
         epochs.on_change_requested(&change);
         epochs.on_chosen(Index(1), Batch::change(&change).digest());
         let view = View::first_of(Epoch(1));
-        run.promises(view).notes(Note::Candidate { view })
+        run.promises(view).notes(NodeEvent::Candidate { view })
     };
     campaigns(Run::follower().commits(2).commits(1)).passes();
     campaigns(Run::follower().commits(2)).fails("its epoch begins at 3");
 
     let mut test = Fixture::new(QuorumSpec::Majority);
-    test.note(N0, Note::SnapshotLost { index: Index(1) });
-    test.note(N0, Note::Candidate { view: OWN });
+    test.emit_event(N0, NodeEvent::SnapshotLost { index: Index(1) });
+    test.emit_event(N0, NodeEvent::Candidate { view: OWN });
     test.assert_violation(Oracle::Leadership, "has lost its state");
 }
 
 #[test]
 fn a_leader_has_received_whole_promises() {
-    let leads = |run: Run| run.notes(Note::Leading { view: OWN, recovered: Index::ZERO });
+    let leads = |run: Run| run.notes(NodeEvent::Leading { view: OWN, recovered: Index::ZERO });
     leads(Run::candidate().gets(chunk(1, 5)).gets(chunk(5, 10))).passes();
     leads(Run::candidate().gets(chunk(1, 5))).fails("whole promises");
     leads(Run::candidate().gets(chunk(5, 10))).fails("whole promises");
@@ -165,15 +165,15 @@ fn a_leader_serves_from_its_recovery_until_it_steps_down() {
     Run::elected(1).commits(1).opens().passes();
     Run::elected(1).opens().fails("recovered range");
     for run in [|| Run::elected(1), || Run::leader().steps_down(StepDown::NoQuorum), || Run::leader().promises(NEXT)] {
-        run().notes(Note::ReadQueued { index: Index(1) }).fails("open window");
-        run().notes(Note::LeaseRead { index: Index(1) }).fails("open window");
+        run().notes(NodeEvent::ReadQueued { index: Index(1) }).fails("open window");
+        run().notes(NodeEvent::LeaseRead { index: Index(1) }).fails("open window");
         run().sends(read_index(1)).fails("open window");
         run().sends(repair_answer(1, OWN)).fails("open window");
     }
-    let proposal = || Note::Proposed { view: OWN, index: Index(3), digest: digest(1), recovered: false };
+    let proposal = || NodeEvent::Proposed { view: OWN, index: Index(3), digest: digest(1), recovered: false };
     Run::leader().commits(1).notes(proposal()).promises(NEXT).notes(proposal()).fails("does not lead");
     Run::leader().notes(proposal()).fails("its window ends at 2");
-    Run::leader().notes(Note::Installed { index: Index(1), state_hash: 0 }).fails("while it leads");
+    Run::leader().notes(NodeEvent::Installed { index: Index(1), state_hash: 0 }).fails("while it leads");
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn a_grant_and_a_start_bind_for_the_duration_of_a_lease() {
         run().gets(heartbeat(NEXT, 1)).promises(NEXT).passes();
         run().waits(99).promises(NEXT).fails(cause);
         run().sends(vote(NEXT, true)).fails(cause);
-        run().notes(Note::PreVoteStarted { view: OWN }).fails(cause);
+        run().notes(NodeEvent::PreVoteStarted { view: OWN }).fails(cause);
         run().gets(PeerMessage::Released { view: view(0, N1) }).promises(NEXT).fails(cause);
     }
     granted().promises(view(2, N1)).gets(PeerMessage::Released { view: OLD }).promises(NEXT).passes();
@@ -194,7 +194,7 @@ fn a_grant_and_a_start_bind_for_the_duration_of_a_lease() {
 fn a_lease_is_timed_from_the_sending_of_an_acknowledged_round() {
     let reads = |ack, millis| {
         let run = Run::leader().waits(50).sends(heartbeat(OWN, 2)).gets(ack);
-        run.waits(millis).notes(Note::LeaseRead { index: Index::ZERO })
+        run.waits(millis).notes(NodeEvent::LeaseRead { index: Index::ZERO })
     };
     reads(heartbeat_ack(OWN, 1), 31).passes();
     reads(heartbeat_ack(OWN, 1), 32).fails("recent heartbeat");
@@ -216,7 +216,7 @@ fn a_read_index_needs_a_round_after_the_request() {
 fn a_read_index_covers_what_was_executed_before_the_read() {
     for confirms in [
         |test: &mut Fixture, index| test.sends(N0, read_index(index)),
-        |test: &mut Fixture, index| test.note(N0, Note::LeaseRead { index: Index(index) }),
+        |test: &mut Fixture, index| test.emit_event(N0, NodeEvent::LeaseRead { index: Index(index) }),
     ] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
@@ -248,13 +248,13 @@ fn a_leader_steps_down_then_hands_over_and_then_hears_its_successor() {
 #[test]
 fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_response() {
     let answered = |answer| Run::started(Index::MAX).gets(answer).commits(1);
-    answered(repair_answer(1, OLD)).commits(2).notes(Note::Whole).sends(chunk(1, 10)).passes();
-    answered(repair_answer(1, OLD)).notes(Note::Whole).fails("must commit up to 2");
+    answered(repair_answer(1, OLD)).commits(2).notes(NodeEvent::Whole).sends(chunk(1, 10)).passes();
+    answered(repair_answer(1, OLD)).notes(NodeEvent::Whole).fails("must commit up to 2");
     for stale in [repair_answer(0, OLD), repair_answer(1, view(0, N1))] {
-        answered(stale).commits(2).notes(Note::Whole).fails("before a current leader");
+        answered(stale).commits(2).notes(NodeEvent::Whole).fails("before a current leader");
     }
-    Run::started(Index(1)).commits(1).notes(Note::Whole).passes();
-    Run::started(Index(1)).notes(Note::Whole).fails("must commit up to 1");
+    Run::started(Index(1)).commits(1).notes(NodeEvent::Whole).passes();
+    Run::started(Index(1)).notes(NodeEvent::Whole).fails("must commit up to 1");
     Run::started(Index(1)).sends(chunk(1, 10)).fails("admits a loss up to 0");
     Run::leader().sends(repair_answer(1, OWN)).commits(1).sends(repair_answer(1, OWN)).fails("has committed up to 1");
 }
@@ -263,8 +263,8 @@ fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_response() {
 fn a_batch_is_chosen_by_the_acceptances_of_one_view() {
     let (index, digest, incarnation) = (Index(1), digest(1), Incarnation(1));
     let counts = |view| {
-        let run = Run::leader().notes(Note::Accepted { view: OWN, index, digest });
-        run.gets(PeerMessage::Accepted { view, index, digest, incarnation }).notes(Note::Chosen {
+        let run = Run::leader().notes(NodeEvent::Accepted { view: OWN, index, digest });
+        run.gets(PeerMessage::Accepted { view, index, digest, incarnation }).notes(NodeEvent::Chosen {
             view: OWN,
             index,
             digest,
@@ -321,7 +321,7 @@ fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so()
         let forward_options = Box::new(ForwardOptions { view, is_urgent: false, timeouts: vec![1] });
         PeerMessage::Forward { nonce, batch: batch.finish(Stamp::without_leader(Time::ZERO)), forward_options }
     };
-    let queues = |run: Run, view| run.gets(forward(view)).notes(Note::ForwardQueued { from: N1, commands: 1 });
+    let queues = |run: Run, view| run.gets(forward(view)).notes(NodeEvent::ForwardQueued { from: N1, commands: 1 });
     queues(queues(Run::leader(), OWN), OWN).fails("twice");
     queues(Run::leader(), OLD).fails("does not lead");
 

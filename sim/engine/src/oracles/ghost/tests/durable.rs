@@ -28,7 +28,7 @@ fn detects_message_sent_before_promise_is_durable() {
     for message in messages {
         for valid in [true, false] {
             let mut test = Fixture::new(QuorumSpec::Majority);
-            test.note(N1, Note::Promised { view: higher });
+            test.emit_event(N1, NodeEvent::Promised { view: higher });
             if valid {
                 test.stores_identity(N1, higher, 1);
             }
@@ -47,8 +47,8 @@ fn detects_promise_regression_in_memory_and_after_restart() {
     let (low, high) = (view(1, N1), view(2, N0));
     for (next, valid) in [(view(3, N0), true), (low, false)] {
         let mut test = Fixture::new(QuorumSpec::Majority);
-        test.note(N1, Note::Promised { view: high });
-        test.note(N1, Note::Promised { view: next });
+        test.emit_event(N1, NodeEvent::Promised { view: high });
+        test.emit_event(N1, NodeEvent::Promised { view: next });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "after 2.n0") }
     }
     for (promised, incarnation, text) in [(high, 2, ""), (low, 2, "2.n0 was durable"), (high, 1, "incarnation 1")] {
@@ -92,11 +92,11 @@ fn detects_message_sent_before_incarnation_is_durable() {
 fn detects_link_to_an_earlier_incarnation() {
     for (incarnation, is_replaced, valid) in [(2, false, true), (1, true, true), (1, false, false)] {
         let mut test = Fixture::new(QuorumSpec::Majority);
-        test.note(N0, Note::Verified { peer: N1, incarnation: Incarnation(2) });
+        test.emit_event(N0, NodeEvent::Verified { peer: N1, incarnation: Incarnation(2) });
         if is_replaced {
             test.ghost.on_disk_replaced(N1);
         }
-        test.note(N0, Note::Verified { peer: N1, incarnation: Incarnation(incarnation) });
+        test.emit_event(N0, NodeEvent::Verified { peer: N1, incarnation: Incarnation(incarnation) });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "accepts incarnation 1") }
     }
 }
@@ -111,7 +111,7 @@ fn detects_new_acceptance_in_a_view_lower_than_a_sent_promise() {
         if valid {
             test.stores(N1, old, 1, 1);
         }
-        test.note(N1, Note::Promised { view: new });
+        test.emit_event(N1, NodeEvent::Promised { view: new });
         test.stores_identity(N1, new, 1);
         test.promises(N1, new, if valid { acceptances } else { Vec::new() });
         // Rewriting the tail of the log after a restart is not a new acceptance.
@@ -132,7 +132,7 @@ fn detects_acceptance_used_before_it_is_durable() {
                 test.stores(node, view, 1, 1);
             }
             if on_leader {
-                test.note(N0, Note::Accepted { view, index: Index(1), digest: digest(1) });
+                test.emit_event(N0, NodeEvent::Accepted { view, index: Index(1), digest: digest(1) });
             } else {
                 test.acknowledges(N1, view, 1, 1);
             }
@@ -224,7 +224,7 @@ fn a_promise_need_not_report_commits_recorded_after_it_was_made() {
         if recorded_before {
             test.durable(N2, record.clone());
         }
-        test.note(N2, Note::Promised { view: new });
+        test.emit_event(N2, NodeEvent::Promised { view: new });
         if !recorded_before {
             test.durable(N2, record);
         }
@@ -247,11 +247,11 @@ fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
         if !recorded_between {
             test.durable(N2, record.clone());
         }
-        test.note(N2, Note::Promised { view: first_view });
+        test.emit_event(N2, NodeEvent::Promised { view: first_view });
         if recorded_between {
             test.durable(N2, record);
         }
-        test.note(N2, Note::Promised { view: second_view });
+        test.emit_event(N2, NodeEvent::Promised { view: second_view });
         test.stores_identity(N2, first_view, 1);
         test.promises(N2, first_view, Vec::new());
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "committed") }
@@ -304,14 +304,14 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     wrong.durable(N1, snapshot(78));
     wrong.assert_violation(Oracle::Application, "n1 has a snapshot of state");
 
-    let installed = Note::Installed { index: Index(1), state_hash: 77 };
+    let installed = NodeEvent::Installed { index: Index(1), state_hash: 77 };
     let mut early = set_up();
-    early.note(N1, installed.clone());
+    early.emit_event(N1, installed.clone());
     early.assert_violation(Oracle::Durability, "n1 installs a log compacted up to 1");
 
     let mut regressed = set_up();
     regressed.durable(N0, snapshot(77));
-    regressed.note(N0, installed);
+    regressed.emit_event(N0, installed);
     regressed.assert_violation(Oracle::Application, "n0 goes from 1 back to a snapshot of 1");
 }
 
@@ -352,7 +352,7 @@ fn with_incomplete_log() -> Fixture {
     test.proposes(view(1, N0), 2, 2);
     test.stores(N1, view(1, N0), 2, 2);
     let (incarnation, promised) = (Incarnation(2), view(1, N0));
-    test.note(N1, Note::Opened { incarnation, promised, unknown: 0, loss: true });
+    test.emit_event(N1, NodeEvent::Opened { incarnation, promised, unknown: 0, loss: true });
     test.stores_identity(N1, promised, 2);
     test
 }
@@ -389,7 +389,7 @@ fn incomplete_log_counts_as_repaired_only_if_every_batch_that_the_member_accepte
         if is_chosen {
             test.stores(N0, view(1, N0), 2, 2);
         }
-        test.note(N1, Note::Whole);
+        test.emit_event(N1, NodeEvent::Whole);
         if is_chosen { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "considers its log complete") }
     }
 }
@@ -401,10 +401,10 @@ fn detects_read_after_snapshot_loss() {
         test.chooses(1, 1);
         test.applies(N0, 1, 1, Nanos::ZERO, 0);
         if lost {
-            test.note(N1, Note::SnapshotLost { index: Index(1) });
+            test.emit_event(N1, NodeEvent::SnapshotLost { index: Index(1) });
         }
         // Losing a snapshot does not affect reads at a member that has already executed up to the snapshot's index.
-        test.note(N0, Note::SnapshotLost { index: Index(1) });
+        test.emit_event(N0, NodeEvent::SnapshotLost { index: Index(1) });
         for node in [N0, N1] {
             let stale = ClientRequest::new(1, Body::Read { mode: ReadMode::Stale, payload: "".into() });
             test.ghost.on_request(node, ConnectionId(1), &stale);
@@ -431,18 +431,18 @@ fn detects_member_that_offers_to_lead_without_a_vote_or_without_its_state() {
         prefix: Default::default(),
     };
     let mut test = Fixture::new(QuorumSpec::Majority);
-    test.note(N1, Note::PreVoteStarted { view });
+    test.emit_event(N1, NodeEvent::PreVoteStarted { view });
     test.assert_violation(Oracle::Leadership, "without having a vote");
     for starts_election in [false, true] {
         let mut test = Fixture::new(QuorumSpec::Majority);
         let bootstrapped = Some((iosdb_core::ClusterId(1), Vec::new()));
         test.durable(N1, Fact::Identity(Identity { bootstrapped, ..identity(N1, view, 1) }));
-        test.note(N1, Note::PreVoteStarted { view });
-        test.note(N1, Note::SnapshotLost { index: Index(1) });
+        test.emit_event(N1, NodeEvent::PreVoteStarted { view });
+        test.emit_event(N1, NodeEvent::SnapshotLost { index: Index(1) });
         test.sends(N1, ack(Some(Index::ZERO)));
         test.assert_ok();
         if starts_election {
-            test.note(N1, Note::PreVoteStarted { view })
+            test.emit_event(N1, NodeEvent::PreVoteStarted { view })
         } else {
             test.sends(N1, ack(None))
         }

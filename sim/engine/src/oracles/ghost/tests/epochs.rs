@@ -22,7 +22,7 @@ fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, Configuratio
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
     test.ghost.on_request(N0, ConnectionId(0), &request);
     let (view, index, digest) = (view(1, N0), Index(1), Batch::change(&change).digest());
-    test.note(N0, Note::Proposed { view, index, digest, recovered: false });
+    test.emit_event(N0, NodeEvent::Proposed { view, index, digest, recovered: false });
     for node in [N0, N1] {
         test.durable(node, Fact::Accepted { view, index, digest });
     }
@@ -219,11 +219,11 @@ fn a_lease_ends_with_its_epoch() {
         },
     );
     let digest = test.ghost.log.chosen(Index(1)).unwrap();
-    test.note(N0, Note::Applied { index: Index(1), digest, log_time: Time::ZERO, state_hash: 1 });
-    test.note(N0, Note::LeaseRead { index: Index(1) });
+    test.emit_event(N0, NodeEvent::Applied { index: Index(1), digest, log_time: Time::ZERO, state_hash: 1 });
+    test.emit_event(N0, NodeEvent::LeaseRead { index: Index(1) });
     test.assert_ok();
     test.applies(N0, 2, 2, Nanos::millis(2), 2);
-    test.note(N0, Note::LeaseRead { index: Index(2) });
+    test.emit_event(N0, NodeEvent::LeaseRead { index: Index(2) });
     test.assert_violation(Oracle::Read, "n0 relies on a lease of 1.n0, but has executed that view's whole epoch");
 }
 

@@ -81,19 +81,19 @@ impl Fixture {
 
     fn elect(&mut self, leader: NodeId, follower: NodeId, round: u64, reported: Vec<PromiseEntry>) {
         let view = view(round, leader);
-        self.note(leader, Note::Promised { view });
+        self.emit_event(leader, NodeEvent::Promised { view });
         self.stores_identity(leader, view, 1);
-        self.note(leader, Note::Candidate { view });
+        self.emit_event(leader, NodeEvent::Candidate { view });
         self.sends(leader, PeerMessage::Prepare { view, from: Index(1), prefix: Default::default() });
-        self.note(follower, Note::Promised { view });
+        self.emit_event(follower, NodeEvent::Promised { view });
         self.stores_identity(follower, view, 1);
         self.promises(follower, view, reported);
-        self.note(leader, Note::Leading { view, recovered: Index::ZERO });
-        self.note(leader, Note::WindowOpened { view, commit_index: Index::ZERO });
+        self.emit_event(leader, NodeEvent::Leading { view, recovered: Index::ZERO });
+        self.emit_event(leader, NodeEvent::WindowOpened { view, commit_index: Index::ZERO });
     }
 
-    fn note(&mut self, node: NodeId, note: Note) {
-        self.ghost.on_note(self.now, node, &note);
+    fn emit_event(&mut self, node: NodeId, node_event: NodeEvent) {
+        self.ghost.on_node_event(self.now, node, &node_event);
     }
 
     fn sends(&mut self, node: NodeId, message: PeerMessage) {
@@ -111,7 +111,7 @@ impl Fixture {
 
     fn opens(&mut self, node: NodeId, promised: View, incarnation: u64) {
         let incarnation = Incarnation(incarnation);
-        self.note(node, Note::Opened { incarnation, promised, unknown: 0, loss: false });
+        self.emit_event(node, NodeEvent::Opened { incarnation, promised, unknown: 0, loss: false });
     }
 
     /// Reports that `node` has durably accepted the batch `number`.
@@ -121,7 +121,7 @@ impl Fixture {
 
     fn proposes(&mut self, view: View, index: u64, number: u64) {
         let (index, digest) = (Index(index), digest(number));
-        self.note(view.node, Note::Proposed { view, index, digest, recovered: false });
+        self.emit_event(view.node, NodeEvent::Proposed { view, index, digest, recovered: false });
         self.sends_accept(view, index.0, number, 0);
     }
 
@@ -149,19 +149,19 @@ impl Fixture {
 
     fn commits(&mut self, node: NodeId, index: u64, number: u64) {
         let (index, digest) = (Index(index), digest(number));
-        self.note(node, Note::Committed { index, digest, how: Learned::Counted });
+        self.emit_event(node, NodeEvent::Committed { index, digest, how: Learned::Counted });
     }
 
     /// Reports that `node` has executed the whole batch `number` at `index`.
     fn applies(&mut self, node: NodeId, index: u64, number: u64, log_time: Nanos, state_hash: u64) {
         let (index, digest, log_time) = (Index(index), digest(number), Time::ZERO + log_time);
-        self.note(node, Note::Applied { index, digest, log_time, state_hash });
+        self.emit_event(node, NodeEvent::Applied { index, digest, log_time, state_hash });
     }
 
     /// Reports that `node` has executed one request of `SESSION`, at `position` in the batch at `index`.
     fn executes(&mut self, node: NodeId, index: u64, position: u32, sequence: u64) {
         let sequence = Sequence(sequence);
-        self.note(node, Note::Executed { index: Index(index), position, session: SESSION, sequence });
+        self.emit_event(node, NodeEvent::Executed { index: Index(index), position, session: SESSION, sequence });
     }
 
     fn answers(&mut self, node: NodeId, sequence: u64, revision: u64) {
@@ -254,9 +254,9 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     let (number, view) = (1, view(1, N0));
     test.chooses(1, number);
-    test.note(N0, Note::Accepted { view, index: Index(1), digest: digest(number) });
+    test.emit_event(N0, NodeEvent::Accepted { view, index: Index(1), digest: digest(number) });
     test.acknowledges(N1, view, 1, number);
-    test.note(N0, Note::Chosen { view, index: Index(1), digest: digest(number) });
+    test.emit_event(N0, NodeEvent::Chosen { view, index: Index(1), digest: digest(number) });
     test.commits(N0, 1, number);
     test.executes(N0, 1, 0, 1);
     test.applies(N0, 1, number, Nanos::millis(1), 7);
@@ -279,8 +279,8 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     test.durable(N2, Fact::CommitIndex { index: Index(1) });
     test.executes(N2, 1, 0, 1);
     test.applies(N2, 1, number, Nanos::millis(1), 7);
-    test.note(N2, Note::Repeated { session: SESSION, sequence: Sequence(1) });
-    test.note(N0, Note::SteppedDown { view, why: StepDown::Stopping });
+    test.emit_event(N2, NodeEvent::Repeated { session: SESSION, sequence: Sequence(1) });
+    test.emit_event(N0, NodeEvent::SteppedDown { view, why: StepDown::Stopping });
     test.assert_ok();
     let executed = ExecutedRequest { index: Index(1), position: 0, session: SESSION, sequence: Sequence(1) };
     assert_eq!(test.ghost.execution_order(), [executed]);

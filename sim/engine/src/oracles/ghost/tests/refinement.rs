@@ -30,13 +30,13 @@ impl Fixture {
     /// The owner of `view` becomes leader, after a promise from n1 that reports `entries`.
     fn wins(&mut self, view: View, entries: Vec<PromiseEntry>) {
         let recovered = Index(entries.len() as u64);
-        self.note(view.node, Note::Promised { view });
+        self.emit_event(view.node, NodeEvent::Promised { view });
         self.stores_identity(view.node, view, 1);
-        self.note(view.node, Note::Candidate { view });
+        self.emit_event(view.node, NodeEvent::Candidate { view });
         self.stores_identity(N1, view, 1);
         let promise = Promise { to: recovered.next(), end: recovered.next(), ..promise(view, entries) };
         self.sends(N1, PeerMessage::Promise(Box::new(promise)));
-        self.note(view.node, Note::Leading { view, recovered });
+        self.emit_event(view.node, NodeEvent::Leading { view, recovered });
     }
 
     /// `node` accepts batch 1 at index 1 in the view `FIRST`. It stores the batch first only if `is_durable` is set.
@@ -44,7 +44,7 @@ impl Fixture {
         if is_durable {
             self.stores(node, FIRST, 1, 1);
         }
-        self.note(node, Note::Accepted { view: FIRST, index: Index(1), digest: digest(1) });
+        self.emit_event(node, NodeEvent::Accepted { view: FIRST, index: Index(1), digest: digest(1) });
     }
 
     /// Asserts that `guard` is violated. With `None`, asserts that there is no violation.
@@ -58,7 +58,7 @@ fn only_durable_acceptances_count() {
     for (is_durable, guard) in [(true, None), (false, Some("n0 breaks the guard count.quorum_accepted"))] {
         let mut test = Fixture::with_model();
         test.votes(N1, is_durable);
-        test.note(N0, Note::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
+        test.emit_event(N0, NodeEvent::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
         test.commits(N0, 1, 1);
         test.assert_broken_guard(guard);
     }
@@ -76,7 +76,7 @@ fn a_new_leader_must_learn_and_repropose_an_accepted_batch() {
         let mut test = Fixture::with_model();
         test.votes(N1, true);
         test.wins(SECOND, entries);
-        test.note(N2, Note::Proposed { view: SECOND, index: Index(1), digest, recovered: true });
+        test.emit_event(N2, NodeEvent::Proposed { view: SECOND, index: Index(1), digest, recovered: true });
         test.assert_broken_guard(guard);
     }
 }
@@ -98,11 +98,11 @@ fn a_restarted_member_must_keep_its_promise_and_notice_lost_records() {
 fn a_read_needs_a_heartbeat_round_that_began_after_the_read_arrived() {
     for (has_new_round, guard) in [(true, None), (false, Some("answer_read.waited"))] {
         let mut test = Fixture::with_model();
-        test.note(N0, Note::ReadQueued { index: Index::ZERO });
+        test.emit_event(N0, NodeEvent::ReadQueued { index: Index::ZERO });
         let read = ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() });
         test.ghost.on_request(N0, ConnectionId(0), &read);
         if has_new_round {
-            test.note(N0, Note::ReadQueued { index: Index::ZERO });
+            test.emit_event(N0, NodeEvent::ReadQueued { index: Index::ZERO });
         }
         test.sends(N1, heartbeat_ack(FIRST, 2));
         let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
@@ -117,7 +117,7 @@ fn a_lease_read_needs_a_grant_that_is_neither_expired_nor_released() {
         let mut test = Fixture::with_model();
         test.sends(N1, heartbeat_ack(FIRST, 1));
         event(&mut test);
-        test.note(N0, Note::LeaseRead { index: Index::ZERO });
+        test.emit_event(N0, NodeEvent::LeaseRead { index: Index::ZERO });
         test
     };
     read_after(|_| {}).assert_ok();
@@ -133,7 +133,7 @@ fn a_lease_read_waits_for_its_index() {
         test.sends(N1, heartbeat_ack(FIRST, 1));
         let read = ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() });
         test.ghost.on_request(N0, ConnectionId(0), &read);
-        test.note(N0, Note::LeaseRead { index: Index(index) });
+        test.emit_event(N0, NodeEvent::LeaseRead { index: Index(index) });
         let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
         test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
         test.assert_broken_guard(guard);
@@ -149,7 +149,7 @@ fn a_read_index_is_confirmed_and_covers_what_is_chosen() {
     ] {
         let mut test = Fixture::with_model();
         test.votes(N1, true);
-        test.note(N0, Note::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
+        test.emit_event(N0, NodeEvent::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
         test.sends(N1, read_index_ask(promised));
         test.sends(N0, read_index(index));
         test.assert_broken_guard(guard);

@@ -2,7 +2,7 @@
 
 use super::{Effect, ExecutedRequest, Finding, Ghost, Outcome};
 use crate::oracle::Oracle;
-use iosdb_core::{Digest, Incarnation, Index, NodeId, NodeSet, Note, Sequence, SessionId, Time, View};
+use iosdb_core::{Digest, Incarnation, Index, NodeId, NodeSet, NodeEvent, Sequence, SessionId, Time, View};
 
 impl Ghost {
     fn check_committed(&mut self, node: NodeId, index: Index, digest: Digest) -> Result<(), Finding> {
@@ -12,33 +12,33 @@ impl Ghost {
         self.check_chosen(node, "commits", index, digest)
     }
 
-    pub(super) fn check_note(&mut self, now: Time, node: NodeId, note: &Note) -> Result<(), Finding> {
-        match *note {
-            Note::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
-            Note::PreVoteStarted { .. } => self.check_eligible(node),
-            Note::Verified { peer, incarnation } => self.check_verified(node, peer, incarnation),
-            Note::Candidate { view } => {
+    pub(super) fn check_node_event(&mut self, now: Time, node: NodeId, node_event: &NodeEvent) -> Result<(), Finding> {
+        match *node_event {
+            NodeEvent::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
+            NodeEvent::PreVoteStarted { .. } => self.check_eligible(node),
+            NodeEvent::Verified { peer, incarnation } => self.check_verified(node, peer, incarnation),
+            NodeEvent::Candidate { view } => {
                 self.check_leader(node, view, "is a candidate for")?;
                 self.check_state_present(node, Oracle::Leadership, "is a candidate")
             }
-            Note::Leading { view, .. } => {
+            NodeEvent::Leading { view, .. } => {
                 self.record_confirmed_reads(node)?;
                 self.member(node).volatile.last_led_view = Some(view);
                 self.check_leader(node, view, "leads")?;
                 self.check_phase1_quorum(node, view)
             }
-            Note::WindowOpened { view, commit_index } => {
+            NodeEvent::WindowOpened { view, commit_index } => {
                 self.check_leader(node, view, "opens the window of")?;
                 self.member(node).volatile.window_opened_at = commit_index;
                 self.begin_log_time_checks(view, commit_index);
                 self.check_commit_index(node, "WindowOpened", commit_index)
             }
-            Note::Promised { view } => {
+            NodeEvent::Promised { view } => {
                 self.checks.count(Oracle::Promise);
                 let event_number = self.event_count;
                 self.member(node).promise(view, event_number)
             }
-            Note::Proposed { view, index, digest, .. } => {
+            NodeEvent::Proposed { view, index, digest, .. } => {
                 self.check_leader(node, view, "proposes in")?;
                 // The heartbeat of an idle leader may leave after a proposal of the same step.
                 self.record_heartbeat(view);
@@ -53,35 +53,35 @@ impl Ghost {
                     voters.iter().filter(|node| may_accept(node, lower_view)).collect()
                 })
             }
-            Note::Accepted { view, index, digest } => {
+            NodeEvent::Accepted { view, index, digest } => {
                 self.check_acceptance_durable(node, "counts", view, index, digest)
             }
-            Note::Chosen { index, digest, .. } => self.check_chosen(node, "counts as chosen", index, digest),
-            Note::Committed { index, digest, .. } => self.check_committed(node, index, digest),
-            Note::Applied { index, digest, log_time, state_hash } => {
+            NodeEvent::Chosen { index, digest, .. } => self.check_chosen(node, "counts as chosen", index, digest),
+            NodeEvent::Committed { index, digest, .. } => self.check_committed(node, index, digest),
+            NodeEvent::Applied { index, digest, log_time, state_hash } => {
                 self.check_applied(now, node, index, Outcome { digest, log_time, state_hash })
             }
-            Note::Restored { index, state_hash } => {
+            NodeEvent::Restored { index, state_hash } => {
                 self.check_state_hash(node, "opens with", index, state_hash)?;
                 self.member(node).restore(index)
             }
-            Note::Installed { index, state_hash } => {
+            NodeEvent::Installed { index, state_hash } => {
                 self.check_snapshot_durable(node, "installs", index)?;
                 self.check_state_hash(node, "installs", index, state_hash)?;
                 self.member(node).restore(index)
             }
-            Note::Whole => self.check_log_repaired(node),
-            Note::SnapshotLost { index } => self.on_snapshot_lost(node, index),
-            Note::Expired { session } => {
+            NodeEvent::Whole => self.check_log_repaired(node),
+            NodeEvent::SnapshotLost { index } => self.on_snapshot_lost(node, index),
+            NodeEvent::Expired { session } => {
                 self.check_not_closed(node, session)?;
                 self.stamps.record_expiry(node, session)
             }
-            Note::LeaseRead { index } => self.check_lease_read(node, index),
-            Note::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "reports", index),
-            Note::Executed { index, position, session, sequence } => {
+            NodeEvent::LeaseRead { index } => self.check_lease_read(node, index),
+            NodeEvent::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "reports", index),
+            NodeEvent::Executed { index, position, session, sequence } => {
                 self.check_executed(node, ExecutedRequest { index, position, session, sequence })
             }
-            Note::Repeated { session, sequence } => self.check_duplicate(node, session, sequence),
+            NodeEvent::Repeated { session, sequence } => self.check_duplicate(node, session, sequence),
             _ => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// A trace event, for logs, metrics and the simulator's checks. No behaviour depends on it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Note {
+pub enum NodeEvent {
     /// The node has read its disk.
     Opened {
         /// The new incarnation.

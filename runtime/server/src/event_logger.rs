@@ -1,7 +1,7 @@
-//! Counts and logs the trace events ([`Note`]) of a node. The more frequent a kind is, the lower its log level.
+//! Counts and logs the trace events ([`NodeEvent`]) of a node. The more frequent a kind is, the lower its log level.
 
 use crate::metrics::{Counter, Registry};
-use iosdb_core::{NodeId, Note, Nanos, Time};
+use iosdb_core::{NodeId, NodeEvent, Nanos, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -19,9 +19,9 @@ macro_rules! kinds {
 
         const NAMES: &[&str] = &[$($name,)+];
 
-        fn kind(note: &Note) -> Kind {
+        fn kind(note: &NodeEvent) -> Kind {
             match note {
-                $(Note::$kind { .. } => Kind::$kind,)+
+                $(NodeEvent::$kind { .. } => Kind::$kind,)+
             }
         }
     };
@@ -100,14 +100,14 @@ pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Nanos>) {
 /// limit. Events that explain a view change or a repair are logged at `debug`, and events that occur for every request
 /// at `trace`.
 #[derive(Debug)]
-pub(crate) struct NoteLog {
+pub(crate) struct NodeEventLogger {
     /// Indexed by [`Kind`].
     counts: [Counter; NAMES.len()],
     /// One limiter per event kind and, for events about a link, per peer. So the number of limiters is bounded.
     limiters: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
 }
 
-impl NoteLog {
+impl NodeEventLogger {
     pub(crate) fn new(registry: &Registry) -> Self {
         let counts: [Counter; NAMES.len()] = std::array::from_fn(|_| Counter::default());
         let help = "Trace events inside the member, for developers. Their names may change";
@@ -128,7 +128,7 @@ impl NoteLog {
     }
 
     /// Counts an event, and logs it unless the rate limit of its kind suppresses it. `is_voter` is false on a learner.
-    pub(crate) fn record(&mut self, now: Time, note: &Note, is_voter: bool) {
+    pub(crate) fn record(&mut self, now: Time, note: &NodeEvent, is_voter: bool) {
         let kind = kind(note) as usize;
         // Every request causes several events. Only one thread writes the counter, so the costly atomic addition is not
         // needed.
@@ -138,7 +138,7 @@ impl NoteLog {
             return;
         }
         let link_peer = match note {
-            Note::Verified { peer, .. } | Note::LinkRejected { peer, .. } => Some(*peer),
+            NodeEvent::Verified { peer, .. } | NodeEvent::LinkRejected { peer, .. } => Some(*peer),
             _ => None,
         };
         let limiter = self.limiters.entry((kind, link_peer)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
@@ -153,85 +153,85 @@ impl NoteLog {
 
 /// If the event is too frequent or too detailed for operators, logs it below `info` and returns true. Returns false for
 /// all other events, without logging.
-fn log_if_verbose(note: &Note) -> bool {
+fn log_if_verbose(note: &NodeEvent) -> bool {
     match note {
         // `DiskFull` repeats at every write attempt. Operators learn of a full disk from [`crate::conditions`].
-        Note::DiskFull { .. }
-        | Note::Ignored(_)
-        | Note::PreVoteStarted { .. }
-        | Note::Candidate { .. }
-        | Note::Promised { .. }
-        | Note::Repeated { .. }
-        | Note::Timed { .. }
-        | Note::Resized { .. }
-        | Note::Repaired { .. }
-        | Note::Fetching { .. }
-        | Note::SnapshotBegun { .. }
-        | Note::TransferAborted { .. }
-        | Note::Retransmitted { .. }
-        | Note::ForwardQueued { .. }
-        | Note::ForwardProposed { .. }
-        | Note::Widened { .. }
-        | Note::LimitReached(_)
-        | Note::Expired { .. }
-        | Note::Reassigned { .. } => tracing::debug!(?note),
+        NodeEvent::DiskFull { .. }
+        | NodeEvent::Ignored(_)
+        | NodeEvent::PreVoteStarted { .. }
+        | NodeEvent::Candidate { .. }
+        | NodeEvent::Promised { .. }
+        | NodeEvent::Repeated { .. }
+        | NodeEvent::Timed { .. }
+        | NodeEvent::Resized { .. }
+        | NodeEvent::Repaired { .. }
+        | NodeEvent::Fetching { .. }
+        | NodeEvent::SnapshotBegun { .. }
+        | NodeEvent::TransferAborted { .. }
+        | NodeEvent::Retransmitted { .. }
+        | NodeEvent::ForwardQueued { .. }
+        | NodeEvent::ForwardProposed { .. }
+        | NodeEvent::Widened { .. }
+        | NodeEvent::LimitReached(_)
+        | NodeEvent::Expired { .. }
+        | NodeEvent::Reassigned { .. } => tracing::debug!(?note),
         // [`crate::slow`] logs slow requests.
-        Note::Slow { .. } => {}
+        NodeEvent::Slow { .. } => {}
         // [`crate::audit_log`] logs the following events.
-        Note::Audit { .. } | Note::AuditedRead { .. } | Note::Admin { .. } | Note::Denied { .. } => {}
-        Note::Proposed { .. }
-        | Note::Accepted { .. }
-        | Note::Chosen { .. }
-        | Note::Committed { .. }
-        | Note::Applied { .. }
-        | Note::Executed { .. }
-        | Note::ReadQueued { .. }
-        | Note::QuorumReadConfirmed { .. }
-        | Note::ReadIndexServed { .. }
-        | Note::LeaseRead { .. }
-        | Note::LeaseExpired { .. } => tracing::trace!(?note),
+        NodeEvent::Audit { .. } | NodeEvent::AuditedRead { .. } | NodeEvent::Admin { .. } | NodeEvent::Denied { .. } => {}
+        NodeEvent::Proposed { .. }
+        | NodeEvent::Accepted { .. }
+        | NodeEvent::Chosen { .. }
+        | NodeEvent::Committed { .. }
+        | NodeEvent::Applied { .. }
+        | NodeEvent::Executed { .. }
+        | NodeEvent::ReadQueued { .. }
+        | NodeEvent::QuorumReadConfirmed { .. }
+        | NodeEvent::ReadIndexServed { .. }
+        | NodeEvent::LeaseRead { .. }
+        | NodeEvent::LeaseExpired { .. } => tracing::trace!(?note),
         _ => return false,
     }
     true
 }
 
 /// Logs an event for operators.
-fn log(note: &Note, is_voter: bool) {
+fn log(note: &NodeEvent, is_voter: bool) {
     match note {
-        Note::Opened { incarnation, promised, unknown, loss } => {
+        NodeEvent::Opened { incarnation, promised, unknown, loss } => {
             tracing::info!(%incarnation, %promised, unknown, loss, "opened");
             if *loss || *unknown > 0 {
                 tracing::warn!(unknown, loss, "the disk lost records; only other members can repair them");
             }
         }
-        Note::Bootstrapped { cluster } if !is_voter => {
+        NodeEvent::Bootstrapped { cluster } if !is_voter => {
             tracing::info!(%cluster, "joined the cluster, as a learner")
         }
-        Note::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
-        Note::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
-        Note::LinkRejected { peer, why } => {
+        NodeEvent::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
+        NodeEvent::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
+        NodeEvent::LinkRejected { peer, why } => {
             tracing::warn!(%peer, %why, "a link between this member and a peer is refused")
         }
-        Note::Leading { view, recovered } => tracing::info!(%view, %recovered, "leading"),
-        Note::WindowOpened { view, commit_index } => tracing::info!(%view, %commit_index, "taking requests"),
-        Note::SteppedDown { view, why } => tracing::info!(%view, ?why, "stepped down"),
-        Note::HandingOver { to } => tracing::info!(%to, "handing over to a member with a better role"),
-        Note::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
-        Note::Quarantined(why) => tracing::error!("this member is in quarantine: {why}"),
-        Note::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
-        Note::Whole => tracing::info!("all lost records are repaired"),
-        Note::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
-        Note::BatchUnreadable { index } => {
+        NodeEvent::Leading { view, recovered } => tracing::info!(%view, %recovered, "leading"),
+        NodeEvent::WindowOpened { view, commit_index } => tracing::info!(%view, %commit_index, "taking requests"),
+        NodeEvent::SteppedDown { view, why } => tracing::info!(%view, ?why, "stepped down"),
+        NodeEvent::HandingOver { to } => tracing::info!(%to, "handing over to a member with a better role"),
+        NodeEvent::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
+        NodeEvent::Quarantined(why) => tracing::error!("this member is in quarantine: {why}"),
+        NodeEvent::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
+        NodeEvent::Whole => tracing::info!("all lost records are repaired"),
+        NodeEvent::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
+        NodeEvent::BatchUnreadable { index } => {
             tracing::warn!(%index, "a record of the log is damaged; a snapshot will replace it. Check the disk");
         }
-        Note::Damaged { file } => tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk"),
-        Note::SnapshotLost { index } => {
+        NodeEvent::Damaged { file } => tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk"),
+        NodeEvent::SnapshotLost { index } => {
             tracing::warn!(%index, "the disk lost a snapshot; it is replaced from memory or by another member");
         }
-        Note::Restored { index, .. } => tracing::info!(%index, "opened with the state of a snapshot"),
-        Note::Receiving { from, index, number } => tracing::info!(%from, %index, number, "receiving a snapshot"),
-        Note::Installed { index, .. } => tracing::info!(%index, "installed a peer's snapshot"),
-        Note::StateDiffers { from, index } => {
+        NodeEvent::Restored { index, .. } => tracing::info!(%index, "opened with the state of a snapshot"),
+        NodeEvent::Receiving { from, index, number } => tracing::info!(%from, %index, number, "receiving a snapshot"),
+        NodeEvent::Installed { index, .. } => tracing::info!(%index, "installed a peer's snapshot"),
+        NodeEvent::StateDiffers { from, index } => {
             tracing::error!(
                 %from, %index,
                 "the data of a peer differs from this member's. Keep copies of both data directories"
@@ -248,11 +248,11 @@ mod tests {
 
     #[test]
     fn events_for_operators_are_rate_limited_per_peer() {
-        let mut log = NoteLog::new(&Registry::default());
-        let refused = |peer| Note::LinkRejected { peer: NodeId(peer), why: LinkRejection::Cluster };
+        let mut log = NodeEventLogger::new(&Registry::default());
+        let refused = |peer| NodeEvent::LinkRejected { peer: NodeId(peer), why: LinkRejection::Cluster };
         for ms in 0..5000 {
             log.record(Time(1) + Nanos::millis(ms), &refused(1), true);
-            log.record(Time(1) + Nanos::millis(ms), &Note::Ignored(Ignored::Stranger), true);
+            log.record(Time(1) + Nanos::millis(ms), &NodeEvent::Ignored(Ignored::Stranger), true);
         }
         log.record(Time(1) + Nanos::secs(5), &refused(2), true);
         let suppressed: Vec<u64> = log.limiters.values().map(LogLimiter::suppressed).collect();
@@ -261,8 +261,8 @@ mod tests {
 
     #[test]
     fn events_are_counted_by_name() {
-        let mut log = NoteLog::new(&Registry::default());
-        for note in [Note::Whole, Note::Ignored(Ignored::Stranger), Note::Ignored(Ignored::OldView)] {
+        let mut log = NodeEventLogger::new(&Registry::default());
+        for note in [NodeEvent::Whole, NodeEvent::Ignored(Ignored::Stranger), NodeEvent::Ignored(Ignored::OldView)] {
             log.record(Time(1), &note, true);
         }
         assert_eq!(log.summary(), "ignored=2 repair_complete=1");
