@@ -95,7 +95,7 @@ impl Exchange {
             let waited = clock.now().since(start);
             if waited > TIMEOUT {
                 return Err(ErrorKind::TimedOut.into());
-            } else if !self.turn() {
+            } else if !self.run_iteration() {
                 pause(Nanos(waited.0 / 8));
             }
         }
@@ -103,7 +103,7 @@ impl Exchange {
     }
 
     /// Writes what the sockets take, and reads once from each. Returns whether any bytes moved.
-    pub fn turn(&mut self) -> bool {
+    pub fn run_iteration(&mut self) -> bool {
         let (mut links, mut moved, mut buffer) = (std::mem::take(&mut self.links), 0, [0; 64 << 10]);
         links.retain_mut(|link| {
             let result = self.receive(link, &mut buffer).and_then(|received| Ok(received + link.send()?));

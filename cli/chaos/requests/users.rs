@@ -78,7 +78,7 @@ impl User {
                 count += 1;
             }
             while outcomes.len() < count {
-                self.0.turn(None)?;
+                self.0.run_iteration(None)?;
                 outcomes.extend(self.0.completions().map(|completion| completion.outcome));
             }
             outcomes.into_iter().try_for_each(|outcome| done(outcome).map(drop))?;
@@ -137,7 +137,7 @@ impl Sender {
         Ok(Self { login: Some((name, AuthenticateResponse::decode(login.message)?.token)) })
     }
 
-    /// Connects, and queues copies of a request, so that [`Exchange::turn`] sends them together.
+    /// Connects, and queues copies of a request, so that [`Exchange::run_iteration`] sends them together.
     pub fn prepare(&self, member: Ports, wire: &Wire, copies: usize) -> io::Result<Exchange> {
         let (mut exchange, copies) = (Exchange::default(), copies.min(BATCH_BYTES / wire.bytes().max(1)).max(1));
         let token = self.login.as_ref().map(|(_, token)| token.as_str());

@@ -234,7 +234,7 @@ impl<'a> Attacker<'a> {
         let mut moved_at = start;
         while now().since(start) < PATIENCE {
             let is_done = if waits { now().since(moved_at) > TICK.times(20) } else { exchange.has_response() };
-            if exchange.turn() {
+            if exchange.run_iteration() {
                 moved_at = now();
             } else if is_done {
                 break;

@@ -74,7 +74,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     (0..count).for_each(|_| _ = client.submit(ExecutionMode::Write, put.clone(), deadline));
     let mut outcomes = Vec::new();
     while outcomes.len() < count {
-        client.turn(None).map_err(|error| system_error("wait for answers", error))?;
+        client.run_iteration(None).map_err(|error| system_error("wait for answers", error))?;
         outcomes.extend(client.completions().map(|completion| completion.outcome));
     }
     let elapsed = format_duration(cluster.now().since(started_at));

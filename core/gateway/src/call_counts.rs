@@ -26,7 +26,7 @@ const NO_RESPONSE: [error::Kind; 3] = [error::Kind::Unanswered, error::Kind::Rej
 pub struct CallCounts {
     /// In the order of [`METHODS`].
     methods: Vec<MethodCounts>,
-    /// The time of the most recent call of `Gateway::turn`, which does the gateway's pending work.
+    /// The time of the most recent call of `Gateway::run_iteration`, which does the gateway's pending work.
     pub(crate) now: Time,
     /// Writes that were cancelled, that timed out, or that were refused because of overload or the lack of a leader.
     pub failed_writes: u64,
@@ -45,7 +45,7 @@ pub struct MethodCounts {
     pub sent_messages: u64,
     /// Number of finished calls, indexed by status code.
     pub ended: [u64; CODE_COUNT],
-    /// Call latency. The clock for this measurement advances only with each call of `Gateway::turn`.
+    /// Call latency. The clock for this measurement advances only with each call of `Gateway::run_iteration`.
     pub durations: Histogram,
 }
 

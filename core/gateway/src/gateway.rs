@@ -88,7 +88,7 @@ impl Unverified {
 
 /// Serves etcd clients at one member.
 ///
-/// The driver calls [`Gateway::turn`] after passing any input to the gateway, and at [`Gateway::deadline`]. Then the
+/// The driver calls [`Gateway::run_iteration`] after passing any input to the gateway, and at [`Gateway::deadline`]. Then the
 /// driver passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
 /// [`Gateway::take_unsent`] returns.
 pub struct Gateway {
@@ -652,7 +652,7 @@ impl Gateway {
 
     // ---- The cluster.
 
-    /// Whether [`Gateway::turn`] has pending work.
+    /// Whether [`Gateway::run_iteration`] has pending work.
     pub fn is_active(&self) -> bool {
         !self.active_connections.is_empty()
             || !self.unauthenticated_connections.is_empty()
@@ -661,7 +661,7 @@ impl Gateway {
             || !self.logins.is_empty()
     }
 
-    /// When [`Gateway::turn`] is due even if nothing arrives.
+    /// When [`Gateway::run_iteration`] is due even if nothing arrives.
     pub fn deadline(&self) -> Option<Time> {
         self.calls.deadline()
     }
@@ -683,19 +683,19 @@ impl Gateway {
     }
 
     /// Advances connections and calls, up to [`Limits::work_per_turn`]. See also [`Gateway::is_active`].
-    pub fn turn(&mut self, now: Time, member: MemberStatus) {
+    pub fn run_iteration(&mut self, now: Time, member: MemberStatus) {
         let was_started = self.calls.has_member_started();
         self.calls.update(now, member);
         // Balancers skip a member in quarantine only if they have no connection to it.
         if was_started && !self.calls.has_member_started() {
             self.end_connections(now);
         }
-        self.turn_while_starting(now);
+        self.run_iteration_while_starting(now);
     }
 
-    /// The part of [`Gateway::turn`] that needs no member status. The driver calls it directly while the member is
+    /// The part of [`Gateway::run_iteration`] that needs no member status. The driver calls it directly while the member is
     /// starting. During that time, calls are refused, and HTTP/2 connections are closed.
-    pub fn turn_while_starting(&mut self, now: Time) {
+    pub fn run_iteration_while_starting(&mut self, now: Time) {
         self.call_counts.now = now;
         let [mut for_conversions, mut for_calls] = [self.limits.work_per_turn as Work; 2];
         let mut for_unauthenticated = self.limits.work_per_turn as Work;

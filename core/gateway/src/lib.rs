@@ -11,13 +11,13 @@
 //! let (mut gateway, client) = (Gateway::new("http", Limits::default(), 42), ConnectionId(0));
 //! gateway.connect(client);
 //! gateway.receive(client, received); // for example a Put over gRPC
-//! gateway.turn(now, status.clone());
+//! gateway.run_iteration(now, status.clone());
 //! let mut inputs: Vec<Input> = Vec::new();
 //! gateway.take_inputs(&mut inputs); // for `Node::step`, which eventually produces the responses
 //! for (connection, response) in responses {
 //!     gateway.node_responded(now, connection, response);
 //! }
-//! gateway.turn(now, status);
+//! gateway.run_iteration(now, status);
 //! let reply = gateway.take_output(client); // for the client's socket
 //! # }
 //! ```

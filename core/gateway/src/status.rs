@@ -8,7 +8,7 @@ use iosdb_core::{
     rights::AuthStatus,
 };
 
-/// The state of the member, which the driver passes to every [turn](crate::Gateway::turn).
+/// The state of the member, which the driver passes to every [turn](crate::Gateway::run_iteration).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
     pub status: Status,

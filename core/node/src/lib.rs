@@ -16,7 +16,7 @@
 //!     assert_eq!(node.service().get(b"greeting").unwrap().0, b"hello");
 //! }
 //! ```
-//! To write a driver, read [`RamCluster::feed`] and [`RamCluster::finish_turn`].
+//! To write a driver, read [`RamCluster::feed`] and [`RamCluster::finish_iteration`].
 //!
 //! This crate deliberately uses no threads, sockets, files, clocks or randomness of the operating system: `no_std` and
 //! the ban on `unsafe` keep them out. The crate also knows nothing about the replicated data, which belongs to a
@@ -93,7 +93,7 @@ pub use ram::{
 pub use replica::Replica;
 pub use replica::flow::admission::{Request, Waiter};
 pub use replica::flow::log_clock::{STAMP_STEP_MAX, tick_interval};
-pub use replica::turn::Turn;
+pub use replica::step_context::StepContext;
 pub use service::work;
 pub use time::{
     ParseNanosError, Nanos, Time,

@@ -37,7 +37,7 @@ pub fn formatted(member_count: u8, seal: Seal) -> Cluster {
 /// delivered.
 pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     if let Some((time, _)) = cluster.node(id).and_then(|node| node.deadline()) {
-        cluster.finish_turn(id);
+        cluster.finish_iteration(id);
         cluster.fire_timers(time.max(cluster.now), NodeSet::only(id));
     }
 }

@@ -56,7 +56,7 @@ pub fn conversation(bytes: &[u8]) {
             cluster.feed(id, input);
         }
     }
-    cluster.finish_turn(id);
+    cluster.finish_iteration(id);
     advance_time(&mut cluster, id);
     cluster.nodes().for_each(|node| drop(node.status()));
 }

@@ -28,7 +28,7 @@ pub fn etcd_connection(bytes: &[u8]) {
     gateway.connect(CONNECTION);
     gateway.receive(CONNECTION, bytes);
     for turn in 0..TURNS_MAX {
-        gateway.turn(Time(1), member_status(store.revision()));
+        gateway.run_iteration(Time(1), member_status(store.revision()));
         gateway.take_output(CONNECTION);
         let (mut inputs, requests) = (Vec::new(), gateway.take_requests());
         gateway.take_inputs(&mut inputs);

@@ -282,7 +282,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 fn directory_with_snapshots(fresh: Directory) -> Directory {
     let mut cluster = start(fresh, Seal::Lazy).expect("a fresh directory opens");
     cluster.member(NODE).is_disk_paused = false;
-    cluster.finish_turn(NODE);
+    cluster.finish_iteration(NODE);
     assert!(cluster.elect(NODE));
     let session = cluster.register(NODE);
     let put = |sequence: u64| {

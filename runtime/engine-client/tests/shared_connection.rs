@@ -40,7 +40,7 @@ impl Node {
     }
 
     /// Accepts connections and reads requests. Answers registrations, and stores writes without answering them.
-    fn turn(&mut self) {
+    fn run_iteration(&mut self) {
         while let Ok((socket, _)) = self.listener.accept() {
             socket.set_nonblocking(true).unwrap();
             let (reader, cluster) = (FrameReader::default(), self.cluster);
@@ -101,8 +101,8 @@ fn run_until(driver: &mut Driver, node: &mut Node, mut condition: impl FnMut(&mu
     while !condition(driver, node) {
         assert!(driver.now() < deadline, "timed out waiting for the condition");
         let limit = driver.now() + Nanos::millis(2);
-        driver.turn(Some(limit)).unwrap();
-        node.turn();
+        driver.run_iteration(Some(limit)).unwrap();
+        node.run_iteration();
     }
 }
 
@@ -143,7 +143,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     node.peers[0].send(&ClientResponse::Rejected { request, rejection });
     for _ in 0..20 {
         let limit = driver.now() + Nanos::millis(2);
-        driver.turn(Some(limit)).unwrap();
+        driver.run_iteration(Some(limit)).unwrap();
         assert_eq!(driver.completions().next(), None);
     }
 

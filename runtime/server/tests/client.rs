@@ -77,7 +77,7 @@ fn keys_and_revisions(outcome: Outcome) -> (u64, u64) {
 fn await_completions(driver: &mut Driver, operations: usize) -> Vec<Completion> {
     let mut all = Vec::new();
     while all.len() < operations {
-        driver.turn(None).unwrap();
+        driver.run_iteration(None).unwrap();
         all.extend(driver.completions());
     }
     all
@@ -131,15 +131,15 @@ fn an_unresolvable_name_does_not_affect_other_addresses() {
 }
 
 #[test]
-fn a_turn_does_not_return_before_its_deadline() {
+fn an_iteration_does_not_return_before_its_deadline() {
     let member = SingleMember::start();
     let mut driver = Driver::new(std::slice::from_ref(&member.address), DriverOptions::default()).unwrap();
     let until = driver.now() + Nanos::micros(300);
-    driver.turn(Some(until)).unwrap();
+    driver.run_iteration(Some(until)).unwrap();
     assert!(driver.now() >= until, "the turn must not end early");
     // The test does not check how late the turn ends, because a busy machine may delay it. The next turn has a deadline
     // in the past, and must return too.
-    driver.turn(Some(until)).unwrap();
+    driver.run_iteration(Some(until)).unwrap();
 }
 
 #[test]

@@ -57,8 +57,8 @@ fn side_by_side<T: Send, R: Send>(cases: impl IntoIterator<Item = T>, run: impl 
 fn with_ten_seeds<R: Send>(run: impl Fn(&str) -> R + Sync) -> Vec<R> {
     static MACHINE: Mutex<()> = Mutex::new(());
     let _alone = MACHINE.lock();
-    let in_turn = |first: u8| [first, first + 5].map(|seed| run(&format!("--faults --seed {seed}")));
-    side_by_side(1..=5, in_turn).into_iter().flatten().collect()
+    let with_context = |first: u8| [first, first + 5].map(|seed| run(&format!("--faults --seed {seed}")));
+    side_by_side(1..=5, with_context).into_iter().flatten().collect()
 }
 
 #[test]

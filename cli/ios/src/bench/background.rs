@@ -171,7 +171,7 @@ impl Worker {
 
     /// Handles completions and watch events, waiting until `limit` at most.
     fn poll(&mut self, limit: Time) -> Result<(), CommandError> {
-        self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for events", error))?;
+        self.driver.run_iteration(Some(limit)).map_err(|error| CommandError::system("wait for events", error))?;
         let now = self.driver.now();
         for Completion { operation, outcome, at, .. } in self.driver.completions().collect::<Vec<_>>() {
             if self.pending_writes.remove(&operation)
@@ -225,7 +225,7 @@ impl Worker {
         let mut open_count = 0;
         while open_count < self.background.watches {
             let limit = self.driver.now() + TIMEOUT;
-            self.driver.turn(Some(limit)).map_err(|error| CommandError::system("open watches", error))?;
+            self.driver.run_iteration(Some(limit)).map_err(|error| CommandError::system("open watches", error))?;
             while let Some(event) = self.driver.next_watch_event() {
                 if let WatchEvent::Ended { why, .. } = event {
                     return Err(CommandError::new(Exit::Error, format!("a watch cannot be opened: {why}")));
@@ -272,7 +272,7 @@ impl Worker {
                 sent += 1;
             }
             let limit = self.driver.now() + TIMEOUT;
-            self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for answers", error))?;
+            self.driver.run_iteration(Some(limit)).map_err(|error| CommandError::system("wait for answers", error))?;
             for Completion { outcome, .. } in self.driver.completions() {
                 completed += 1;
                 match outcome {

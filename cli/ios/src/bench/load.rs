@@ -141,7 +141,7 @@ fn run_requests(
             driver.submit(execution_mode, payload, deadline);
             submitted += 1;
         }
-        driver.turn(None).map_err(poll_failed)?;
+        driver.run_iteration(None).map_err(poll_failed)?;
         let last_error = driver.completions().fold(None, |last_error, completion| {
             completed += 1;
             match completion.outcome {
@@ -233,7 +233,7 @@ impl<'a> Generator<'a> {
                 on_progress(done, total);
             }
             let wake_at = [self.next_due(), self.phase_deadline(), Some(progress_at)].into_iter().flatten().min();
-            self.driver.turn(wake_at).map_err(poll_failed)?;
+            self.driver.run_iteration(wake_at).map_err(poll_failed)?;
             completions.extend(self.driver.completions());
             for completion in completions.drain(..) {
                 self.handle_completion(completion)?;

@@ -48,7 +48,7 @@ fn send(world: &mut World, connection: ConnectionId, bytes: &[u8]) -> usize {
             break;
         }
         world.gateway.receive(connection, chunk);
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         sent += chunk.len();
     }
     sent
@@ -126,7 +126,7 @@ fn input_that_has_piled_up_behind_blocked_requests_is_parsed_over_many_turns() {
     }
     let mut responses = 0;
     while world.gateway.is_active() {
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         let total = world.gateway.responses().get(&404).copied().unwrap_or(0);
         assert!(total - responses <= 500, "{} responses in one turn", total - responses);
         responses = total;

@@ -244,7 +244,7 @@ fn a_long_reply_is_rendered_over_many_turns() {
     let request = format!("POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     world.gateway.receive(CONNECTION, request.as_bytes());
     for _ in 0..100 {
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         world.serve_requests();
         assert!(world.gateway.is_active() && world.gateway.take_output(CONNECTION).is_empty());
     }
@@ -254,16 +254,16 @@ fn a_long_reply_is_rendered_over_many_turns() {
 
 /// A longer turn would cost a leader with a tight CPU limit its leadership.
 #[test]
-fn a_turn_renders_less_than_100_kb_by_default() {
+fn an_iteration_renders_less_than_100_kb_by_default() {
     let JsonClient { mut world, .. } = JsonClient::new();
     (0..200).for_each(|number| _ = world.put(&number.to_string(), &"v".repeat(1000)));
     let body = r#"{"key":"AA==","range_end":"AA=="}"#;
     let request = format!("POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     world.gateway.receive(CONNECTION, request.as_bytes());
-    world.gateway.turn(world.now, world.member());
+    world.gateway.run_iteration(world.now, world.member());
     assert_eq!(world.serve_requests(), 1);
     for _ in 0..2 {
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         assert!(world.gateway.is_active() && world.gateway.take_output(CONNECTION).is_empty());
     }
 }

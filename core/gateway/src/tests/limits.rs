@@ -76,7 +76,7 @@ fn replies_count_as_memory_until_the_socket_takes_them() {
     for _ in 0..3 {
         world.client.advance().unwrap();
         world.gateway.receive(CONNECTION, &world.client.take_output());
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         world.serve_requests();
     }
     assert!(memory(&world) > 8 * MIB);
@@ -95,12 +95,12 @@ fn ping_flood_meets_backpressure() {
     let mut sent = 0;
     while world.gateway.takes_input(ConnectionId(9)) {
         world.gateway.receive(ConnectionId(9), &PING.repeat(1000));
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         sent += 17_000;
         assert!(sent < 2 * MIB, "the gateway should have stopped accepting input by now");
     }
     assert!(!world.gateway.take_output(ConnectionId(9)).is_empty());
-    world.gateway.turn(world.now, world.member());
+    world.gateway.run_iteration(world.now, world.member());
     assert!(world.gateway.takes_input(ConnectionId(9)), "input resumes once the client has read");
 }
 

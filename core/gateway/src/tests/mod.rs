@@ -163,10 +163,10 @@ impl World {
             sent.chunks(self.piece_bytes_max).for_each(|piece| {
                 self.gateway.receive(CONNECTION, piece);
                 if self.piece_bytes_max < usize::MAX {
-                    self.gateway.turn(self.now, self.member());
+                    self.gateway.run_iteration(self.now, self.member());
                 }
             });
-            self.gateway.turn(self.now, self.member());
+            self.gateway.run_iteration(self.now, self.member());
             let is_idle = self.serve_requests() == 0 && sent.is_empty() && !self.serve_readiness_checks();
             let is_idle = !self.serve_watches() && is_idle;
             let output = self.gateway.take_output(CONNECTION);

@@ -61,7 +61,7 @@ fn garbage_closes_the_connection() {
     let mut world = World::new();
     world.gateway.connect(ConnectionId(8));
     world.gateway.receive(ConnectionId(8), b"PRI * HTTP/2.0\r\n\r\nGarbage\r\n\r\n");
-    world.gateway.turn(world.now, world.member());
+    world.gateway.run_iteration(world.now, world.member());
     assert_eq!(world.gateway.take_closed().len(), 1);
 }
 
@@ -322,7 +322,7 @@ fn bad_compressed_messages_are_rejected() {
 }
 
 #[test]
-fn decompression_is_limited_per_turn() {
+fn decompression_is_limited_per_iteration() {
     let mut world = World::new();
     world.reconnect_with(crate::Limits { work_per_turn: 8 << 20, ..Default::default() });
     world.put("a", "opens the session");
@@ -334,7 +334,7 @@ fn decompression_is_limited_per_turn() {
     world.gateway.receive(CONNECTION, &world.client.take_output());
     let turn = |()| {
         assert!(world.gateway.is_active());
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         assert!(world.gateway.memory() < 5 << 20);
         world.serve_requests()
     };
@@ -379,7 +379,7 @@ fn floods_of_resets_continuations_and_settings_close_the_connection() {
             ConnectionId(8),
             &[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..], &frames].concat(),
         );
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         assert_eq!(world.gateway.take_closed().len(), closed_count, "{} bytes", frames.len());
         assert_eq!(world.put("a", "1"), 2);
     }
@@ -393,7 +393,7 @@ fn a_stream_beyond_the_limit_of_its_connection_is_rejected() {
         let mut sent = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..]].concat();
         (0..=streams_max).for_each(|number| sent.extend(frame(1, 4, 2 * number + 1, b"\x83\x86\x84\x01\x01h")));
         world.gateway.receive(CONNECTION, &sent);
-        world.gateway.turn(world.now, world.member());
+        world.gateway.run_iteration(world.now, world.member());
         let output = world.gateway.take_output(CONNECTION);
         let rejections = [streams_max - 1, streams_max].map(|number| frame(3, 0, 2 * number + 1, &[0, 0, 0, 7]));
         assert_eq!(rejections.map(|rejection| output.windows(rejection.len()).any(|it| it == rejection)), [false, true]);

@@ -126,7 +126,7 @@ fn the_monitoring_address_allows_few_streams() {
     let world = &mut world();
     world.gateway.set_scope(CONNECTION, Scope::Monitoring);
     world.gateway.receive(CONNECTION, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-    world.gateway.turn(world.now, world.member());
+    world.gateway.run_iteration(world.now, world.member());
     let max_concurrent_streams = [0, 3, 0, 0, 0, 32];
     assert!(world.gateway.take_output(CONNECTION).windows(6).any(|setting| setting == max_concurrent_streams));
 }

@@ -110,7 +110,7 @@ fn rejected_watch_is_reopened_with_backoff() {
         .map(|_| {
             let refused = world.reject_watches(&Rejection::NotReady);
             world.now = world.now + Nanos::millis(100);
-            world.gateway.turn(world.now, world.member());
+            world.gateway.run_iteration(world.now, world.member());
             world.serve_requests();
             refused
         })

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, DiskResult,
     EpochConfiguration, Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk, Replica,
-    Request, Sequence, SessionId, Nanos, StepObserver, Time, Turn, Waiter,
+    Request, Sequence, SessionId, Nanos, StepObserver, Time, StepContext, Waiter,
     journal::{self, Journal},
     message::{Body, ClientRequest, PeerMessage, RequestKey, Role},
 };
@@ -43,9 +43,9 @@ struct BenchReplica {
 }
 
 impl BenchReplica {
-    fn turn<R>(&mut self, now: Time, act: impl FnOnce(&mut Replica, &mut Turn) -> R) -> R {
+    fn run_iteration<R>(&mut self, now: Time, act: impl FnOnce(&mut Replica, &mut StepContext) -> R) -> R {
         let Self { replica, journal, rng, out, .. } = self;
-        act(replica, &mut Turn { now, rng, journal, out })
+        act(replica, &mut StepContext { now, rng, journal, out })
     }
 
     /// Completes the journal's writes, and discards their data.
@@ -66,14 +66,14 @@ impl BenchReplica {
     /// Drives the replica as a node would, except that it marks committed batches as applied without executing them.
     fn settle(&mut self, now: Time) {
         self.sync(now);
-        self.turn(now, Replica::release);
+        self.run_iteration(now, Replica::release);
         while self.applied < self.replica.member.log().commit_index() {
             self.applied = self.applied.next();
             let index = self.applied;
-            self.turn(now, |replica, turn| drop(replica.take_waiters(turn, index)));
+            self.run_iteration(now, |replica, context| drop(replica.take_waiters(context, index)));
         }
         if self.replica.wants_to_open_window() {
-            self.turn(now, |replica, turn| replica.open_window(turn, Time::ZERO));
+            self.run_iteration(now, |replica, context| replica.open_window(context, Time::ZERO));
         }
     }
 }
@@ -110,10 +110,10 @@ impl ReplicaCluster {
 
     fn elect(&mut self) {
         for member in &mut self.members {
-            member.turn(Time::ZERO, Replica::start);
+            member.run_iteration(Time::ZERO, Replica::start);
             for peer in 0..NODES {
                 if NodeId(peer) != member.replica.member.id() {
-                    member.turn(Time::ZERO, |replica, turn| replica.link(turn, NodeId(peer), true, true));
+                    member.run_iteration(Time::ZERO, |replica, context| replica.link(context, NodeId(peer), true, true));
                 }
             }
         }
@@ -126,7 +126,7 @@ impl ReplicaCluster {
                 .min()
                 .expect("has members");
             for member in &mut self.members {
-                member.turn(self.now, Replica::wake);
+                member.run_iteration(self.now, Replica::wake);
             }
         }
         self.deliver_all();
@@ -155,7 +155,7 @@ impl ReplicaCluster {
 
     fn deliver(&mut self, from: usize, to: NodeId, message: PeerMessage) {
         let from = NodeId(from as u8);
-        self.members[usize::from(to.0)].turn(self.now, |replica, turn| replica.receive(turn, from, message));
+        self.members[usize::from(to.0)].run_iteration(self.now, |replica, context| replica.receive(context, from, message));
     }
 
     /// Commits `commits` batches of `batch_size` requests each.
@@ -181,10 +181,10 @@ impl ReplicaCluster {
                         deadline: Time::NEVER,
                         is_urgent: false,
                     };
-                    member.turn(now, |replica, turn| replica.submit(turn, request));
+                    member.run_iteration(now, |replica, context| replica.submit(context, request));
                 }
-                member.turn(now, |replica, turn| {
-                    replica.end_turn(turn, &Default::default(), &|_, _| false, &|_, _| Nanos::ZERO, &())
+                member.run_iteration(now, |replica, context| {
+                    replica.end_iteration(context, &Default::default(), &|_, _| false, &|_, _| Nanos::ZERO, &())
                 });
             }
             self.deliver_all();
@@ -224,7 +224,7 @@ impl NodeCluster {
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
         // `run` ends the turns, so that requests share a batch, and batches share a sync.
-        cluster.defers_end_of_turn = true;
+        cluster.defers_end_of_iteration = true;
         Self { cluster, session }
     }
 
@@ -256,7 +256,7 @@ impl NodeCluster {
             }
             while cluster.observer.0 < replies_before + sequence {
                 cluster.settle();
-                (0..NODES).for_each(|node| cluster.finish_turn(NodeId(node)));
+                (0..NODES).for_each(|node| cluster.finish_iteration(NodeId(node)));
             }
         }
     }

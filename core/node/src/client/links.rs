@@ -591,6 +591,6 @@ mod tests {
             links.redirect(NodeId(0));
         }
         assert_eq!(visited, [1, 2, 3]);
-        assert!(!(1..9).all(|turn| links.redirect(NodeId(turn % 2))), "n0 and n1 redirect to each other");
+        assert!(!(1..9).all(|context| links.redirect(NodeId(context % 2))), "n0 and n1 redirect to each other");
     }
 }

@@ -156,12 +156,12 @@ enum CloseStage {
 }
 
 /// The context of one step.
-struct Turn<'a> {
+struct StepContext<'a> {
     now: Time,
     out: &'a mut Vec<ClientOutput>,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     fn emit_event(&mut self, note: ClientEvent) {
         self.out.push(ClientOutput::Event(note));
     }
@@ -208,11 +208,11 @@ impl Client {
     /// Processes one input and appends the actions to perform to `out`, in the order in which they must be performed.
     /// Never blocks or fails, and never panics on a node's answer.
     pub fn step(&mut self, now: Time, input: ClientInput, out: &mut Vec<ClientOutput>) {
-        let turn = &mut Turn { now, out };
+        let context = &mut StepContext { now, out };
         match input {
             ClientInput::Submit { operation, execution_mode, caller, payload, deadline, is_urgent } => {
                 self.submit(
-                    turn,
+                    context,
                     operation,
                     execution_mode,
                     (caller, payload),
@@ -220,27 +220,27 @@ impl Client {
                     is_urgent && execution_mode == ExecutionMode::Write,
                 );
             }
-            ClientInput::Connected { endpoint } => self.handle_connected(turn, endpoint),
-            ClientInput::Disconnected { endpoint } => self.handle_disconnected(turn, endpoint),
-            ClientInput::Received { endpoint, response } => self.handle_response(turn, endpoint, response),
-            ClientInput::Watch { watch, payload, from } => self.watch(turn, watch, payload, from),
-            ClientInput::Consumed { watch, bytes } => self.consumed(turn, watch, bytes),
-            ClientInput::Unwatch { watch } => self.unwatch(turn, watch),
-            ClientInput::Receiving { endpoint } => self.handle_partial_response(turn, endpoint),
+            ClientInput::Connected { endpoint } => self.handle_connected(context, endpoint),
+            ClientInput::Disconnected { endpoint } => self.handle_disconnected(context, endpoint),
+            ClientInput::Received { endpoint, response } => self.handle_response(context, endpoint, response),
+            ClientInput::Watch { watch, payload, from } => self.watch(context, watch, payload, from),
+            ClientInput::Consumed { watch, bytes } => self.consumed(context, watch, bytes),
+            ClientInput::Unwatch { watch } => self.unwatch(context, watch),
+            ClientInput::Receiving { endpoint } => self.handle_partial_response(context, endpoint),
             ClientInput::Wake => {}
-            ClientInput::Close { deadline } => self.close(turn, deadline),
+            ClientInput::Close { deadline } => self.close(context, deadline),
         }
-        self.drop_silent_links(turn);
-        self.drop_misleading_links(turn);
-        self.fire_timers(turn);
-        self.watches.wake(turn.now);
-        self.update_session(turn);
-        self.update_close(turn);
-        self.update_links(turn);
-        self.update_race(turn);
-        self.update_watches(turn);
-        self.send_ready(turn);
-        self.drop_unused_links(turn);
+        self.drop_silent_links(context);
+        self.drop_misleading_links(context);
+        self.fire_timers(context);
+        self.watches.wake(context.now);
+        self.update_session(context);
+        self.update_close(context);
+        self.update_links(context);
+        self.update_race(context);
+        self.update_watches(context);
+        self.send_ready(context);
+        self.drop_unused_links(context);
     }
 
     /// The client's cluster, once it is confirmed. It never changes after that.
@@ -284,7 +284,7 @@ impl Client {
 
     fn submit(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         operation: OperationId,
         execution_mode: ExecutionMode,
         (caller, payload): (Caller, Bytes),
@@ -293,7 +293,7 @@ impl Client {
     ) {
         self.has_refreshed_lease |= is_urgent;
         if let Err(why) = self.check_submission(payload.len(), is_urgent) {
-            turn.complete(operation, Outcome::NotDone { why });
+            context.complete(operation, Outcome::NotDone { why });
             return;
         }
         let tag = self.next_tag();
@@ -334,9 +334,9 @@ impl Client {
         Ok(())
     }
 
-    fn close(&mut self, turn: &mut Turn, deadline: Time) {
+    fn close(&mut self, context: &mut StepContext, deadline: Time) {
         if self.close_stage == CloseStage::Open {
-            self.end_watches(turn);
+            self.end_watches(context);
             self.close_stage = CloseStage::Closing(deadline);
             self.operations.cap_deadlines(deadline);
         }
@@ -344,7 +344,7 @@ impl Client {
 
     /// Completes an operation, and marks its sequence number, if any, as finished. The module documentation explains
     /// why the `acked` mark may then pass that number.
-    fn complete(&mut self, turn: &mut Turn, tag: Tag, outcome: Outcome) {
+    fn complete(&mut self, context: &mut StepContext, tag: Tag, outcome: Outcome) {
         let (operation, sequence) = match self.operations.get_mut(tag).kind {
             OperationKind::Read { operation, .. } => (operation, None),
             OperationKind::Write { operation, sequence, .. } => (operation, sequence),
@@ -354,7 +354,7 @@ impl Client {
         if let (Some(session), Some(sequence)) = (&mut self.session, sequence) {
             session.finish(sequence);
         }
-        turn.complete(operation, outcome);
+        context.complete(operation, outcome);
     }
 
     /// A new tag. Operations, watches and connections share one counter, so that the tag in an answer is never

@@ -10,7 +10,7 @@
 //! A move loses no attempt, because the old connection stays open until its answers have arrived.
 
 use super::{
-    Client, ClientEvent, ClientOutput, EndpointId, Turn,
+    Client, ClientEvent, ClientOutput, EndpointId, StepContext,
     links::{LinkState, Wanted},
 };
 use crate::{ids::NodeId, time::Time};
@@ -28,9 +28,9 @@ pub(super) struct Race {
 }
 
 impl Client {
-    pub(super) fn connect(&mut self, turn: &mut Turn, endpoint: EndpointId) {
-        self.links.set_state(endpoint, LinkState::Connecting { until: turn.now + self.links.timeout(endpoint) });
-        turn.out.push(ClientOutput::Connect { endpoint });
+    pub(super) fn connect(&mut self, context: &mut StepContext, endpoint: EndpointId) {
+        self.links.set_state(endpoint, LinkState::Connecting { until: context.now + self.links.timeout(endpoint) });
+        context.out.push(ClientOutput::Connect { endpoint });
     }
 
     pub(super) fn race_deadline(&self) -> Option<Time> {
@@ -41,33 +41,33 @@ impl Client {
     }
 
     #[inline]
-    pub(super) fn update_race(&mut self, turn: &mut Turn) {
+    pub(super) fn update_race(&mut self, context: &mut StepContext) {
         let endpoint = self.links.current();
         if !self.links.state(endpoint).is_pending() {
             return self.race = None;
         }
-        let new = Race { endpoint, since: turn.now, rounds: 0 };
+        let new = Race { endpoint, since: context.now, rounds: 0 };
         let race = *self.race.insert(self.race.filter(|race| race.endpoint == endpoint).unwrap_or(new));
-        if self.race_deadline().is_some_and(|at| turn.now < at) {
+        if self.race_deadline().is_some_and(|at| context.now < at) {
             return;
         }
         if let Some(other) = self.links.find_alive(|other| !self.links.state(other).is_pending()) {
-            return self.move_to(turn, other, false);
+            return self.move_to(context, other, false);
         }
         self.race = Some(Race { rounds: race.rounds + 1, ..new });
         for other in self.links.unconnected() {
-            self.connect(turn, other);
+            self.connect(context, other);
         }
     }
 
-    pub(super) fn handle_referral(&mut self, turn: &mut Turn, source: EndpointId, leader: NodeId) {
+    pub(super) fn handle_referral(&mut self, context: &mut StepContext, source: EndpointId, leader: NodeId) {
         if source != self.links.current() {
             return;
         }
         for endpoint in self.links.candidates_for(leader) {
             match self.links.state(endpoint) {
-                LinkState::Up { .. } => return self.move_to(turn, endpoint, true),
-                LinkState::Down => self.connect(turn, endpoint),
+                LinkState::Up { .. } => return self.move_to(context, endpoint, true),
+                LinkState::Down => self.connect(context, endpoint),
                 LinkState::Connecting { .. } | LinkState::Handshaking { .. } => {}
             }
             self.links.want(endpoint, Wanted::IfItIs(leader));
@@ -75,18 +75,18 @@ impl Client {
     }
 
     /// Moves to an endpoint at which `node` has just identified itself, if that is better than the current one.
-    pub(super) fn consider_endpoint(&mut self, turn: &mut Turn, endpoint: EndpointId, node: NodeId) {
+    pub(super) fn consider_endpoint(&mut self, context: &mut StepContext, endpoint: EndpointId, node: NodeId) {
         let wanted = self.links.take_wanted(endpoint);
         let is_leader = wanted == Some(Wanted::IfItIs(node));
         let is_better = is_leader || wanted == Some(Wanted::UntilSuccess) || self.links.current_connection().is_none();
         if is_better && endpoint != self.links.current() {
-            self.move_to(turn, endpoint, is_leader);
+            self.move_to(context, endpoint, is_leader);
         }
     }
 
-    fn move_to(&mut self, turn: &mut Turn, to: EndpointId, redirected: bool) {
+    fn move_to(&mut self, context: &mut StepContext, to: EndpointId, redirected: bool) {
         self.race = None;
         self.links.overtake(to);
-        turn.emit_event(ClientEvent::Moved { to, redirected });
+        context.emit_event(ClientEvent::Moved { to, redirected });
     }
 }

@@ -2,7 +2,7 @@
 //! unknown outcome.
 
 use super::{
-    Client, ClientEvent, ClientOutput, EndpointId, IgnoredResponse, Outcome, Turn, WhyNotDone, WhyUnknown,
+    Client, ClientEvent, ClientOutput, EndpointId, IgnoredResponse, Outcome, StepContext, WhyNotDone, WhyUnknown,
     links::{LearnResult, LinkState},
     operations::{Attempt, Inquiry, OperationKind, Phase, SessionRequest, Tag},
     random_below,
@@ -36,91 +36,91 @@ const NO_LEADER_DOUBLINGS: u32 = 3;
 const NO_LEADER_PLATEAU_REJECTIONS: u32 = 12;
 
 impl Client {
-    pub(super) fn handle_connected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+    pub(super) fn handle_connected(&mut self, context: &mut StepContext, endpoint: EndpointId) {
         match self.links.state(endpoint) {
             LinkState::Connecting { .. } => {
                 let connection = self.next_tag();
-                self.links.begin_handshake(endpoint, connection, turn.now);
+                self.links.begin_handshake(endpoint, connection, context.now);
                 let caller = Caller::ANONYMOUS.with_program(&self.options.program);
                 let request = ClientRequest::new(connection.0, Body::Members).by(caller);
-                turn.out.push(ClientOutput::Send { endpoint, request });
+                context.out.push(ClientOutput::Send { endpoint, request });
             }
             LinkState::Down => {
-                turn.ignore(IgnoredResponse::NotConnected);
-                turn.out.push(ClientOutput::Disconnect { endpoint });
+                context.ignore(IgnoredResponse::NotConnected);
+                context.out.push(ClientOutput::Disconnect { endpoint });
             }
-            LinkState::Handshaking { .. } | LinkState::Up { .. } => turn.ignore(IgnoredResponse::NotConnected),
+            LinkState::Handshaking { .. } | LinkState::Up { .. } => context.ignore(IgnoredResponse::NotConnected),
         }
     }
 
-    pub(super) fn handle_disconnected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+    pub(super) fn handle_disconnected(&mut self, context: &mut StepContext, endpoint: EndpointId) {
         if self.links.state(endpoint) == LinkState::Down {
-            turn.ignore(IgnoredResponse::NotConnected);
+            context.ignore(IgnoredResponse::NotConnected);
         } else {
-            self.lose_link(turn, endpoint);
+            self.lose_link(context, endpoint);
         }
     }
 
-    pub(super) fn handle_partial_response(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+    pub(super) fn handle_partial_response(&mut self, context: &mut StepContext, endpoint: EndpointId) {
         if matches!(self.links.state(endpoint), LinkState::Up { .. }) {
-            self.links.record_response(endpoint, turn.now);
+            self.links.record_response(endpoint, context.now);
         }
     }
 
-    pub(super) fn handle_response(&mut self, turn: &mut Turn, endpoint: EndpointId, response: ClientResponse) {
+    pub(super) fn handle_response(&mut self, context: &mut StepContext, endpoint: EndpointId, response: ClientResponse) {
         let connection = match self.links.state(endpoint) {
             LinkState::Up { connection } => connection,
             LinkState::Handshaking { connection } => {
-                return self.handle_greeting(turn, (endpoint, connection), response);
+                return self.handle_greeting(context, (endpoint, connection), response);
             }
             LinkState::Down | LinkState::Connecting { .. } => {
-                turn.ignore(IgnoredResponse::NotConnected);
+                context.ignore(IgnoredResponse::NotConnected);
                 return;
             }
         };
-        self.links.record_response(endpoint, turn.now);
+        self.links.record_response(endpoint, context.now);
         match response {
             ClientResponse::Registered { tag, session, ttl } => {
-                self.handle_registered(turn, (endpoint, connection), Tag(tag), session, ttl);
+                self.handle_registered(context, (endpoint, connection), Tag(tag), session, ttl);
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
                 match self.pending_operation(RequestKey::Write(session, sequence)) {
                     Some(tag) => self.handle_success(
-                        turn,
+                        context,
                         (endpoint, connection),
                         tag,
                         Outcome::Done { revision, reply: payload },
                     ),
-                    None => turn.ignore(IgnoredResponse::Unsolicited),
+                    None => context.ignore(IgnoredResponse::Unsolicited),
                 }
             }
             ClientResponse::Read { tag, revision, payload } => match self.pending_operation(RequestKey::Tag(tag)) {
                 Some(tag) if self.session_request_of(tag).is_none() => {
-                    self.handle_success(turn, (endpoint, connection), tag, Outcome::Done { revision, reply: payload });
+                    self.handle_success(context, (endpoint, connection), tag, Outcome::Done { revision, reply: payload });
                 }
-                _ => turn.ignore(IgnoredResponse::Unsolicited),
+                _ => context.ignore(IgnoredResponse::Unsolicited),
             },
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
-            ClientResponse::Done { tag } => self.handle_session_request_done(turn, (endpoint, connection), Tag(tag)),
+            ClientResponse::Done { tag } => self.handle_session_request_done(context, (endpoint, connection), Tag(tag)),
             ClientResponse::Events { tag, from, next, payload } => {
-                self.handle_watch_events(turn, (endpoint, connection), Tag(tag), (from, next), payload);
+                self.handle_watch_events(context, (endpoint, connection), Tag(tag), (from, next), payload);
             }
             ClientResponse::Rejected { request: RequestKey::Tag(tag), ref rejection }
-                if self.handle_watch_rejection(turn, (endpoint, connection), Tag(tag), rejection) => {}
+                if self.handle_watch_rejection(context, (endpoint, connection), Tag(tag), rejection) => {}
             ClientResponse::Rejected { request, rejection } => {
-                self.handle_rejection(turn, (endpoint, connection), request, rejection)
+                self.handle_rejection(context, (endpoint, connection), request, rejection)
             }
             ClientResponse::Members { tag, node, cluster, members, .. }
                 if Tag(tag) == connection && self.links.take_members_request(endpoint) =>
             {
-                self.handle_members(turn, (endpoint, connection), node, cluster, members);
+                self.handle_members(context, (endpoint, connection), node, cluster, members);
             }
-            ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn_addresses(turn, members),
+            ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn_addresses(context, members),
             ClientResponse::Welcome { tag: ANNOUNCEMENT, leader: Some(leader), .. } => {
-                self.handle_referral(turn, endpoint, leader)
+                self.handle_referral(context, endpoint, leader)
             }
             ClientResponse::Progress { request, is_pending } => {
-                self.handle_progress(turn, (endpoint, connection), request, is_pending);
+                self.handle_progress(context, (endpoint, connection), request, is_pending);
             }
             ClientResponse::Welcome { .. }
             | ClientResponse::Status { .. }
@@ -129,20 +129,20 @@ impl Client {
             | ClientResponse::SnapshotBlock { .. }
             | ClientResponse::Roster { .. }
             | ClientResponse::Survey { .. }
-            | ClientResponse::Members { .. } => turn.ignore(IgnoredResponse::Unsolicited),
+            | ClientResponse::Members { .. } => context.ignore(IgnoredResponse::Unsolicited),
         }
     }
 
-    fn handle_greeting(&mut self, turn: &mut Turn, (endpoint, connection): ResponseSource, response: ClientResponse) {
+    fn handle_greeting(&mut self, context: &mut StepContext, (endpoint, connection): ResponseSource, response: ClientResponse) {
         match response {
             ClientResponse::Members { tag, node, cluster, members, offer } if Tag(tag) == connection => {
-                self.handle_members(turn, (endpoint, connection), node, cluster, members);
+                self.handle_members(context, (endpoint, connection), node, cluster, members);
                 if self.options.takes_offers && self.links.state(endpoint) != LinkState::Down {
-                    self.offer = offer.map(|offer| (*offer, turn.now));
+                    self.offer = offer.map(|offer| (*offer, context.now));
                 }
             }
             // Other answers are ignored until the member confirms that it belongs to the client's cluster.
-            _ => turn.ignore(IgnoredResponse::Unsolicited),
+            _ => context.ignore(IgnoredResponse::Unsolicited),
         }
     }
 
@@ -150,7 +150,7 @@ impl Client {
     /// shows that the node is alive.
     fn handle_progress(
         &mut self,
-        turn: &Turn,
+        context: &StepContext,
         (endpoint, connection): ResponseSource,
         request: RequestKey,
         is_pending: bool,
@@ -165,7 +165,7 @@ impl Client {
             return self.session = None;
         }
         let attempt = match is_pending {
-            true => attempt.extended(turn.now, self.links.timeout(endpoint)),
+            true => attempt.extended(context.now, self.links.timeout(endpoint)),
             false => Attempt { inquiry: Inquiry::NotPending, ..attempt },
         };
         self.operations.set_phase(tag, Phase::Open(attempt));
@@ -176,7 +176,7 @@ impl Client {
     /// cluster, the client disconnects and ignores the reported addresses.
     fn handle_members(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         (endpoint, connection): ResponseSource,
         node: NodeId,
         cluster: Option<ClusterInfo>,
@@ -189,40 +189,40 @@ impl Client {
             let is_new = self.links.state(endpoint).is_pending();
             self.links.confirm(endpoint, connection, node);
             self.links.detect_indirection(endpoint, node, &members);
-            self.links.record_response(endpoint, turn.now);
+            self.links.record_response(endpoint, context.now);
             self.links.take_members_request(endpoint);
             self.cluster.take_chosen_address();
-            turn.emit_event(ClientEvent::Identified { endpoint, node });
+            context.emit_event(ClientEvent::Identified { endpoint, node });
             if is_new {
-                self.consider_endpoint(turn, endpoint, node);
+                self.consider_endpoint(context, endpoint, node);
             }
-            self.learn_addresses(turn, members);
+            self.learn_addresses(context, members);
             return;
         }
         if let (Some(_), Some(ClusterInfo { id, .. })) = (self.cluster.chosen(), cluster) {
-            turn.emit_event(ClientEvent::OtherCluster { endpoint, cluster: id });
+            context.emit_event(ClientEvent::OtherCluster { endpoint, cluster: id });
         }
-        turn.out.push(ClientOutput::Disconnect { endpoint });
-        self.lose_link(turn, endpoint);
+        context.out.push(ClientOutput::Disconnect { endpoint });
+        self.lose_link(context, endpoint);
         if self.cluster.has_unqueried_endpoints() {
             // The endpoint has answered, so the client need not back off before it asks the next endpoint.
-            self.links.connect_not_before(turn.now);
+            self.links.connect_not_before(context.now);
         }
     }
 
     /// Learns the members' addresses from a node. The node is not trusted, so the client checks how many addresses
     /// there are, and the format of each.
-    fn learn_addresses(&mut self, turn: &mut Turn, members: BTreeMap<NodeId, String>) {
+    fn learn_addresses(&mut self, context: &mut StepContext, members: BTreeMap<NodeId, String>) {
         self.links.record_listed_members(|node| members.contains_key(&node));
         for (position, (node, address)) in members.into_iter().enumerate() {
             if position >= MEMBERS_MAX || !is_address(&address) {
-                turn.ignore(IgnoredResponse::BadAddress);
+                context.ignore(IgnoredResponse::BadAddress);
                 continue;
             }
             match self.links.learn(node, &address) {
-                LearnResult::New(endpoint) => turn.out.push(ClientOutput::Learned { endpoint, address }),
+                LearnResult::New(endpoint) => context.out.push(ClientOutput::Learned { endpoint, address }),
                 LearnResult::Known => {}
-                LearnResult::TooMany => turn.ignore(IgnoredResponse::BadAddress),
+                LearnResult::TooMany => context.ignore(IgnoredResponse::BadAddress),
             }
         }
     }
@@ -247,14 +247,14 @@ impl Client {
         self.session_request.filter(|(pending, _)| *pending == tag).map(|(_, request)| request)
     }
 
-    fn handle_success(&mut self, turn: &mut Turn, source: ResponseSource, tag: Tag, outcome: Outcome) {
-        self.record_success(turn, source, tag);
+    fn handle_success(&mut self, context: &mut StepContext, source: ResponseSource, tag: Tag, outcome: Outcome) {
+        self.record_success(context, source, tag);
         self.record_activity(tag);
         self.retry_budget.add_token();
         let is_write = self.operations.get_mut(tag).is_write();
-        self.complete(turn, tag, outcome);
+        self.complete(context, tag, outcome);
         if is_write {
-            self.expedite_blocking_write(turn.now);
+            self.expedite_blocking_write(context.now);
         }
     }
 
@@ -272,10 +272,10 @@ impl Client {
 
     /// Records a successful answer. If it belongs to the attempt that is open on this connection, the endpoint's
     /// latency is sampled too.
-    fn record_success(&mut self, turn: &Turn, (endpoint, connection): ResponseSource, tag: Tag) {
+    fn record_success(&mut self, context: &StepContext, (endpoint, connection): ResponseSource, tag: Tag) {
         let latency = match self.operations.get_mut(tag).phase() {
             Phase::Open(attempt) if (attempt.endpoint, attempt.connection) == (endpoint, connection) => {
-                Some(turn.now.since(attempt.sent_at))
+                Some(context.now.since(attempt.sent_at))
             }
             _ => None,
         };
@@ -298,23 +298,23 @@ impl Client {
         }
     }
 
-    fn handle_registered(&mut self, turn: &mut Turn, source: ResponseSource, tag: Tag, id: SessionId, ttl: Nanos) {
+    fn handle_registered(&mut self, context: &mut StepContext, source: ResponseSource, tag: Tag, id: SessionId, ttl: Nanos) {
         if self.pending_operation(RequestKey::Tag(tag.0)).is_none()
             || !matches!(self.session_request_of(tag), Some(SessionRequest::Register | SessionRequest::RequestOffer))
         {
-            turn.ignore(IgnoredResponse::Unsolicited);
+            context.ignore(IgnoredResponse::Unsolicited);
             return;
         }
-        self.record_success(turn, source, tag);
+        self.record_success(context, source, tag);
         let sent_at = self.end_session_request().expect("an answered session request was sent");
-        self.session = Some(Session::new(id, ttl, sent_at, turn.now));
-        turn.emit_event(ClientEvent::Registered { session: id });
+        self.session = Some(Session::new(id, ttl, sent_at, context.now));
+        context.emit_event(ClientEvent::Registered { session: id });
     }
 
-    fn handle_session_request_done(&mut self, turn: &mut Turn, source: ResponseSource, tag: Tag) {
+    fn handle_session_request_done(&mut self, context: &mut StepContext, source: ResponseSource, tag: Tag) {
         let pending = self.pending_operation(RequestKey::Tag(tag.0)).and_then(|tag| self.session_request_of(tag));
         if matches!(pending, Some(SessionRequest::KeepAlive | SessionRequest::Close)) {
-            self.record_success(turn, source, tag);
+            self.record_success(context, source, tag);
         }
         match pending {
             Some(SessionRequest::KeepAlive) => {
@@ -325,19 +325,19 @@ impl Client {
                 self.end_session_request();
                 self.session = None;
             }
-            Some(SessionRequest::Register | SessionRequest::RequestOffer) | None => turn.ignore(IgnoredResponse::Unsolicited),
+            Some(SessionRequest::Register | SessionRequest::RequestOffer) | None => context.ignore(IgnoredResponse::Unsolicited),
         }
     }
 
     fn handle_rejection(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         (endpoint, connection): ResponseSource,
         request: RequestKey,
         rejection: Rejection,
     ) {
         let Some(tag) = self.pending_operation(request) else {
-            turn.ignore(IgnoredResponse::Unsolicited);
+            context.ignore(IgnoredResponse::Unsolicited);
             return;
         };
         let operation = self.operations.get_mut(tag);
@@ -351,21 +351,21 @@ impl Client {
                 // The refusal settles this attempt.
                 self.operations.set_phase(tag, Phase::Ready);
             }
-            self.give_up_session(turn, true);
+            self.give_up_session(context, true);
             return;
         }
         if !is_open {
-            turn.ignore(IgnoredResponse::AbandonedAttempt);
+            context.ignore(IgnoredResponse::AbandonedAttempt);
             return;
         }
         match &rejection {
             Rejection::Denied(Denial::NoUser | Denial::Credentials) if is_write && is_tentative => {
                 // Each write of a proxy has credentials of its own, so the others may be valid.
                 let is_proxied = self.operations.get_mut(tag).is_proxied_write();
-                self.reject(turn, tag, rejection.clone());
-                self.give_up_session(turn, false);
+                self.reject(context, tag, rejection.clone());
+                self.give_up_session(context, false);
                 if !is_proxied {
-                    self.reject_queued(turn, &rejection);
+                    self.reject_queued(context, &rejection);
                 }
             }
             Rejection::Invalid(_)
@@ -376,38 +376,38 @@ impl Client {
             | Rejection::Denied(_)
                 if is_read || is_write =>
             {
-                self.reject(turn, tag, rejection);
+                self.reject(context, tag, rejection);
             }
-            Rejection::Denied(_) if self.session.is_some() => self.give_up_session(turn, false),
+            Rejection::Denied(_) if self.session.is_some() => self.give_up_session(context, false),
             Rejection::Denied(_) => {
                 self.end_session_request();
-                self.reject_queued(turn, &rejection);
+                self.reject_queued(context, &rejection);
             }
             Rejection::Stale if is_write => {
-                self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Refused(rejection) });
+                self.complete(context, tag, Outcome::Unknown { why: WhyUnknown::Refused(rejection) });
             }
-            _ => self.retry_rejected_operation(turn, endpoint, tag, rejection),
+            _ => self.retry_rejected_operation(context, endpoint, tag, rejection),
         }
     }
 
     /// Ends an operation without a retry, because the application must learn of the refusal: the request is invalid on
     /// every node, this node does not serve that kind of read, or the store is full.
-    fn reject(&mut self, turn: &mut Turn, tag: Tag, rejection: Rejection) {
+    fn reject(&mut self, context: &mut StepContext, tag: Tag, rejection: Rejection) {
         let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
             true => Outcome::Unknown { why: WhyUnknown::Refused(rejection) },
             false => Outcome::NotDone { why: WhyNotDone::Refused(rejection) },
         };
-        self.complete(turn, tag, outcome);
+        self.complete(context, tag, outcome);
     }
 
     /// Ends the writes that wait for a session, because the client may not open one.
-    fn reject_queued(&mut self, turn: &mut Turn, rejection: &Rejection) {
+    fn reject_queued(&mut self, context: &mut StepContext, rejection: &Rejection) {
         while let Some(waiting) = self.operations.first_queued() {
-            self.reject(turn, waiting, rejection.clone());
+            self.reject(context, waiting, rejection.clone());
         }
     }
 
-    fn retry_rejected_operation(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, rejection: Rejection) {
+    fn retry_rejected_operation(&mut self, context: &mut StepContext, endpoint: EndpointId, tag: Tag, rejection: Rejection) {
         let operation = self.operations.get_mut(tag);
         if !rejection.rules_out_execution() {
             operation.lose_attempt();
@@ -429,7 +429,7 @@ impl Client {
             || has_measured_delay;
         operation.rejection = Some(rejection);
         if !keeps_endpoint {
-            self.switch_endpoint(turn, endpoint, leader);
+            self.switch_endpoint(context, endpoint, leader);
         }
         let is_redirect = leader.is_some() && self.links.current() != endpoint;
         let operation = self.operations.get_mut(tag);
@@ -437,9 +437,9 @@ impl Client {
         // row.
         operation.was_redirected = is_redirect && !operation.was_redirected;
         let wait = if operation.was_redirected { Nanos::ZERO } else { self.backoff(doublings) };
-        self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
+        self.operations.set_phase(tag, Phase::Waiting(context.now + wait));
         if let Some(retry_after) = retry_after.filter(|_| has_measured_delay) {
-            self.delay_for_overload(turn, tag, retry_after.min(RETRY_AFTER_MAX), wait);
+            self.delay_for_overload(context, tag, retry_after.min(RETRY_AFTER_MAX), wait);
         }
     }
 
@@ -447,7 +447,7 @@ impl Client {
     /// `retry_after`, plus `backoff`. If the time until the operation's deadline is at most twice that delay, the
     /// operation ends instead. A write without a lost attempt gives up its sequence number, so that it does not hold up
     /// other writes while it waits.
-    fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Nanos, backoff: Nanos) {
+    fn delay_for_overload(&mut self, context: &mut StepContext, tag: Tag, retry_after: Nanos, backoff: Nanos) {
         if let Some(session) = &mut self.session {
             session.mark_throttled();
             if let OperationKind::Write { sequence, has_lost_attempt: false, .. } =
@@ -457,58 +457,58 @@ impl Client {
             }
         }
         let wait = retry_after + Nanos(random_below(&mut self.rng, retry_after.0)) + backoff;
-        self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
-        if turn.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
-            self.handle_deadline(turn, tag);
+        self.operations.set_phase(tag, Phase::Waiting(context.now + wait));
+        if context.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
+            self.handle_deadline(context, tag);
         }
     }
 
     /// Switches to another endpoint for further attempts, if `endpoint` is still the current one.
-    pub(super) fn switch_endpoint(&mut self, turn: &mut Turn, endpoint: EndpointId, leader: Option<NodeId>) {
+    pub(super) fn switch_endpoint(&mut self, context: &mut StepContext, endpoint: EndpointId, leader: Option<NodeId>) {
         if self.links.current() != endpoint {
             return;
         }
-        self.links.record_failure(endpoint, turn.now);
-        if let Some(connection) = self.links.begin_members_request(endpoint, leader, turn.now) {
-            turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(connection.0, Body::Members) });
+        self.links.record_failure(endpoint, context.now);
+        if let Some(connection) = self.links.begin_members_request(endpoint, leader, context.now) {
+            context.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(connection.0, Body::Members) });
         }
         let redirected = leader.is_some_and(|leader| self.links.redirect(leader));
         if !redirected {
             self.links.advance();
         }
         if self.links.current() != endpoint {
-            turn.emit_event(ClientEvent::Moved { to: self.links.current(), redirected });
+            context.emit_event(ClientEvent::Moved { to: self.links.current(), redirected });
         }
     }
 
     /// Handles a lost connection: every open attempt on it is lost.
-    pub(super) fn lose_link(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+    pub(super) fn lose_link(&mut self, context: &mut StepContext, endpoint: EndpointId) {
         self.links.record_disconnect(endpoint);
         self.cluster.record_silence(self.links.address(endpoint));
         self.watches.lose_link(endpoint);
         let open_operations: Vec<Tag> = self.operations.open_on(endpoint).collect();
         for tag in open_operations {
-            self.lose_attempt(turn, tag);
+            self.lose_attempt(context, tag);
         }
         if self.links.current() == endpoint {
             let failures = self.links.count_failure();
             let wait = self.backoff(failures);
-            self.links.connect_not_before(turn.now + wait);
-            self.switch_endpoint(turn, endpoint, None);
+            self.links.connect_not_before(context.now + wait);
+            self.switch_endpoint(context, endpoint, None);
         }
         if let Some(chosen_address) = self.cluster.take_chosen_address() {
             self.links.switch_to(&chosen_address);
-            self.links.connect_not_before(turn.now);
+            self.links.connect_not_before(context.now);
         } else if self.cluster.has_unqueried_endpoints() && self.options.race_after != Nanos::FOREVER {
             // A backoff protects endpoints from repeated attempts, and the next one has had none.
-            self.links.connect_not_before(turn.now);
+            self.links.connect_not_before(context.now);
         }
     }
 
     /// Ends an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new
     /// request with a new tag starts. So each answer to a session request matches exactly one attempt, and proves that
     /// the cluster saw activity in the session after that attempt was sent.
-    fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
+    fn lose_attempt(&mut self, context: &mut StepContext, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.end_session_request();
             return;
@@ -517,19 +517,19 @@ impl Client {
         operation.lose_attempt();
         let failed_attempts = operation.failed_attempts();
         let wait = self.backoff(failed_attempts);
-        self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
+        self.operations.set_phase(tag, Phase::Waiting(context.now + wait));
     }
 
     /// Stops using the session. Operations that may have been executed in it end with an unknown outcome. The other
     /// operations continue in the next session.
-    pub(super) fn give_up_session(&mut self, turn: &mut Turn, expired: bool) {
+    pub(super) fn give_up_session(&mut self, context: &mut StepContext, expired: bool) {
         let session = self.session.take().expect("only an open session is given up");
         self.was_offer_turned_down = expired && session.is_tentative();
-        turn.emit_event(ClientEvent::GaveUpSession { session: session.id(), expired });
+        context.emit_event(ClientEvent::GaveUpSession { session: session.id(), expired });
         for tag in session.into_in_flight() {
             let operation = self.operations.get_mut(tag);
             if operation.may_have_executed() {
-                self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Expired });
+                self.complete(context, tag, Outcome::Unknown { why: WhyUnknown::Expired });
             } else if let OperationKind::Write { sequence, .. } = &mut operation.kind {
                 *sequence = None;
                 self.operations.set_phase(tag, Phase::Queued);
@@ -546,26 +546,26 @@ impl Client {
         sent_at
     }
 
-    pub(super) fn fire_timers(&mut self, turn: &mut Turn) {
-        while let Some(tag) = self.operations.due(turn.now) {
+    pub(super) fn fire_timers(&mut self, context: &mut StepContext) {
+        while let Some(tag) = self.operations.due(context.now) {
             let operation = self.operations.get_mut(tag);
-            if operation.deadline() <= turn.now {
-                self.handle_deadline(turn, tag);
+            if operation.deadline() <= context.now {
+                self.handle_deadline(context, tag);
                 continue;
             }
             match operation.phase() {
                 Phase::Open(attempt) => match attempt.inquiry {
-                    Inquiry::Due(_) => self.inquire(turn, tag, attempt),
+                    Inquiry::Due(_) => self.inquire(context, tag, attempt),
                     // Other answers still arrive on the connection, so the node is alive. The inquiry is queued behind
                     // other data, or was lost.
                     Inquiry::Sent => {
-                        let until = turn.now + self.links.timeout(attempt.endpoint);
-                        self.inquire(turn, tag, Attempt { until, ..attempt });
+                        let until = context.now + self.links.timeout(attempt.endpoint);
+                        self.inquire(context, tag, Attempt { until, ..attempt });
                     }
-                    Inquiry::NotPending => self.handle_timeout(turn, tag, attempt),
+                    Inquiry::NotPending => self.handle_timeout(context, tag, attempt),
                 },
                 Phase::Waiting(_) if operation.was_rejected_for_overload() && operation.is_write() => {
-                    self.retry_within_budget(turn, tag)
+                    self.retry_within_budget(context, tag)
                 }
                 Phase::Waiting(_) | Phase::Queued | Phase::Ready => self.operations.set_phase(tag, Phase::Ready),
             }
@@ -573,46 +573,46 @@ impl Client {
     }
 
     /// Retries a write that was refused for overload, or delays it if the retry budget is used up.
-    fn retry_within_budget(&mut self, turn: &mut Turn, tag: Tag) {
+    fn retry_within_budget(&mut self, context: &mut StepContext, tag: Tag) {
         let interval = self.options.backoff_max;
-        if self.retry_budget.try_take_token(turn.now, interval) {
+        if self.retry_budget.try_take_token(context.now, interval) {
             let has_sequence =
                 matches!(self.operations.get_mut(tag).kind, OperationKind::Write { sequence: Some(_), .. });
             self.operations.set_phase(tag, if has_sequence { Phase::Ready } else { Phase::Queued });
         } else {
-            self.delay_for_overload(turn, tag, Nanos(interval.0.div_ceil(2)), Nanos::ZERO);
+            self.delay_for_overload(context, tag, Nanos(interval.0.div_ceil(2)), Nanos::ZERO);
         }
     }
 
     /// Handles an attempt that timed out although other answers still arrive on its connection.
-    fn handle_timeout(&mut self, turn: &mut Turn, tag: Tag, Attempt { endpoint, sent_at, .. }: Attempt) {
-        turn.emit_event(ClientEvent::TimedOut { endpoint });
-        self.links.record_timeout(endpoint, sent_at, turn.now);
-        self.lose_attempt(turn, tag);
-        self.switch_endpoint(turn, endpoint, None);
+    fn handle_timeout(&mut self, context: &mut StepContext, tag: Tag, Attempt { endpoint, sent_at, .. }: Attempt) {
+        context.emit_event(ClientEvent::TimedOut { endpoint });
+        self.links.record_timeout(endpoint, sent_at, context.now);
+        self.lose_attempt(context, tag);
+        self.switch_endpoint(context, endpoint, None);
     }
 
     /// Closes each connection that has waited for an answer for longer than its timeout.
-    pub(super) fn drop_silent_links(&mut self, turn: &mut Turn) {
-        while let Some(endpoint) = self.links.find_silent(turn.now) {
-            turn.emit_event(ClientEvent::TimedOut { endpoint });
+    pub(super) fn drop_silent_links(&mut self, context: &mut StepContext) {
+        while let Some(endpoint) = self.links.find_silent(context.now) {
+            context.emit_event(ClientEvent::TimedOut { endpoint });
             self.links.grow_timeout(endpoint);
-            turn.out.push(ClientOutput::Disconnect { endpoint });
-            self.lose_link(turn, endpoint);
+            context.out.push(ClientOutput::Disconnect { endpoint });
+            self.lose_link(context, endpoint);
         }
     }
 
     /// Closes connections that were made to the leader's reported address but reached another member. The leader may
     /// have taken over that address since, and only a new connection would reach the leader. A watch could otherwise
     /// keep the old connection open forever. The same goes for a connection through a balancer to a failing member.
-    pub(super) fn drop_misleading_links(&mut self, turn: &mut Turn) {
+    pub(super) fn drop_misleading_links(&mut self, context: &mut StepContext) {
         while let Some(endpoint) = self.links.take_misleading() {
-            turn.out.push(ClientOutput::Disconnect { endpoint });
-            self.lose_link(turn, endpoint);
+            context.out.push(ClientOutput::Disconnect { endpoint });
+            self.lose_link(context, endpoint);
         }
     }
 
-    fn handle_deadline(&mut self, turn: &mut Turn, tag: Tag) {
+    fn handle_deadline(&mut self, context: &mut StepContext, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             // Among session requests, only `Close` has a deadline. If it times out, the session simply expires.
             self.end_session_request();
@@ -631,6 +631,6 @@ impl Client {
             let other_cluster = if last.is_none() { self.cluster.explain_failure() } else { None };
             Outcome::NotDone { why: other_cluster.map_or(WhyNotDone::Deadline { last }, WhyNotDone::OtherCluster) }
         };
-        self.complete(turn, tag, outcome);
+        self.complete(context, tag, outcome);
     }
 }

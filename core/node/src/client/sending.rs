@@ -2,7 +2,7 @@
 //! which register the session, keep it alive, or close it.
 
 use super::{
-    Client, ClientEvent, ClientOutput, CloseStage, Turn,
+    Client, ClientEvent, ClientOutput, CloseStage, StepContext,
     interface::IN_FLIGHT_LIMIT,
     links::LinkState,
     operations::{Attempt, Inquiry, Operation, OperationKind, Phase, SessionRequest, Tag},
@@ -18,14 +18,14 @@ const RESERVED_URGENT_SEQUENCES: usize = 8;
 
 impl Client {
     /// Abandons a session that may have expired, and starts the session request that is needed now.
-    pub(super) fn update_session(&mut self, turn: &mut Turn) {
-        if self.should_abandon_session(turn.now) {
-            self.give_up_session(turn, false);
+    pub(super) fn update_session(&mut self, context: &mut StepContext) {
+        if self.should_abandon_session(context.now) {
+            self.give_up_session(context, false);
         }
         if self.session.is_none() && self.operations.first_queued().is_some() {
-            self.take_offer(turn);
+            self.take_offer(context);
         }
-        let wanted_request = self.wanted_session_request(turn.now);
+        let wanted_request = self.wanted_session_request(context.now);
         if self.session_request.map(|(_, request)| request) == wanted_request {
             return;
         }
@@ -42,12 +42,12 @@ impl Client {
     }
 
     /// Starts to use the offered session, if there is one. An old offer is dropped, because it may be turned down.
-    fn take_offer(&mut self, turn: &mut Turn) {
+    fn take_offer(&mut self, context: &mut StepContext) {
         if let Some((offer, at)) = self.offer.take()
-            && turn.now.since(at) < self.options.try_timeout
+            && context.now.since(at) < self.options.try_timeout
         {
-            self.session = Some(Session::new(offer.session, offer.ttl, turn.now, turn.now));
-            turn.emit_event(ClientEvent::Registered { session: offer.session });
+            self.session = Some(Session::new(offer.session, offer.ttl, context.now, context.now));
+            context.emit_event(ClientEvent::Registered { session: offer.session });
         }
     }
 
@@ -96,39 +96,39 @@ impl Client {
     }
 
     /// Disconnects a closing client when nothing is left to do.
-    pub(super) fn update_close(&mut self, turn: &mut Turn) {
+    pub(super) fn update_close(&mut self, context: &mut StepContext) {
         if matches!(self.close_stage, CloseStage::Closing(_)) && self.operations.is_empty() {
             self.close_stage = CloseStage::Closed;
             self.session = None;
             while let Some(endpoint) = self.links.find_alive(|_| true) {
                 self.links.set_state(endpoint, LinkState::Down);
-                turn.out.push(ClientOutput::Disconnect { endpoint });
+                context.out.push(ClientOutput::Disconnect { endpoint });
             }
-            turn.out.push(ClientOutput::Closed);
+            context.out.push(ClientOutput::Closed);
         }
     }
 
     /// Abandons a connection attempt that takes too long. Connects to the current endpoint if an operation or a watch
     /// needs a connection.
-    pub(super) fn update_links(&mut self, turn: &mut Turn) {
-        while let Some(endpoint) = self.links.find_overdue(turn.now) {
+    pub(super) fn update_links(&mut self, context: &mut StepContext) {
+        while let Some(endpoint) = self.links.find_overdue(context.now) {
             self.links.grow_timeout(endpoint);
-            turn.out.push(ClientOutput::Disconnect { endpoint });
-            self.lose_link(turn, endpoint);
+            context.out.push(ClientOutput::Disconnect { endpoint });
+            self.lose_link(context, endpoint);
         }
         let endpoint = self.links.current();
-        if (!self.operations.is_empty() || self.watches.needs_connection()) && self.links.may_connect(turn.now) {
-            self.connect(turn, endpoint);
+        if (!self.operations.is_empty() || self.watches.needs_connection()) && self.links.may_connect(context.now) {
+            self.connect(context, endpoint);
         }
     }
 
-    pub(super) fn send_ready(&mut self, turn: &mut Turn) {
+    pub(super) fn send_ready(&mut self, context: &mut StepContext) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
         // The values of `until` and `inquiry` are placeholders, which `extended` replaces.
-        let attempt = Attempt { endpoint, connection, sent_at: turn.now, until: turn.now, inquiry: Inquiry::Sent };
-        let attempt = attempt.extended(turn.now, self.links.timeout(endpoint));
-        let is_session_usable = self.session.as_ref().is_some_and(|session| !session.may_have_expired(turn.now));
+        let attempt = Attempt { endpoint, connection, sent_at: context.now, until: context.now, inquiry: Inquiry::Sent };
+        let attempt = attempt.extended(context.now, self.links.timeout(endpoint));
+        let is_session_usable = self.session.as_ref().is_some_and(|session| !session.may_have_expired(context.now));
         let mut last_visited = Tag(0);
         while let Some(tag) = self.operations.ready_after(last_visited) {
             last_visited = tag;
@@ -137,7 +137,7 @@ impl Client {
             // held back: if it were sent, the answer `Expired` would make its outcome unknown.
             let operation = self.operations.get_mut(tag);
             if is_session_usable || !operation.is_write() || operation.has_lost_attempt() {
-                self.send(turn, tag, attempt);
+                self.send(context, tag, attempt);
             }
         }
         while let Some(tag) = self.operations.first_queued()
@@ -151,7 +151,7 @@ impl Client {
             if let OperationKind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {
                 *sequence = Some(assigned);
             }
-            self.send(turn, tag, attempt);
+            self.send(context, tag, attempt);
         }
     }
 
@@ -164,43 +164,43 @@ impl Client {
         (self.options.in_flight_max + urgent).min(IN_FLIGHT_LIMIT - reserved)
     }
 
-    fn send(&mut self, turn: &mut Turn, tag: Tag, attempt: Attempt) {
+    fn send(&mut self, context: &mut StepContext, tag: Tag, attempt: Attempt) {
         let session = self.session.as_ref();
         self.operations.change(tag, |operation| {
-            let request = build_request(turn.now, tag, operation, session);
+            let request = build_request(context.now, tag, operation, session);
             operation.begin_attempt(attempt);
             if let (OperationKind::Read { operation: id, .. } | OperationKind::Write { operation: id, .. }, 2..) =
                 (&operation.kind, operation.attempts)
             {
-                turn.emit_event(ClientEvent::Retried { operation: *id, attempt: operation.attempts });
+                context.emit_event(ClientEvent::Retried { operation: *id, attempt: operation.attempts });
             }
-            turn.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
+            context.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
         });
-        self.links.record_request(attempt.endpoint, turn.now);
+        self.links.record_request(attempt.endpoint, context.now);
         if self.session_request == Some((tag, SessionRequest::Close)) {
             // It is enough that the member has queued this request. If that is lost after all, the session expires.
-            self.inquire(turn, tag, attempt);
+            self.inquire(context, tag, attempt);
         }
     }
 
     /// Asks the node whether it is still working on an attempt, instead of sending the request again.
-    pub(super) fn inquire(&mut self, turn: &mut Turn, tag: Tag, attempt: Attempt) {
+    pub(super) fn inquire(&mut self, context: &mut StepContext, tag: Tag, attempt: Attempt) {
         let request = match (&self.operations.get_mut(tag).kind, &self.session) {
             (OperationKind::Write { sequence: Some(sequence), .. }, Some(session)) => {
                 RequestKey::Write(session.id(), *sequence)
             }
             _ => RequestKey::Tag(tag.0),
         };
-        turn.out.push(ClientOutput::Send {
+        context.out.push(ClientOutput::Send {
             endpoint: attempt.endpoint,
             request: ClientRequest::new(0, Body::Inquire { request }),
         });
-        self.links.record_request(attempt.endpoint, turn.now);
+        self.links.record_request(attempt.endpoint, context.now);
         self.operations.set_phase(tag, Phase::Open(Attempt { inquiry: Inquiry::Sent, ..attempt }));
     }
 
     /// Closes connections on which no answer is expected, except the current one and those that may replace it.
-    pub(super) fn drop_unused_links(&mut self, turn: &mut Turn) {
+    pub(super) fn drop_unused_links(&mut self, context: &mut StepContext) {
         let current = self.links.current();
         let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.uses_link(endpoint);
         while let Some(endpoint) = self
@@ -208,7 +208,7 @@ impl Client {
             .find_alive(|endpoint| endpoint != current && !self.links.is_awaited(endpoint) && !is_used(endpoint))
         {
             self.links.set_state(endpoint, LinkState::Down);
-            turn.out.push(ClientOutput::Disconnect { endpoint });
+            context.out.push(ClientOutput::Disconnect { endpoint });
         }
     }
 }

@@ -13,7 +13,7 @@
 //! `try_timeout`.
 
 use super::{
-    Client, ClientOutput, CloseStage, EndpointId, IgnoredResponse, Turn, WatchEnd, WatchId, responses::ResponseSource,
+    Client, ClientOutput, CloseStage, EndpointId, IgnoredResponse, StepContext, WatchEnd, WatchId, responses::ResponseSource,
     operations::Tag,
 };
 use crate::{
@@ -150,9 +150,9 @@ impl Watches {
 }
 
 impl Client {
-    pub(super) fn watch(&mut self, turn: &mut Turn, id: WatchId, payload: Bytes, from: Revision) {
+    pub(super) fn watch(&mut self, context: &mut StepContext, id: WatchId, payload: Bytes, from: Revision) {
         if self.close_stage != CloseStage::Open {
-            turn.out.push(ClientOutput::WatchEnded { watch: id, why: WatchEnd::Closed });
+            context.out.push(ClientOutput::WatchEnded { watch: id, why: WatchEnd::Closed });
             return;
         }
         let watch = Watch {
@@ -169,16 +169,16 @@ impl Client {
         self.watches.ready.insert(id);
     }
 
-    pub(super) fn unwatch(&mut self, turn: &mut Turn, id: WatchId) {
+    pub(super) fn unwatch(&mut self, context: &mut StepContext, id: WatchId) {
         let Some(watch) = self.watches.remove(id) else { return };
         if let WatchPhase::Open(tag) = watch.phase {
-            self.end_at_member(turn, tag);
+            self.end_at_member(context, tag);
         }
     }
 
     /// Records that the application has consumed events. Returns their credit to the member once it adds up to half of
     /// `watch_credit`.
-    pub(super) fn consumed(&mut self, turn: &mut Turn, id: WatchId, bytes: usize) {
+    pub(super) fn consumed(&mut self, context: &mut StepContext, id: WatchId, bytes: usize) {
         let Some(watch) = self.watches.watches.get_mut(&id) else { return };
         let bytes = bytes.min(watch.unconsumed_bytes);
         watch.unconsumed_bytes -= bytes;
@@ -188,22 +188,22 @@ impl Client {
         {
             let credit = core::mem::take(&mut watch.credit_to_return) as u32;
             let endpoint = self.watches.opened[&tag].endpoint;
-            turn.out.push(ClientOutput::Send {
+            context.out.push(ClientOutput::Send {
                 endpoint,
                 request: ClientRequest::new(tag.0, Body::WatchCredit { credit }),
             });
-            self.links.record_request(endpoint, turn.now);
+            self.links.record_request(endpoint, context.now);
         }
     }
 
     /// Opens the ready watches at the current endpoint, and sends the pings if they are due.
-    pub(super) fn update_watches(&mut self, turn: &mut Turn) {
+    pub(super) fn update_watches(&mut self, context: &mut StepContext) {
         if let Some(connection) = self.links.current_connection() {
             let endpoint = self.links.current();
             while let Some(id) = self.watches.ready.first().copied() {
                 let tag = self.next_tag();
                 if self.watches.opened.is_empty() {
-                    self.watches.ping_at = turn.now + self.options.try_timeout.times(PING_INTERVAL_FACTOR);
+                    self.watches.ping_at = context.now + self.options.try_timeout.times(PING_INTERVAL_FACTOR);
                 }
                 self.watches.set_phase(id, WatchPhase::Open(tag));
                 self.watches.opened.insert(tag, OpenWatch { endpoint, connection, watch: Some(id) });
@@ -212,18 +212,18 @@ impl Client {
                 let credit = (self.options.watch_credit as usize).saturating_sub(watch.unconsumed_bytes) as u32;
                 let request =
                     ClientRequest::new(tag.0, Body::Watch { from: watch.next, credit, payload: watch.payload.clone() });
-                turn.out.push(ClientOutput::Send { endpoint, request });
-                self.links.record_request(endpoint, turn.now);
+                context.out.push(ClientOutput::Send { endpoint, request });
+                self.links.record_request(endpoint, context.now);
             }
         }
-        if turn.now >= self.watches.ping_at && !self.watches.opened.is_empty() {
-            self.watches.ping_at = turn.now + self.options.try_timeout.times(PING_INTERVAL_FACTOR);
-            self.ping(turn);
+        if context.now >= self.watches.ping_at && !self.watches.opened.is_empty() {
+            self.watches.ping_at = context.now + self.options.try_timeout.times(PING_INTERVAL_FACTOR);
+            self.ping(context);
         }
     }
 
     /// Asks each member that serves watches for the progress of one of them. The watches take turns.
-    fn ping(&mut self, turn: &mut Turn) {
+    fn ping(&mut self, context: &mut StepContext) {
         let last_pinged = self.watches.last_pinged;
         let later_watches = self.watches.opened.range((Bound::Excluded(last_pinged), Bound::Unbounded));
         let mut targets = BTreeMap::new();
@@ -237,70 +237,70 @@ impl Client {
         }
         for (endpoint, tag) in targets {
             let request = ClientRequest::new(tag.0, Body::WatchCredit { credit: 0 });
-            turn.out.push(ClientOutput::Send { endpoint, request });
-            self.links.record_request(endpoint, turn.now);
+            context.out.push(ClientOutput::Send { endpoint, request });
+            self.links.record_request(endpoint, context.now);
         }
     }
 
     /// Handles an `Events` answer, which covers the revisions `from..next`.
     pub(super) fn handle_watch_events(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         source: ResponseSource,
         tag: Tag,
         (from, next): (Revision, Revision),
         mut payload: Bytes,
     ) {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
-        let Some(opened) = opened else { return turn.ignore(IgnoredResponse::Unsolicited) };
+        let Some(opened) = opened else { return context.ignore(IgnoredResponse::Unsolicited) };
         // Discard events that were in transit when the application ended the watch.
         let Some(id) = opened.watch else { return };
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
         if from < watch.next || next < from {
-            return turn.ignore(IgnoredResponse::Unsolicited);
+            return context.ignore(IgnoredResponse::Unsolicited);
         }
         if from > watch.next {
             // An answer is missing, so open the watch again. A connection never loses an answer, but a faulty driver or
             // member might.
-            self.end_at_member(turn, tag);
+            self.end_at_member(context, tag);
             return self.watches.set_phase(id, WatchPhase::Ready);
         }
         (watch.next, watch.rejections) = (next, 0);
         if from == next && !payload.is_empty() {
-            return self.buffer_fragment(turn, id, tag, &payload);
+            return self.buffer_fragment(context, id, tag, &payload);
         }
         watch.unconsumed_bytes += payload.len();
         if from < next && !watch.partial_revision.is_empty() {
             watch.partial_revision.extend_from_slice(&payload);
             payload = core::mem::take(&mut watch.partial_revision).into();
         }
-        turn.out.push(ClientOutput::Events { watch: id, next, payload });
+        context.out.push(ClientOutput::Events { watch: id, next, payload });
     }
 
     /// Buffers a fragment of a large revision. The application cannot consume the fragment yet, so the client returns
     /// the fragment's credit to the member at once.
-    fn buffer_fragment(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, fragment: &[u8]) {
+    fn buffer_fragment(&mut self, context: &mut StepContext, id: WatchId, tag: Tag, fragment: &[u8]) {
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
         let length = watch.partial_revision.len() + fragment.len();
         if length > REVISION_BYTES_MAX {
-            self.unwatch(turn, id);
+            self.unwatch(context, id);
             let why = WatchEnd::Rejected(Rejection::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
-            return turn.out.push(ClientOutput::WatchEnded { watch: id, why });
+            return context.out.push(ClientOutput::WatchEnded { watch: id, why });
         }
         watch.partial_revision.extend_from_slice(fragment);
         let (endpoint, credit) = (self.watches.opened[&tag].endpoint, fragment.len() as u32);
-        turn.out
+        context.out
             .push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::WatchCredit { credit }) });
-        self.links.record_request(endpoint, turn.now);
+        self.links.record_request(endpoint, context.now);
     }
 
     /// Asks a member to end a watch. Further events for the watch are ignored.
-    fn end_at_member(&mut self, turn: &mut Turn, tag: Tag) {
+    fn end_at_member(&mut self, context: &mut StepContext, tag: Tag) {
         let opened = self.watches.opened.get_mut(&tag).expect("the watch is open");
         opened.watch = None;
         let endpoint = opened.endpoint;
-        turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::Unwatch) });
-        self.links.record_request(endpoint, turn.now);
+        context.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::Unwatch) });
+        self.links.record_request(endpoint, context.now);
     }
 
     /// Returns whether a `Done` answer with this tag confirms an `Unwatch`. If so, forgets the open watch.
@@ -317,7 +317,7 @@ impl Client {
     /// Handles the refusal of a watch. Returns false if the tag belongs to no watch.
     pub(super) fn handle_watch_rejection(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         source: ResponseSource,
         tag: Tag,
         rejection: &Rejection,
@@ -335,27 +335,27 @@ impl Client {
             | Rejection::TooManyWatches { .. } => {
                 self.watches.remove(id);
                 let why = WatchEnd::Rejected(rejection.clone());
-                turn.out.push(ClientOutput::WatchEnded { watch: id, why });
+                context.out.push(ClientOutput::WatchEnded { watch: id, why });
             }
             _ => {
                 let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
                 watch.rejections = watch.rejections.saturating_add(1);
                 let rejections = watch.rejections;
                 let wait = self.backoff(rejections);
-                self.watches.set_phase(id, WatchPhase::Waiting(turn.now + wait));
+                self.watches.set_phase(id, WatchPhase::Waiting(context.now + wait));
                 let leader = if let Rejection::NotLeader { leader } = rejection { *leader } else { None };
-                self.switch_endpoint(turn, endpoint, leader);
+                self.switch_endpoint(context, endpoint, leader);
             }
         }
         true
     }
 
     /// Ends all watches of a closing client.
-    pub(super) fn end_watches(&mut self, turn: &mut Turn) {
+    pub(super) fn end_watches(&mut self, context: &mut StepContext) {
         let ids: Vec<WatchId> = self.watches.watches.keys().copied().collect();
         for watch in ids {
-            self.unwatch(turn, watch);
-            turn.out.push(ClientOutput::WatchEnded { watch, why: WatchEnd::Closed });
+            self.unwatch(context, watch);
+            context.out.push(ClientOutput::WatchEnded { watch, why: WatchEnd::Closed });
         }
     }
 }

@@ -337,7 +337,7 @@ pub enum Learned {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Timer {
     /// The end of a driver's loop iteration: propose queued requests, confirm reads, start a group commit.
-    Turn,
+    EndOfIteration,
     /// A timer of the replica or the journal.
     Clock,
 }

@@ -50,7 +50,7 @@ use crate::{
     message::{Body, Host, InForce, PeerMessage, Quarantine, Report, Role, Status, Utilization},
     node::{backup::Origin, histogram::Latencies},
     options::{NodeConfig, OptionError},
-    replica::{Replica, election::failures::is_disk_stalled, turn::Turn},
+    replica::{Replica, election::failures::is_disk_stalled, step_context::StepContext},
     service::{
         CommandResult, Machine, Service, hash_words,
         snapshot::{Restorer, Snapshotter},
@@ -130,7 +130,7 @@ const INLINE_APPLY_MAX: usize = 8;
 /// A batch that waits for execution counts as at least this many bytes, so that their number is bounded too.
 const WAITING_BATCH_BYTES_MIN: usize = 4 << 10;
 /// After the work of this many steps, execution pauses even if it has a backlog.
-const LONG_TURN_STEPS: Work = 8;
+const LONG_ITERATION_STEPS: Work = 8;
 
 /// One member: a replica with its journal, sessions and service. It can be cloned between steps.
 #[derive(Clone, Debug)]
@@ -338,11 +338,11 @@ impl<S: Service> Node<S> {
         match input {
             Input::Peer { from, message } => self.receive(out, from, message),
             Input::Transferring { peer } if self.participates() => {
-                self.with_turn(out, |replica, turn| replica.transferring(turn, peer));
+                self.with_context(out, |replica, context| replica.transferring(context, peer));
             }
             Input::Quarantine(reason) => self.set_quarantine(out, reason),
             Input::Newcomer(hello) if self.participates() => {
-                self.with_turn(out, |replica, turn| replica.witness.newcomer(turn, &replica.member, &hello));
+                self.with_context(out, |replica, context| replica.witness.newcomer(context, &replica.member, &hello));
             }
             Input::Transferring { .. } | Input::Newcomer(_) => {
                 out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)))
@@ -374,7 +374,7 @@ impl<S: Service> Node<S> {
             Input::DiskBlocked { blocked } => {
                 self.journal.set_blocked(blocked);
                 if self.participates() {
-                    self.with_turn(out, Replica::heartbeat_due);
+                    self.with_context(out, Replica::heartbeat_due);
                 }
             }
             Input::Wake => {
@@ -406,7 +406,7 @@ impl<S: Service> Node<S> {
         self.replica.forget(connection);
     }
 
-    /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::Turn` ends the current *turn*, which is
+    /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::EndOfIteration` ends the current *turn*, which is
     /// one iteration of the driver's loop. That timer is due as soon as the driver has fed all other ready input.
     pub fn deadline(&self) -> Option<(Time, Timer)> {
         if self.phase == Phase::Stopped {
@@ -419,10 +419,10 @@ impl<S: Service> Node<S> {
             || self.has_snapshot_work()
             || self.machine.service().has_garbage()
             || self.serves_reads() && !self.ready_reads.is_empty()
-            || participates && self.watches.wants_turn()
-            || participates && (self.wants_to_execute() || self.replica.wants_turn(self.now, expiries))
+            || participates && self.watches.wants_iteration()
+            || participates && (self.wants_to_execute() || self.replica.wants_iteration(self.now, expiries))
         {
-            return Some((self.now, Timer::Turn));
+            return Some((self.now, Timer::EndOfIteration));
         }
         let replica_due = participates.then(|| self.replica.deadline(self.now, expiries));
         let watches_due = if participates { self.watches.deadline(self.replica.member.timeout()) } else { None };
@@ -653,7 +653,7 @@ impl<S: Service> Node<S> {
 
     fn link(&mut self, out: &mut Vec<Output>, peer: NodeId, up: bool) {
         let participates = self.participates();
-        self.with_turn(out, |replica, turn| replica.link(turn, peer, up, participates));
+        self.with_context(out, |replica, context| replica.link(context, peer, up, participates));
     }
 
     /// Runs the timers and ends the driver's loop iteration. Returns whether the output is urgent.
@@ -663,7 +663,7 @@ impl<S: Service> Node<S> {
             self.scrub(out);
         }
         if self.participates() {
-            self.with_turn(out, |replica, turn| replica.wake(turn));
+            self.with_context(out, |replica, context| replica.wake(context));
             self.after_input(out, false);
         }
         let is_urgent = self.has_urgent_output();
@@ -677,8 +677,8 @@ impl<S: Service> Node<S> {
             let execution_time = |caller: CallerRef<'_>, payload: &[u8]| {
                 machine.service().execution_time(Time::ZERO, &mut [(caller, payload)].into_iter())
             };
-            replica.end_turn(
-                &mut Turn { now: *now, rng, journal, out },
+            replica.end_iteration(
+                &mut StepContext { now: *now, rng, journal, out },
                 &machine.expiries(),
                 &has_executed,
                 &execution_time,
@@ -705,7 +705,7 @@ impl<S: Service> Node<S> {
         let has_batches = matches!(message, PeerMessage::Accept { .. } | PeerMessage::Entries { .. });
         if self.is_forbidden_change(&message) {
             out.push(Output::Event(NodeEvent::Ignored(Ignored::Unsolicited)));
-        } else if has_batches && self.is_turn_long() && self.has_execution_backlog() {
+        } else if has_batches && self.is_iteration_long() && self.has_execution_backlog() {
             // This is a lost message, and so is safe. Each turn shortens the backlog, and the batches are sent again.
             Output::put_limit(out, Limit::LogMemoryBytes);
         } else if let PeerMessage::Clock(reading) = &message
@@ -715,7 +715,7 @@ impl<S: Service> Node<S> {
         {
             self.clocks.receive(self.now, from, reading, self.config.options.durations.clock_comparison, out);
         } else if self.participates() {
-            self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
+            self.with_context(out, |replica, context| replica.receive(context, from, message));
             self.reply_with_reported_results(out);
         } else {
             out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)));
@@ -724,7 +724,7 @@ impl<S: Service> Node<S> {
 
     /// Shuts down. A leader transfers its leadership first. A second call ends the wait for that transfer.
     fn shut_down(&mut self, out: &mut Vec<Output>) {
-        if self.phase == Phase::Running && self.with_turn(out, Replica::begin_transfer) {
+        if self.phase == Phase::Running && self.with_context(out, Replica::begin_transfer) {
             self.phase = Phase::TransferringLeadership;
         } else {
             self.begin_stop(out);
@@ -734,7 +734,7 @@ impl<S: Service> Node<S> {
     /// Stops leading, refuses all waiting requests, and closes the connections of clients.
     fn end_service(&mut self, out: &mut Vec<Output>) {
         if self.participates() {
-            self.with_turn(out, Replica::shut_down);
+            self.with_context(out, Replica::shut_down);
         }
         let why = CloseReason::Stopping;
         out.extend(self.connections.keys().map(|connection| Output::Close { connection: *connection, why }));
@@ -763,14 +763,14 @@ impl<S: Service> Node<S> {
         }
         if self.phase == Phase::Opening && self.journal.ready() {
             self.phase = Phase::Running;
-            self.with_turn(out, Replica::start);
+            self.with_context(out, Replica::start);
         }
-        self.with_turn(out, Replica::release);
+        self.with_context(out, Replica::release);
         if self.phase == Phase::Running {
             self.advance_snapshots(out);
-            self.with_turn(out, Replica::send_evicted);
+            self.with_context(out, Replica::send_evicted);
             // Either may have committed the rest of the epoch, which voids the confirmed reads.
-            self.with_turn(out, Replica::end_epoch);
+            self.with_context(out, Replica::end_epoch);
         }
         self.estimate_execution();
         let defers_execution =
@@ -780,9 +780,9 @@ impl<S: Service> Node<S> {
             self.execute_all(out);
         }
         let applied = self.applied;
-        self.with_turn(out, |replica, turn| replica.evict(turn, applied));
+        self.with_context(out, |replica, context| replica.evict(context, applied));
         if self.phase == Phase::Running {
-            self.with_turn(out, |replica, turn| replica.catch_up.reload(turn, &replica.member, applied));
+            self.with_context(out, |replica, context| replica.catch_up.reload(context, &replica.member, applied));
         }
         self.journal.limit_log(
             self.now,
@@ -805,9 +805,9 @@ impl<S: Service> Node<S> {
             None => {}
         }
         if self.phase == Phase::Running {
-            self.with_turn(out, Replica::advance_requested_transfer);
+            self.with_context(out, Replica::advance_requested_transfer);
         }
-        if self.phase == Phase::TransferringLeadership && self.with_turn(out, Replica::proceed_with_transfer) {
+        if self.phase == Phase::TransferringLeadership && self.with_context(out, Replica::proceed_with_transfer) {
             self.begin_stop(out);
         }
         if self.phase == Phase::Stopping {
@@ -820,7 +820,7 @@ impl<S: Service> Node<S> {
 
     /// Whether ending the loop iteration now would produce urgent output: messages or journal writes.
     fn has_urgent_output(&self) -> bool {
-        self.journal.wants_flush() || self.replica.wants_turn(self.now, &self.machine.expiries())
+        self.journal.wants_flush() || self.replica.wants_iteration(self.now, &self.machine.expiries())
     }
 
     /// Whether committed batches wait for execution. False if the state up to the log's base index was lost.
@@ -847,11 +847,11 @@ impl<S: Service> Node<S> {
     fn pauses_execution(&self) -> bool {
         self.batch_work >= self.config.options.limits.work_per_step as Work
             && self.participates()
-            && (self.is_turn_long() || !self.has_execution_backlog())
+            && (self.is_iteration_long() || !self.has_execution_backlog())
     }
 
-    fn is_turn_long(&self) -> bool {
-        self.batch_work >= LONG_TURN_STEPS * self.config.options.limits.work_per_step as Work
+    fn is_iteration_long(&self) -> bool {
+        self.batch_work >= LONG_ITERATION_STEPS * self.config.options.limits.work_per_step as Work
     }
 
     fn has_execution_backlog(&self) -> bool {
@@ -876,7 +876,7 @@ impl<S: Service> Node<S> {
             }
             let log_time = self.machine.log_time();
             self.replica.adopt_capacities(self.machine.capacities().clone());
-            self.with_turn(out, |replica, turn| replica.open_window(turn, log_time));
+            self.with_context(out, |replica, context| replica.open_window(context, log_time));
         }
     }
 
@@ -915,15 +915,15 @@ impl<S: Service> Node<S> {
             self.batch_work += self.machine.service().work() - work_before;
             self.replica.witness.record_state_hash(index, state_hash);
             let Self { now, rng, journal, replica, replies, latencies, .. } = self;
-            let turn = &mut Turn { now: *now, rng, journal, out };
-            for (position, waiter) in replica.forwards.take_forwarded_waiters(turn, &replica.member, index) {
-                reply(turn, latencies, waiter, replies[position].clone());
+            let context = &mut StepContext { now: *now, rng, journal, out };
+            for (position, waiter) in replica.forwards.take_forwarded_waiters(context, &replica.member, index) {
+                reply(context, latencies, waiter, replies[position].clone());
             }
             replica.forwards.keep_early_results(&replica.member, index, replies);
-            let waiters = replica.take_waiters(turn, index);
+            let waiters = replica.take_waiters(context, index);
             assert!(waiters.len() == 0 || waiters.len() == replies.len(), "one answer per command");
             for (waiter, answer) in waiters.zip(replies.drain(..)) {
-                reply(turn, latencies, waiter, answer);
+                reply(context, latencies, waiter, answer);
             }
             replies.clear();
             if self.config.options.snapshot_growth > 0 {
@@ -943,7 +943,7 @@ impl<S: Service> Node<S> {
             && !self.journal.is_writing()
             && self.journal.close(self.now, out)
             || self.journal.waiting_since().is_some_and(|since| self.now.since(since) >= timeout)
-            || self.with_turn(out, |replica, turn| is_disk_stalled(turn, &replica.member, &replica.catch_up))
+            || self.with_context(out, |replica, context| is_disk_stalled(context, &replica.member, &replica.catch_up))
     }
 
     fn stop(&mut self, out: &mut Vec<Output>, final_output: Output) {
@@ -951,9 +951,9 @@ impl<S: Service> Node<S> {
         out.push(final_output);
     }
 
-    fn with_turn<R>(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Replica, &mut Turn) -> R) -> R {
+    fn with_context<R>(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Replica, &mut StepContext) -> R) -> R {
         let Self { now, rng, journal, replica, .. } = self;
-        act(replica, &mut Turn { now: *now, rng, journal, out })
+        act(replica, &mut StepContext { now: *now, rng, journal, out })
     }
 }
 

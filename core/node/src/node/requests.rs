@@ -17,7 +17,7 @@ use crate::{
     replica::{
         flow::admission::{Request, Waiter},
         reads::{Purpose, Read},
-        turn::Turn,
+        step_context::StepContext,
     },
     service::{
         Access, CommandResult, Service,
@@ -195,7 +195,7 @@ impl<S: Service> Node<S> {
         {
             self.count_forwarded(out, connection);
         }
-        self.with_turn(out, |replica, turn| replica.submit(turn, request));
+        self.with_context(out, |replica, context| replica.submit(context, request));
         Ok(None)
     }
 
@@ -232,7 +232,7 @@ impl<S: Service> Node<S> {
                 let is_known = self.machine.service().identify(caller.borrowed()).is_ok();
                 let payload = command.payload().filter(|_| is_known).unwrap_or_default();
                 let read = Read { connection, purpose: Purpose::Recheck(request), caller, payload, at };
-                self.with_turn(out, |replica, turn| replica.reads.read(turn, &replica.member, read));
+                self.with_context(out, |replica, context| replica.reads.read(context, &replica.member, read));
                 Ok(None)
             }
             _ => Err(self.redirection()),
@@ -263,7 +263,7 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn admit_queued(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, machine, .. } = self;
-        replica.check_queued(&mut Turn { now: *now, rng, journal, out }, |request, programs| match &request.command {
+        replica.check_queued(&mut StepContext { now: *now, rng, journal, out }, |request, programs| match &request.command {
             Command::Request { session, sequence, payload, .. }
                 if !payload.is_empty() && !machine.has_executed(*session, *sequence) =>
             {
@@ -328,9 +328,9 @@ impl<S: Service> Node<S> {
             self.count_forwarded(out, read.connection);
         }
         match mode {
-            ReadMode::Leader => self.with_turn(out, |replica, turn| replica.reads.read(turn, &replica.member, read)),
+            ReadMode::Leader => self.with_context(out, |replica, context| replica.reads.read(context, &replica.member, read)),
             ReadMode::Participant => {
-                self.with_turn(out, |replica, turn| replica.reads.participant_read(turn, &replica.member, read))
+                self.with_context(out, |replica, context| replica.reads.participant_read(context, &replica.member, read))
             }
             ReadMode::Stale => self.queue_read(out, read),
         }
@@ -360,12 +360,12 @@ impl<S: Service> Node<S> {
             _ if self.phase != Phase::Running && !is_rescue => Err(Rejection::NotReady),
             Admin::Survey(_) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
             Admin::Transfer { to } => {
-                self.with_turn(out, |replica, turn| replica.transfer_requested(turn, (connection, tag), to));
+                self.with_context(out, |replica, context| replica.transfer_requested(context, (connection, tag), to));
                 Ok(None)
             }
             Admin::ChangeMembers { change, force } => {
-                self.with_turn(out, |replica, turn| {
-                    replica.change_requested(turn, (connection, tag), caller, change, force)
+                self.with_context(out, |replica, context| {
+                    replica.change_requested(context, (connection, tag), caller, change, force)
                 });
                 Ok(None)
             }
@@ -416,9 +416,9 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn reply_with_reported_results(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, latencies, .. } = self;
-        let turn = &mut Turn { now: *now, rng, journal, out };
+        let context = &mut StepContext { now: *now, rng, journal, out };
         for (waiter, result) in replica.forwards.take_reported_results() {
-            reply(turn, latencies, waiter, result);
+            reply(context, latencies, waiter, result);
         }
     }
 
@@ -531,20 +531,20 @@ fn reject_read(out: &mut Vec<Output>, RejectedRead { read, limit }: &RejectedRea
 
 /// Answers the client that waits for a command. If a follower forwarded the command, that follower answers.
 #[inline]
-pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, answer: CommandResult) {
+pub(super) fn reply(context: &mut StepContext, latencies: &mut Latencies, waiter: Waiter, answer: CommandResult) {
     if let Waiter::Client { connection, request, at } = waiter {
         let histogram = match request {
             RequestKey::Write(..) => &mut latencies.writes,
             RequestKey::Tag(_) => &mut latencies.sessions,
         };
-        histogram.record(turn.now.since(at));
+        histogram.record(context.now.since(at));
         // If a session command of the gateway is denied, it was sent just before authentication was enabled. The answer
         // `Overloaded` makes the gateway retry, and the retry carries the member's identity.
         let answer = match (request, answer) {
             (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
             (_, answer) => answer,
         };
-        Output::put(turn.out, || Output::Reply { connection, response: response_for(request, answer) });
+        Output::put(context.out, || Output::Reply { connection, response: response_for(request, answer) });
     }
 }
 

@@ -72,8 +72,8 @@ impl<S: Service> Node<S> {
         let (index, state_bytes) = (self.applied, self.machine.service().size());
         if self.phase == Phase::Running
             && !self.is_encoding_in_memory()
-            && self.with_turn(out, |replica, turn| {
-                replica.catch_up.snapshot_is_due(turn, &replica.member, index, state_bytes)
+            && self.with_context(out, |replica, context| {
+                replica.catch_up.snapshot_is_due(context, &replica.member, index, state_bytes)
             })
         {
             self.begin_snapshot(out, index);
@@ -125,7 +125,7 @@ impl<S: Service> Node<S> {
     pub(super) fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         self.cancel_snapshot();
         self.restorer = None;
-        self.with_turn(out, |replica, turn| replica.catch_up.abort_snapshot_transfer(turn));
+        self.with_context(out, |replica, context| replica.catch_up.abort_snapshot_transfer(context));
     }
 
     pub(super) fn advance_snapshots(&mut self, out: &mut Vec<Output>) {
@@ -134,7 +134,7 @@ impl<S: Service> Node<S> {
         if let Some(meta) = self.journal.take_finalized() {
             self.snapshot_finalized(out, &meta);
         }
-        self.with_turn(out, |replica, turn| replica.catch_up.continue_receiving(turn, &replica.member));
+        self.with_context(out, |replica, context| replica.catch_up.continue_receiving(context, &replica.member));
         if !self.replica.catch_up.has_snapshot_transfer() {
             self.restorer = None;
         }
@@ -143,7 +143,7 @@ impl<S: Service> Node<S> {
         }
         self.begin_snapshot_if_due(out);
         self.write_next_block(out);
-        self.with_turn(out, Replica::compact);
+        self.with_context(out, Replica::compact);
     }
 
     /// Encodes the next block of the snapshot that is being taken, or finalizes the snapshot after its last block.
@@ -180,13 +180,13 @@ impl<S: Service> Node<S> {
                 }
             }
         }
-        let received = self.with_turn(out, |replica, turn| replica.catch_up.received_snapshot(turn));
+        let received = self.with_context(out, |replica, context| replica.catch_up.received_snapshot(context));
         if let Some(meta) = received.filter(|_| is_valid) {
             is_valid = self.finish_restore(&meta);
         }
         if !is_valid {
             self.restorer = None;
-            self.with_turn(out, |replica, turn| replica.catch_up.abort_snapshot_transfer(turn));
+            self.with_context(out, |replica, context| replica.catch_up.abort_snapshot_transfer(context));
         }
     }
 
@@ -226,11 +226,11 @@ impl<S: Service> Node<S> {
             self.watches.observe_changes(self.machine.service());
             self.applied = meta.index;
             self.memory.state_hash = meta.state_hash;
-            self.with_turn(out, |replica, turn| replica.install(turn, meta, history));
+            self.with_context(out, |replica, context| replica.install(context, meta, history));
         } else {
             let (index, state_hash) = (meta.index, meta.state_hash);
             out.push(Output::Event(NodeEvent::SnapshotTaken { index, state_hash }));
-            self.with_turn(out, |replica, turn| replica.catch_up.continue_receiving(turn, &replica.member));
+            self.with_context(out, |replica, context| replica.catch_up.continue_receiving(context, &replica.member));
             self.replica.catch_up.compact_to(&self.replica.member, index);
         }
     }
@@ -312,8 +312,8 @@ impl<S: Service> Node<S> {
             let is_requested = |request: &mut BlockRequest| request.meta == meta && request.number == number;
             let Some(BlockRequest { connection, tag, .. }) = self.block_requests.extract_if(.., is_requested).next()
             else {
-                self.with_turn(out, |replica, turn| {
-                    replica.catch_up.send_block(turn, &replica.member, meta, number, read)
+                self.with_context(out, |replica, context| {
+                    replica.catch_up.send_block(context, &replica.member, meta, number, read)
                 });
                 continue;
             };

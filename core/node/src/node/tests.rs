@@ -23,11 +23,11 @@ impl RamCluster<Tape> {
 }
 
 impl Node<Tape> {
-    pub(crate) fn in_turn<R>(&mut self, act: impl FnOnce(&mut Replica, &mut Turn) -> R) -> R {
+    pub(crate) fn with_context<R>(&mut self, act: impl FnOnce(&mut Replica, &mut StepContext) -> R) -> R {
         let mut out = Vec::new();
         act(
             &mut self.replica,
-            &mut Turn { now: self.now, rng: &mut self.rng, journal: &mut self.journal, out: &mut out },
+            &mut StepContext { now: self.now, rng: &mut self.rng, journal: &mut self.journal, out: &mut out },
         )
     }
 
@@ -55,12 +55,12 @@ fn the_fourth_forwarded_request_refers_the_client_to_the_leader() {
 }
 
 #[test]
-fn a_long_turn_pauses_execution_despite_a_backlog() {
+fn a_long_iteration_pauses_execution_despite_a_backlog() {
     let mut cluster = cluster();
     cluster.register(NodeId(0));
     let mut node = cluster.take(0);
     (node.applied, node.config.options.limits.log_memory_bytes) = (node.applied.minus(1), 1);
-    let long = LONG_TURN_STEPS * node.config.options.limits.work_per_step as Work;
+    let long = LONG_ITERATION_STEPS * node.config.options.limits.work_per_step as Work;
     for (work, pauses) in [(long - 1, false), (long, true)] {
         node.batch_work = work;
         assert_eq!(node.pauses_execution(), pauses);

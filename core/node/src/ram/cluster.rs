@@ -48,7 +48,7 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     pub loses_pings: bool,
     /// Whether [`RamCluster::step`] leaves the turn open, so that further inputs can join the same turn. A *turn* is
     /// one iteration of a driver's loop: it feeds the inputs that are ready, and ends with `Input::Wake`.
-    pub defers_end_of_turn: bool,
+    pub defers_end_of_iteration: bool,
     /// The latest response of any node to a client.
     pub last_response: Option<ClientResponse>,
     pub observer: O,
@@ -126,7 +126,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             cuts: BTreeSet::new(),
             queues_hellos: false,
             loses_pings: false,
-            defers_end_of_turn: false,
+            defers_end_of_iteration: false,
             last_response: None,
             observer,
             service,
@@ -213,7 +213,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         member.starts += 1;
         member.pending.clear();
         member.node = Some(Node::open(config, service, u64::from(id.0) << 8 | member.starts, now, &mut member.disk)?);
-        self.finish_turn(id);
+        self.finish_iteration(id);
         for peer in self.ids().without(id).iter() {
             if self.node(peer).is_some() {
                 self.step(id, Input::Link { peer, up: true });
@@ -298,20 +298,20 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Single steps. They have no effect on a node that is down.
 
-    /// Feeds one input, and ends the turn unless `defers_end_of_turn` is set.
+    /// Feeds one input, and ends the turn unless `defers_end_of_iteration` is set.
     pub fn step(&mut self, id: NodeId, input: Input) {
         self.feed(id, input);
-        if !self.defers_end_of_turn {
-            self.finish_turn(id);
+        if !self.defers_end_of_iteration {
+            self.finish_iteration(id);
         }
     }
 
     /// Ends the current turn, then runs further turns and their disk operations until the node has to wait.
-    pub fn finish_turn(&mut self, id: NodeId) {
+    pub fn finish_iteration(&mut self, id: NodeId) {
         for _ in 0..STEPS_MAX {
             let Some(node) = self.node(id) else { return };
             let input = match node.deadline() {
-                Some((_, Timer::Turn)) => Some(Input::Wake),
+                Some((_, Timer::EndOfIteration)) => Some(Input::Wake),
                 _ if self.member(id).is_disk_paused => None,
                 _ => self.perform_disk(id),
             };

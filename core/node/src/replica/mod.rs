@@ -38,7 +38,7 @@ pub mod reads;
 mod recent_max;
 mod replication;
 mod timers;
-pub mod turn;
+pub mod step_context;
 
 use crate::{
     audit::AuditResult,
@@ -69,7 +69,7 @@ use reads::{
     quorum_read::{HighWaterReply, high_water_requested},
 };
 use replication::{Accept, Replication};
-use turn::{Effect, Turn, WithheldEffects};
+use step_context::{Effect, StepContext, WithheldEffects};
 
 /// The protocol state of one replica, in memory. The replica hands everything that must be durable to the journal.
 #[derive(Clone, Debug)]
@@ -147,27 +147,27 @@ impl Replica {
 
     /// Handles a message from a peer. Until the peer has sent a valid `Hello`, only the messages of the handshake
     /// are processed.
-    pub fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: PeerMessage) {
+    pub fn receive(&mut self, context: &mut StepContext, from: NodeId, mut message: PeerMessage) {
         if !self.member.is_peer(from) {
-            return turn.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::Stranger);
         }
         if self.witness.has_fork_with(from) {
-            return self.receive_across_fork(turn, from, &message);
+            return self.receive_across_fork(context, from, &message);
         }
         match message {
-            PeerMessage::Hello(hello) => return self.hello_received(turn, from, *hello),
+            PeerMessage::Hello(hello) => return self.hello_received(context, from, *hello),
             PeerMessage::Refused { nonce, incarnation, why } => {
-                return self.link_rejection_received(turn, from, nonce, incarnation, why);
+                return self.link_rejection_received(context, from, nonce, incarnation, why);
             }
-            PeerMessage::Challenge(start) => return challenge_received(turn, &self.member, from, start),
-            PeerMessage::ChallengeAck(start) => return self.witness.challenge_acked(turn, &self.member, from, start),
+            PeerMessage::Challenge(start) => return challenge_received(context, &self.member, from, start),
+            PeerMessage::ChallengeAck(start) => return self.witness.challenge_acked(context, &self.member, from, start),
             _ => {}
         }
         if let Some(why) = reason_to_ignore(&self.member, from, &message) {
             if why == Ignored::Unverified {
-                self.observe_unverified(turn, from, &message);
+                self.observe_unverified(context, from, &message);
             }
-            return turn.ignore(why);
+            return context.ignore(why);
         }
         if let (PeerMessage::HeartbeatAck { view, prefix, .. }, Role::Leader(leader)) =
             (&message, &mut self.member.role)
@@ -176,17 +176,17 @@ impl Replica {
             leader.acks.entry(from).or_default().reported_commit_index = prefix.index;
         }
         if let Some(prefix) = message.take_prefix()
-            && self.detect_fork(turn, from, self.member.links.linked_disk(from), prefix)
+            && self.detect_fork(context, from, self.member.links.linked_disk(from), prefix)
         {
             return;
         }
-        if !self.member.is_accepted_voter(from) && self.contradicts_leader(turn.now, &message) {
-            return turn.ignore(Ignored::Unsolicited);
+        if !self.member.is_accepted_voter(from) && self.contradicts_leader(context.now, &message) {
+            return context.ignore(Ignored::Unsolicited);
         }
         if is_from_later_epoch(&self.member, &message) || !may_process(&self.member, from, &message) {
-            return self.handle_non_voting(turn, from, &message);
+            return self.handle_non_voting(context, from, &message);
         }
-        self.dispatch(turn, from, message);
+        self.dispatch(context, from, message);
     }
 
     /// Whether `message` claims that more is committed, although this member is up to date with a working leader. From
@@ -210,50 +210,50 @@ impl Replica {
 
     #[inline(always)]
     #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
-    fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
+    fn dispatch(&mut self, context: &mut StepContext, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_) => unreachable!("the caller handles these"),
-            PeerMessage::Progress(seen) => self.witness.progress_received(turn, &self.member, from, *seen),
-            PeerMessage::Launched(launch) => self.launch_received(turn, from, launch),
-            PeerMessage::Standing(status) => self.status_received(turn, from, status),
-            PeerMessage::Ping(ping) => self.ping_received(turn, from, ping),
-            PeerMessage::Pong { ping, pause, sync } => self.pong_received(turn, from, ping, pause, sync),
-            PeerMessage::PreVote { view, commit_index } => self.pre_vote_received(turn, from, view, commit_index),
+            PeerMessage::Progress(seen) => self.witness.progress_received(context, &self.member, from, *seen),
+            PeerMessage::Launched(launch) => self.launch_received(context, from, launch),
+            PeerMessage::Standing(status) => self.status_received(context, from, status),
+            PeerMessage::Ping(ping) => self.ping_received(context, from, ping),
+            PeerMessage::Pong { ping, pause, sync } => self.pong_received(context, from, ping, pause, sync),
+            PeerMessage::PreVote { view, commit_index } => self.pre_vote_received(context, from, view, commit_index),
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
-                self.pre_vote_reply_received(turn, from, view, (missing_leader, is_far_ahead), promised);
+                self.pre_vote_reply_received(context, from, view, (missing_leader, is_far_ahead), promised);
             }
-            PeerMessage::Prepare { view, from: first, .. } => self.prepare_received(turn, from, view, first),
-            PeerMessage::Promise(promise) => self.promise_received(turn, from, *promise),
-            PeerMessage::BatchesAsk { view, wanted } => self.batches_requested(turn, from, view, &wanted),
-            PeerMessage::Batches { batches } => self.batches_received(turn, from, batches),
-            PeerMessage::Reject { view, promised } => self.reject_received(turn, from, view, promised),
+            PeerMessage::Prepare { view, from: first, .. } => self.prepare_received(context, from, view, first),
+            PeerMessage::Promise(promise) => self.promise_received(context, from, *promise),
+            PeerMessage::BatchesAsk { view, wanted } => self.batches_requested(context, from, view, &wanted),
+            PeerMessage::Batches { batches } => self.batches_received(context, from, batches),
+            PeerMessage::Reject { view, promised } => self.reject_received(context, from, view, promised),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
-                self.accept_received(turn, from, Accept { view, index, batch, commit_index, coordinator });
+                self.accept_received(context, from, Accept { view, index, batch, commit_index, coordinator });
             }
-            PeerMessage::AcceptDigest(accept) => self.accept_digest_received(turn, from, *accept),
+            PeerMessage::AcceptDigest(accept) => self.accept_digest_received(context, from, *accept),
             PeerMessage::Missing { view, index, attempt } => {
-                self.replication.missing_received(turn, &self.member, from, view, index, attempt)
+                self.replication.missing_received(context, &self.member, from, view, index, attempt)
             }
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 if self.member.links.incarnation(from).is_some_and(|known| incarnation > known) {
                     self.member.links.unverify(from);
-                    return turn.ignore(Ignored::Unverified);
+                    return context.ignore(Ignored::Unverified);
                 }
-                self.witness.observe_acceptance(turn, &self.member, (from, incarnation), view, index);
-                self.accepted_received(turn, from, Proposal { view, index, digest });
+                self.witness.observe_acceptance(context, &self.member, (from, incarnation), view, index);
+                self.accepted_received(context, from, Proposal { view, index, digest });
             }
             PeerMessage::Chosen { view, index, digest } => {
-                self.chosen_received(turn, from, Proposal { view, index, digest })
+                self.chosen_received(context, from, Proposal { view, index, digest })
             }
             PeerMessage::Heartbeat { view, number, commit_index, .. } => {
-                self.heartbeat_received(turn, from, view, number, commit_index)
+                self.heartbeat_received(context, from, view, number, commit_index)
             }
             PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, .. } => {
                 self.heartbeat_acked(
-                    turn,
+                    context,
                     from,
                     view,
                     number,
@@ -261,45 +261,45 @@ impl Replica {
                     checkpoint.as_deref().copied(),
                 );
             }
-            PeerMessage::Diverged { index, state_hash } => self.divergence_reported(turn, from, index, state_hash),
+            PeerMessage::Diverged { index, state_hash } => self.divergence_reported(context, from, index, state_hash),
             PeerMessage::Fetch { nonce, from: first, to, pieces, .. } => {
-                self.fetch_received(turn, from, nonce, (first, to), pieces)
+                self.fetch_received(context, from, nonce, (first, to), pieces)
             }
             PeerMessage::Entries { nonce, leading, entries } => {
-                self.entries_received(turn, from, nonce, leading, entries);
+                self.entries_received(context, from, nonce, leading, entries);
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 let coordinator = self.member.id;
-                self.delegation_received(turn, from, Accept { view, index, batch, commit_index, coordinator });
+                self.delegation_received(context, from, Accept { view, index, batch, commit_index, coordinator });
             }
-            PeerMessage::Probe(probe) => self.catch_up.probe_received(turn, from, probe),
-            PeerMessage::ProbeAck(probe) => self.catch_up.probe_acked(turn, &self.member, from, probe),
+            PeerMessage::Probe(probe) => self.catch_up.probe_received(context, from, probe),
+            PeerMessage::ProbeAck(probe) => self.catch_up.probe_acked(context, &self.member, from, probe),
             PeerMessage::Forward { nonce, batch, forward_options } => {
-                self.forward_received(turn, from, nonce, &batch, &forward_options)
+                self.forward_received(context, from, nonce, &batch, &forward_options)
             }
             PeerMessage::Forwarded { nonce, outcome } => {
-                self.forwards.forward_outcome_received(turn, &self.member, from, nonce, outcome)
+                self.forwards.forward_outcome_received(context, &self.member, from, nonce, outcome)
             }
-            PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
-            PeerMessage::ChangeReply { nonce, rejection } => self.forwards.on_change_reply(turn, from, nonce, rejection),
-            PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unsolicited),
-            PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(turn, &self.member, from, nonce),
+            PeerMessage::ForwardChange(request) => self.change_forwarded(context, from, *request),
+            PeerMessage::ChangeReply { nonce, rejection } => self.forwards.on_change_reply(context, from, nonce, rejection),
+            PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => context.ignore(Ignored::Unsolicited),
+            PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(context, &self.member, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
-                self.high_water_received(turn, from, nonce, HighWaterReply { high, commit_index, view });
+                self.high_water_received(context, from, nonce, HighWaterReply { high, commit_index, view });
             }
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
-                self.reads.read_index_requested(turn, &self.member, from, nonce, promised)
+                self.reads.read_index_requested(context, &self.member, from, nonce, promised)
             }
             PeerMessage::ReadIndex { nonce, index, time, .. } => {
-                self.reads.read_index_received(turn, &self.member, from, nonce, index, time)
+                self.reads.read_index_received(context, &self.member, from, nonce, index, time)
             }
-            PeerMessage::Transfer { view } => self.transfer_received(turn, from, view),
-            PeerMessage::Released { view } => self.release_received(turn, from, view),
-            PeerMessage::SnapshotAsk { above } => self.snapshot_requested(turn, from, above),
-            PeerMessage::SnapshotOffer { meta } => self.snapshot_offered(turn, from, meta),
-            PeerMessage::SnapshotAck { meta, next } => self.snapshot_acked(turn, from, meta, next),
+            PeerMessage::Transfer { view } => self.transfer_received(context, from, view),
+            PeerMessage::Released { view } => self.release_received(context, from, view),
+            PeerMessage::SnapshotAsk { above } => self.snapshot_requested(context, from, above),
+            PeerMessage::SnapshotOffer { meta } => self.snapshot_offered(context, from, meta),
+            PeerMessage::SnapshotAck { meta, next } => self.snapshot_acked(context, from, meta, next),
             PeerMessage::SnapshotChunk { meta, number, data } => {
-                self.snapshot_chunk_received(turn, from, *meta, number, data);
+                self.snapshot_chunk_received(context, from, *meta, number, data);
             }
         }
     }
@@ -307,69 +307,69 @@ impl Replica {
     /// Performs the withheld effects whose records are now durable: sends held messages, and passes each of this node's
     /// acceptances to the proposal's coordinator, which may be this node. Then ends the epoch, if that has become
     /// possible since the last call.
-    pub fn release(&mut self, turn: &mut Turn) {
-        self.release_durable(turn);
-        while self.end_epoch(turn) {
-            self.release_durable(turn);
+    pub fn release(&mut self, context: &mut StepContext) {
+        self.release_durable(context);
+        while self.end_epoch(context) {
+            self.release_durable(context);
         }
     }
 
-    fn release_durable(&mut self, turn: &mut Turn) {
-        while let Some(effect) = self.withheld.pop(turn.journal) {
+    fn release_durable(&mut self, context: &mut StepContext) {
+        while let Some(effect) = self.withheld.pop(context.journal) {
             match effect {
                 Effect::Send { to, message } => {
-                    turn.out.push(Output::Send { to: NodeSet::only(to), message: *message })
+                    context.out.push(Output::Send { to: NodeSet::only(to), message: *message })
                 }
                 Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
-                    turn.emit_event(NodeEvent::Accepted { view, index, digest });
+                    context.emit_event(NodeEvent::Accepted { view, index, digest });
                     self.witness.record_own_acceptance(index);
-                    self.requests.record_durable(index, turn.now);
+                    self.requests.record_durable(index, context.now);
                     if coordinator == self.member.id {
-                        self.accepted_received(turn, self.member.id, proposal);
+                        self.accepted_received(context, self.member.id, proposal);
                     } else {
                         let incarnation = self.member.incarnation;
                         let to = NodeSet::only(coordinator);
                         let message = || PeerMessage::Accepted { view, index, digest, incarnation };
-                        Output::put(turn.out, || Output::Send { to, message: message() });
+                        Output::put(context.out, || Output::Send { to, message: message() });
                     }
                 }
-                Effect::Candidacy(campaign) => self.candidacy_durable(turn, campaign),
-                Effect::Bootstrapped => self.bootstrap_durable(turn),
-                Effect::EpochEnded => self.enter_epoch(turn),
-                Effect::EpochEntered => self.epoch_entered(turn),
+                Effect::Candidacy(campaign) => self.candidacy_durable(context, campaign),
+                Effect::Bootstrapped => self.bootstrap_durable(context),
+                Effect::EpochEnded => self.enter_epoch(context),
+                Effect::EpochEntered => self.epoch_entered(context),
             }
         }
     }
 
     /// Ends one iteration of the driver's loop: proposes queued requests, sends a heartbeat that confirms waiting
     /// reads, and records the commit index if the journal is about to sync anyway.
-    pub fn end_turn(
+    pub fn end_iteration(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         expiries: &Expiries,
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
         lifetimes: &dyn Lifetimes,
     ) {
-        self.forwards.forward_queued(turn, &self.member, has_executed);
-        self.reads.request_read_index(turn, &self.member);
-        self.propose_ready(turn, expiries, has_executed, execution_time, lifetimes);
+        self.forwards.forward_queued(context, &self.member, has_executed);
+        self.reads.request_read_index(context, &self.member);
+        self.propose_ready(context, expiries, has_executed, execution_time, lifetimes);
         if self.replication.wants_to_announce() {
-            self.replication.announce_chosen(turn, &self.member);
+            self.replication.announce_chosen(context, &self.member);
         }
         if self.reads.wants_confirm(&self.member) {
-            self.send_heartbeat(turn);
+            self.send_heartbeat(context);
         }
         if self.reads.wants_high_water(&self.member) {
-            self.reads.begin_quorum_reads(turn, &self.member);
+            self.reads.begin_quorum_reads(context, &self.member);
         }
-        if !self.member.paxos.is_commit_index_recorded() && turn.journal.wants_flush() {
-            self.member.paxos.record_commit_index(turn.journal);
+        if !self.member.paxos.is_commit_index_recorded() && context.journal.wants_flush() {
+            self.member.paxos.record_commit_index(context.journal);
         }
     }
 
-    /// Whether [`Replica::end_turn`] has something to do now.
-    pub fn wants_turn(&self, now: Time, expiries: &Expiries) -> bool {
+    /// Whether [`Replica::end_iteration`] has something to do now.
+    pub fn wants_iteration(&self, now: Time, expiries: &Expiries) -> bool {
         self.next_proposal(now, expiries).is_some()
             || self.replication.wants_to_announce()
             || self.reads.wants_confirm(&self.member)
@@ -379,16 +379,16 @@ impl Replica {
     }
 
     /// Stops leading because the node shuts down, and refuses every request that still waits.
-    pub fn shut_down(&mut self, turn: &mut Turn) {
+    pub fn shut_down(&mut self, context: &mut StepContext) {
         if self.member.is_leader_or_candidate() {
-            self.become_follower(turn, StepDown::Stopping);
+            self.become_follower(context, StepDown::Stopping);
         }
         if !self.member.paxos.is_commit_index_recorded() {
-            self.member.paxos.sync_commit_index(turn.journal);
+            self.member.paxos.sync_commit_index(context.journal);
         }
-        self.reject_waiting(turn);
-        self.reads.give_up_quorum_reads(turn, &self.member, Time::NEVER);
-        self.reads.give_up_read_index(turn, &self.member, Time::NEVER);
+        self.reject_waiting(context);
+        self.reads.give_up_quorum_reads(context, &self.member, Time::NEVER);
+        self.reads.give_up_read_index(context, &self.member, Time::NEVER);
     }
 
     // ---- State.
@@ -461,42 +461,42 @@ impl Replica {
 
     /// Promises `view` if it is higher than the current promise; it must not be lower. `leader` is set if the view was
     /// learned from its own leader; this replica then follows that leader.
-    fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
+    fn adopt_view(&mut self, context: &mut StepContext, view: View, leader: Option<NodeId>) {
         let is_higher = view != self.member.promised();
         if is_higher {
-            self.member.paxos.promise(turn, view);
-            self.view_changed(turn);
+            self.member.paxos.promise(context, view);
+            self.view_changed(context);
         }
         if leader.is_some() {
             self.member.followed_leader = leader;
-            self.end_election(turn);
+            self.end_election(context);
         } else if is_higher {
-            self.election.count_failed_candidacy(turn, &self.member);
+            self.election.count_failed_candidacy(context, &self.member);
         } else {
             return;
         }
         if !matches!(self.member.role, Role::Follower) {
-            self.become_follower(turn, StepDown::HigherView);
+            self.become_follower(context, StepDown::HigherView);
         }
-        self.election.observe(turn, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
+        self.election.observe(context, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
     }
 
     /// Ends what belonged to the previous view. Called after each promise.
-    fn view_changed(&mut self, turn: &mut Turn) {
+    fn view_changed(&mut self, context: &mut StepContext) {
         self.election.observe_view(self.member.promised());
         self.replication.end_view();
         self.member.followed_leader = None;
-        self.forwards.reject_all(turn, &self.member.options, None);
-        self.reads.view_changed(turn);
+        self.forwards.reject_all(context, &self.member.options, None);
+        self.reads.view_changed(context);
     }
 
-    fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
+    fn become_follower(&mut self, context: &mut StepContext, why: StepDown) {
         let was_leader_or_candidate = matches!(self.member.role, Role::Leader(_) | Role::Candidate(_));
         self.member.paxos.resign();
         self.catch_up.candidacy_ended();
         match core::mem::replace(&mut self.member.role, Role::Follower) {
-            Role::Leader(leader) => turn.emit_event(NodeEvent::SteppedDown { view: leader.view, why }),
-            Role::Candidate(candidate) => turn.emit_event(NodeEvent::SteppedDown { view: candidate.view, why }),
+            Role::Leader(leader) => context.emit_event(NodeEvent::SteppedDown { view: leader.view, why }),
+            Role::Candidate(candidate) => context.emit_event(NodeEvent::SteppedDown { view: candidate.view, why }),
             Role::PreCandidate(_) | Role::Follower => {}
         }
         if self.member.followed_leader == Some(self.member.id) {
@@ -505,25 +505,25 @@ impl Replica {
         // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
         if was_leader_or_candidate {
             self.replication.end_view();
-            self.reject_waiting(turn);
+            self.reject_waiting(context);
         }
-        self.election.observe(turn, Evidence::WaitBegan);
+        self.election.observe(context, Evidence::WaitBegan);
     }
 
     /// Clears the election state, because there is a leader.
     #[inline]
-    fn end_election(&mut self, turn: &mut Turn) {
-        self.election.observe(turn, Evidence::ElectionEnded);
+    fn end_election(&mut self, context: &mut StepContext) {
+        self.election.observe(context, Evidence::ElectionEnded);
         self.catch_up.election_ended();
     }
 
     /// Refuses all waiting requests of clients and peers: those that this node would answer as the leader, and those
     /// for which it would relay the leader's answer.
-    fn reject_waiting(&mut self, turn: &mut Turn) {
+    fn reject_waiting(&mut self, context: &mut StepContext) {
         let leader = self.member.other_leader();
-        self.requests.reject_all(turn, &self.member.options, leader);
-        self.forwards.reject_all(turn, &self.member.options, leader);
-        self.reads.reject_all(turn, leader);
+        self.requests.reject_all(context, &self.member.options, leader);
+        self.forwards.reject_all(context, &self.member.options, leader);
+        self.reads.reject_all(context, leader);
     }
 
     fn retire(&mut self, why: Quarantine) {

@@ -3,7 +3,7 @@
 //! [`Replica::wake`] and [`Replica::deadline`] read the same list, so no expired timer is missed. The next proposal is
 //! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
-use super::{Replica, member::Role, membership::learners::report_on_learner_links, turn::Turn};
+use super::{Replica, member::Role, membership::learners::report_on_learner_links, step_context::StepContext};
 use crate::time::{Expiries, Nanos, Time};
 
 /// The log is quiet after this long without a write, or after the member's timeout if that is longer.
@@ -42,45 +42,45 @@ impl Replica {
     }
 
     /// Runs the timers that are due.
-    pub fn wake(&mut self, turn: &mut Turn) {
+    pub fn wake(&mut self, context: &mut StepContext) {
         for timer in Timer::ALL {
-            if turn.now >= self.due(timer) {
+            if context.now >= self.due(timer) {
                 match timer {
-                    Timer::Retry => self.retry(turn),
-                    Timer::Overdue => self.retry_late(turn),
-                    Timer::Heartbeat => self.heartbeat_due(turn),
-                    Timer::Election => self.election_due(turn),
+                    Timer::Retry => self.retry(context),
+                    Timer::Overdue => self.retry_late(context),
+                    Timer::Heartbeat => self.heartbeat_due(context),
+                    Timer::Election => self.election_due(context),
                 }
             }
         }
     }
 
     /// Retries every kind of unanswered request.
-    fn retry(&mut self, turn: &mut Turn) {
-        let late = turn.now.since(self.retry_at);
-        self.retry_at = turn.now + self.member.retry_interval();
-        self.witness.retry_hello(turn, &self.member);
-        self.witness.retry_challenges(turn, &self.member);
-        self.witness.report_forks(turn);
+    fn retry(&mut self, context: &mut StepContext) {
+        let late = context.now.since(self.retry_at);
+        self.retry_at = context.now + self.member.retry_interval();
+        self.witness.retry_hello(context, &self.member);
+        self.witness.retry_challenges(context, &self.member);
+        self.witness.report_forks(context);
         if self.member.is_running() {
-            self.measure_pace(turn, late);
-            self.record_last_write(turn);
-            self.retry_promises(turn);
-            self.retry_late(turn);
-            self.requests.backlog.expire(turn);
-            self.forwards.time_out(turn, &self.member);
-            self.catch_up.retry_snapshot(turn, &self.member);
-            self.catch_up.search_snapshot_source(turn, &self.member);
-            self.catch_up.retry_fetch(turn, &self.member);
-            self.set_own_repair_target(turn);
-            self.reads.retry_quorum_reads(turn, &self.member);
-            self.reads.retry_read_index(turn, &self.member);
-            self.observe_old_disk(turn.now);
-            report_on_learner_links(turn, &self.member);
-            self.witness.exchange_progress(turn, &self.member);
-            self.leave_if_removed(turn);
+            self.measure_pace(context, late);
+            self.record_last_write(context);
+            self.retry_promises(context);
+            self.retry_late(context);
+            self.requests.backlog.expire(context);
+            self.forwards.time_out(context, &self.member);
+            self.catch_up.retry_snapshot(context, &self.member);
+            self.catch_up.search_snapshot_source(context, &self.member);
+            self.catch_up.retry_fetch(context, &self.member);
+            self.set_own_repair_target(context);
+            self.reads.retry_quorum_reads(context, &self.member);
+            self.reads.retry_read_index(context, &self.member);
+            self.observe_old_disk(context.now);
+            report_on_learner_links(context, &self.member);
+            self.witness.exchange_progress(context, &self.member);
+            self.leave_if_removed(context);
             if self.member.paxos.is_leader() && !self.member.links.learner_ids().is_empty() {
-                self.promote_learner(turn);
+                self.promote_learner(context);
             }
         }
     }
@@ -88,18 +88,18 @@ impl Replica {
     /// Records the commit index of a quiet log. Otherwise a member that crashes, and then finds no leader, would leave
     /// the last write out of its backups. A busy log needs no extra sync for this, and an idle tick is not worth one.
     /// A [replay](crate::node::replay) is checked only up to this record, so a member that checks it waits less.
-    fn record_last_write(&mut self, turn: &mut Turn) {
+    fn record_last_write(&mut self, context: &mut StepContext) {
         let (index, executed_at) = self.last_write;
-        let quiet_for = turn.now.since(executed_at);
+        let quiet_for = context.now.since(executed_at);
         let is_due = index > self.member.paxos.recorded_commit_index()
             && quiet_for >= QUIET_MIN.max(self.member.timeout())
-            || !turn.journal.is_state_recorded() && quiet_for >= self.member.retry_interval();
-        if is_due && !turn.journal.lacks_storage() {
-            self.member.paxos.record_commit_index(turn.journal);
+            || !context.journal.is_state_recorded() && quiet_for >= self.member.retry_interval();
+        if is_due && !context.journal.lacks_storage() {
+            self.member.paxos.record_commit_index(context.journal);
         }
     }
 
-    /// The next time at which [`Replica::wake`] or [`Replica::end_turn`] has something to do.
+    /// The next time at which [`Replica::wake`] or [`Replica::end_iteration`] has something to do.
     pub fn deadline(&self, now: Time, expiries: &Expiries) -> Time {
         // Hot path, called after every step: `fold` is faster here than `Iterator::min`.
         let timer = Timer::ALL.into_iter().fold(Time::NEVER, |first, timer| first.min(self.due(timer)));

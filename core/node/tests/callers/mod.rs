@@ -91,7 +91,7 @@ fn every_member_applies_a_write_with_its_caller() {
     for request in (1..).zip(&callers).map(write) {
         cluster.feed(FOLLOWER, Input::Client { connection: ConnectionId(1), request });
     }
-    cluster.finish_turn(FOLLOWER);
+    cluster.finish_iteration(FOLLOWER);
     cluster.run_for(Nanos::secs(1));
     cluster.request(FOLLOWER, write((1, &guest()))).unwrap();
     // The writes of one user leave the fair queue together, so Ada's three writes come first.

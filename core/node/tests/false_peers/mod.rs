@@ -108,7 +108,7 @@ fn run(dice: &mut Dice) {
             33 => cluster.network.retain(|it| it.to != id),
             34 => cluster.cuts = ids.iter().map(|it| (*it, id)).filter(|_| step % 3 == 0).collect(),
             35..40 => cluster.member(any).is_disk_paused = dice.random_ratio(1, 6),
-            40..42 => cluster.defers_end_of_turn = dice.random_ratio(1, 4),
+            40..42 => cluster.defers_end_of_iteration = dice.random_ratio(1, 4),
             42 if has_bad_disks => {
                 cluster.stop(id);
                 spoil(dice, &mut cluster.member(id).disk, &mut copies[usize::from(id.0)].disk);

@@ -77,7 +77,7 @@ fn duplicate_of_rejected_write_is_not_executed() {
         let request = ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload });
         cluster.feed(follower, Input::Client { connection: ConnectionId(1), request });
     }
-    cluster.finish_turn(follower);
+    cluster.finish_iteration(follower);
     let has_both =
         |envelope: &&Envelope| matches!(&envelope.message, PeerMessage::Forward { batch, .. } if batch.len() == 2);
     let copy = cluster.network.iter().find(has_both).expect("both writes are forwarded together").clone();

@@ -73,10 +73,10 @@ use iosdb_store::text;
 pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let joined: Vec<&[&str]> = words.split(|word| *word == "&").collect();
     if joined.len() > 1 {
-        cluster.defers_end_of_turn = true;
+        cluster.defers_end_of_iteration = true;
         let result = joined.iter().try_for_each(|words| run_command(cluster, words));
-        cluster.defers_end_of_turn = false;
-        cluster.ids().iter().for_each(|id| cluster.finish_turn(id));
+        cluster.defers_end_of_iteration = false;
+        cluster.ids().iter().for_each(|id| cluster.finish_iteration(id));
         result?;
     } else {
         run_command(cluster, words)?;
@@ -163,7 +163,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
         "disk" => {
             let (id, manual) = (id()?, word(2)? == "manual");
             cluster.member(id)?.is_disk_paused = manual;
-            cluster.finish_turn(id);
+            cluster.finish_iteration(id);
             Ok(())
         }
         "sync" => {

@@ -141,9 +141,9 @@ fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
         let (session, payload) = (world.register(N0, "root"), encode(&[Operation::get(b"secret")]).unwrap());
         let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
         let request = ClientRequest::new(1, write.clone()).by(Caller::ANONYMOUS.with_user("root").unwrap());
-        world.cluster.defers_end_of_turn = !is_proposed;
+        world.cluster.defers_end_of_iteration = !is_proposed;
         world.cluster.step(N0, Input::Client { connection: ConnectionId(2), request });
-        world.cluster.defers_end_of_turn = false;
+        world.cluster.defers_end_of_iteration = false;
         assert_eq!(world.send_request(N0, "ada", write).err(), Some(Rejection::Expired));
     }
 }
@@ -204,7 +204,7 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
             let Some(ClientResponse::Rejected { rejection, .. }) = world.cluster.last_response.take() else { panic!() };
             assert_eq!(discriminant(&rejection), discriminant(&expected), "{id} on {connection}: {rejection}");
         }
-        world.cluster.finish_turn(id);
+        world.cluster.finish_iteration(id);
     }
 }
 
@@ -332,7 +332,7 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
         });
         let admitted = admitted.count();
         assert!(expected.contains(&admitted), "{admitted} times {request}");
-        world.cluster.finish_turn(id);
+        world.cluster.finish_iteration(id);
     }
 }
 

@@ -18,7 +18,7 @@
 //! All lanes belong to one cluster. Once a lane has confirmed the cluster id, every other lane adopts that id before
 //! its next step.
 //!
-//! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So one
+//! The driver has no thread of its own. [`Driver::run_iteration`] sends submitted requests, waits, and collects outcomes. So one
 //! read of a socket receives a whole batch of answers, and one write sends the next batch of requests.
 //!
 //! [`ask`] and [`DirectConnection`] talk to one member, without a session or retries, for example to read its status.
@@ -81,7 +81,7 @@ const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of TLS handshake steps per turn. Without a limit, a burst of handshakes could outlast the attempt
 /// timeout, and all of them would restart.
-const HANDSHAKES_PER_TURN: usize = 4;
+const HANDSHAKES_PER_ITERATION: usize = 4;
 /// Maximum number of lanes: each holds a session in the cluster.
 const LANES_MAX: usize = 4096;
 
@@ -135,7 +135,7 @@ pub enum WatchEvent {
     Ended { watch: WatchId, why: WatchEnd },
 }
 
-/// A client of one cluster for many concurrent operations, driven by calls to [`Driver::turn`].
+/// A client of one cluster for many concurrent operations, driven by calls to [`Driver::run_iteration`].
 #[derive(Debug)]
 pub struct Driver {
     clock: Clock,
@@ -269,12 +269,12 @@ impl Driver {
         self.clock.now()
     }
 
-    /// A waker with which another thread can end a [`Driver::turn`] early.
+    /// A waker with which another thread can end a [`Driver::run_iteration`] early.
     pub fn waker(&self) -> Arc<Waker> {
         self.waker.clone()
     }
 
-    /// Submits an operation, which finishes by `deadline` at the latest. It is sent by the next [`Driver::turn`].
+    /// Submits an operation, which finishes by `deadline` at the latest. It is sent by the next [`Driver::run_iteration`].
     pub fn submit(&mut self, execution_mode: impl Into<ExecutionMode>, payload: Bytes, deadline: Time) -> OperationId {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
@@ -305,7 +305,7 @@ impl Driver {
         let deadline = self.now() + timeout;
         let operation = self.submit(execution_mode, payload, deadline);
         loop {
-            self.turn(None)?;
+            self.run_iteration(None)?;
             if let Some(index) = self.completions.iter().position(|completion| completion.operation == operation) {
                 return Ok(self.completions.remove(index).outcome);
             }
@@ -347,7 +347,7 @@ impl Driver {
 
     /// Sends the submitted requests, waits for I/O or a timer until `limit` at the latest, and handles what has
     /// happened. This method can return before `limit` although no operation has finished.
-    pub fn turn(&mut self, limit: Option<Time>) -> io::Result<()> {
+    pub fn run_iteration(&mut self, limit: Option<Time>) -> io::Result<()> {
         let result_count = |driver: &Self| driver.completions.len() + driver.watch_events.len();
         let before = result_count(self);
         self.step();
@@ -356,7 +356,7 @@ impl Driver {
         self.wait(limit, result_count(self) > before)?;
         self.record_readiness();
         self.attach_resolved();
-        let mut handshakes_left = HANDSHAKES_PER_TURN;
+        let mut handshakes_left = HANDSHAKES_PER_ITERATION;
         for key in std::mem::take(&mut self.ready_connections) {
             let pipe = self.connections.get(key).map(|connection| connection.stream.pipe());
             let is_handshake = pipe.is_some_and(|pipe| pipe.is_handshaking() && pipe.is_readable());
@@ -377,7 +377,7 @@ impl Driver {
         (0..self.lanes.len()).for_each(|lane| self.inputs.push(lane, ClientInput::Close { deadline }));
         self.step();
         while !self.lanes.iter().all(|lane| lane.is_closed) && self.clock.now() < deadline {
-            self.turn(Some(deadline))?;
+            self.run_iteration(Some(deadline))?;
         }
         Ok(())
     }
@@ -802,7 +802,7 @@ mod tests {
         while listener.accept().is_err() {
             let now = driver.now();
             assert!(now < deadline, "no connection arrived");
-            driver.turn(Some(now + Nanos::millis(2))).unwrap();
+            driver.run_iteration(Some(now + Nanos::millis(2))).unwrap();
         }
     }
 }

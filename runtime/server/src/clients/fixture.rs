@@ -168,7 +168,7 @@ impl Fixture {
     }
 
     /// Runs one iteration of the event loop.
-    pub fn turn(&mut self) {
+    pub fn run_iteration(&mut self) {
         let mut events = Events::with_capacity(1024);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         events.iter().for_each(|event| self.clients.ready(Source::from_token(event.token()), event));
@@ -219,17 +219,17 @@ impl Fixture {
         Diagnostics { report, latencies, rejections, overview: None, activity, compacted, watches }
     }
 
-    pub fn turns(&mut self, count: usize) {
-        (0..count).for_each(|_| self.turn());
+    pub fn run_iterations(&mut self, count: usize) {
+        (0..count).for_each(|_| self.run_iteration());
     }
 
     #[track_caller]
-    pub fn turn_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
+    pub fn run_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
         for _ in 0..POLLS_MAX {
             if done(self) {
                 return;
             }
-            self.turn();
+            self.run_iteration();
         }
         panic!("the condition never became true; inputs: {:?}", self.inputs);
     }
@@ -238,7 +238,7 @@ impl Fixture {
     /// protocol, and no longer waits for its first request. Returns the connection's id.
     pub fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
         socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
-        self.turn_until(|fixture| !fixture.inputs.is_empty());
+        self.run_until(|fixture| !fixture.inputs.is_empty());
         match self.inputs.pop_front() {
             Some(Input::Client { connection, request: ClientRequest { tag: 1, body: Body::Hello, .. } }) => connection,
             other => panic!("{other:?}"),
@@ -256,7 +256,7 @@ impl Fixture {
     pub fn read_to_end(&mut self, socket: &mut TcpStream) -> String {
         socket.set_nonblocking(true).unwrap();
         let mut received = Vec::new();
-        self.turn_until(|_| match socket.read_to_end(&mut received) {
+        self.run_until(|_| match socket.read_to_end(&mut received) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
             result => result.map(|_| true).unwrap(),
         });

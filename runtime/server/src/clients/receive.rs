@@ -18,7 +18,7 @@ use mio::Registry;
 use std::collections::VecDeque;
 
 /// Maximum bytes read from all clients in one loop iteration. The last read may overshoot it.
-const READ_BYTES_PER_TURN: usize = 1 << 20;
+const READ_BYTES_PER_ITERATION: usize = 1 << 20;
 /// The size of one read.
 const READ_BYTES: usize = 32 << 10;
 /// A native request, and a read, count as this many bytes besides their length.
@@ -27,7 +27,7 @@ pub(super) const REQUEST_BYTES: usize = 256;
 const HTTP_WEIGHT: usize = 16;
 /// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
 /// together, and then they also time out together.
-const DEADLINES_PER_TURN: usize = 64;
+const DEADLINES_PER_ITERATION: usize = 64;
 const ROOT_USER: &str = "root";
 
 /// Limits what the kernel holds for a client that does not read. Its own limit is 4 MiB, which a container is charged
@@ -45,7 +45,7 @@ impl Clients {
     /// requests wait for [`Clients::serve`].
     pub(crate) fn receive(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
         self.accept(now, poll, inputs);
-        for _ in 0..DEADLINES_PER_TURN {
+        for _ in 0..DEADLINES_PER_ITERATION {
             let Some(id) = self.table.due(now) else { break };
             let timeout = self.table.timeout(id, &*self.gateway).filter(|(at, _)| *at <= now);
             match timeout.filter(|_| !self.gateway.abort_stalled(now, id)) {
@@ -56,7 +56,7 @@ impl Clients {
         self.check_certificates(now, inputs);
         let first_request = inputs.len();
         self.read_round_robin(now, inputs);
-        let mut budget = strangers::BYTES_PER_TURN;
+        let mut budget = strangers::BYTES_PER_ITERATION;
         let mut cpu_budget = CpuBudget::new(strangers::CPU_TIME_PER_ITERATION);
         while let Some(id) = self.strangers.readable.pop_front_if(|_| budget > 0 && cpu_budget.begin_step()) {
             if let Err(why) = self.read(now, id, &mut budget, inputs) {
@@ -106,7 +106,7 @@ impl Clients {
 
     /// Reads from connections round-robin, until this iteration's read budget is used up.
     fn read_round_robin(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        let mut budget = READ_BYTES_PER_TURN;
+        let mut budget = READ_BYTES_PER_ITERATION;
         // A connection that has more data returns to the end of its tenant's queue.
         while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
             let before = budget;

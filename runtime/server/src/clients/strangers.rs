@@ -20,7 +20,7 @@ pub(super) const READ_BYTES: usize = 4 << 10;
 pub(super) const READ_BYTES_MIN: usize = 256;
 /// The bytes read from all strangers in one loop iteration. The last read may overshoot it. After a restart all clients
 /// connect at once, and without a limit the member would miss heartbeats.
-pub(super) const BYTES_PER_TURN: usize = 4 * READ_BYTES;
+pub(super) const BYTES_PER_ITERATION: usize = 4 * READ_BYTES;
 /// No further read begins in a loop iteration once the reads have taken this much CPU time. Bytes alone are a poor
 /// measure, because a step of a handshake takes between 0.1 and 15 ms, depending on the keys and the certificates.
 pub(super) const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);

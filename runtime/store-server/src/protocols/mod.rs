@@ -202,8 +202,8 @@ impl Gateway for StoreGateway {
         let follows_other_member = status.leader.is_some_and(|leader| leader != status.node);
         let member =
             iosdb_gateway::MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns };
-        self.etcd.turn(now, member);
-        self.passwords.turn(now, &mut self.etcd);
+        self.etcd.run_iteration(now, member);
+        self.passwords.run_iteration(now, &mut self.etcd);
         self.router.route(now, &mut self.etcd, follows_other_member);
         self.etcd.take_inputs(inputs);
         self.etcd.take_logins()
@@ -211,7 +211,7 @@ impl Gateway for StoreGateway {
 
     fn serve_without_node(&mut self, now: Time, lacks_data: bool) {
         while self.etcd.is_active() {
-            self.etcd.turn_while_starting(now);
+            self.etcd.run_iteration_while_starting(now);
             self.router.route_without_node(&mut self.etcd, lacks_data);
         }
     }

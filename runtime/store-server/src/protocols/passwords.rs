@@ -106,7 +106,7 @@ impl PasswordWorker {
     }
 
     /// Gives the results of the jobs that have ended to the gateway, and starts the gateway's next jobs.
-    pub(crate) fn turn(&mut self, now: Time, gateway: &mut Gateway) {
+    pub(crate) fn run_iteration(&mut self, now: Time, gateway: &mut Gateway) {
         loop {
             if let Some(job) = self.jobs.pop_front_if(|job| job.has_ended()) {
                 let result = job

@@ -170,7 +170,7 @@ impl World {
         let has_work_left = process.paused
             || process.disk.has_unsynced_writes()
             || process.disk.in_flight().next().is_some()
-            || matches!(process.deadline, Some((_, Timer::Turn)));
+            || matches!(process.deadline, Some((_, Timer::EndOfIteration)));
         let Some(node) = process.node.as_ref().filter(|node| !has_work_left && !node.lacks_snapshot()) else { return };
         let status = node.status();
         if status.unknown == 0 && !status.log_incomplete && status.applied == status.commit_index {

@@ -59,9 +59,9 @@ impl World {
             Scheduled::LaneSignal(signal) => self.on_lane_signal(signal),
             Scheduled::Processed { node } => self.finish_processing(node.0),
             Scheduled::Link { node, .. } => self.deliver_to_member(node.0, item),
-            Scheduled::Turn { node } | Scheduled::Timer { node } => {
+            Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => {
                 if self.is_traced() {
-                    self.trace(TraceEvent::Woken { node, turn: matches!(item, Scheduled::Turn { .. }) });
+                    self.trace(TraceEvent::Woken { node, turn: matches!(item, Scheduled::EndOfIteration { .. }) });
                 }
                 self.deliver_to_member(node, item);
             }
@@ -106,10 +106,10 @@ impl World {
             | Scheduled::DiskBlocked { node, .. }
             | Scheduled::Processed { node } => !is_current(self, *node),
             Scheduled::Link { node, peer, up } => !is_current(self, *node) || (*up && !is_current(self, *peer)),
-            Scheduled::Turn { node } => {
+            Scheduled::EndOfIteration { node } => {
                 let process = &mut self.processes[usize::from(node.0)];
                 process.turn = None;
-                process.paused || !matches!(process.deadline, Some((_, Timer::Turn)))
+                process.paused || !matches!(process.deadline, Some((_, Timer::EndOfIteration)))
             }
             Scheduled::Timer { node } => self.timer_is_early(*node),
             Scheduled::ClientTimer { client } => self.client_timer_is_early(*client),
@@ -127,7 +127,7 @@ impl World {
         if process.paused {
             return true;
         }
-        let is_early = timer == Timer::Turn || process.clock.when(now, deadline) > now;
+        let is_early = timer == Timer::EndOfIteration || process.clock.when(now, deadline) > now;
         if is_early {
             self.schedule(node);
         }
@@ -675,9 +675,9 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         process.deadline = process.node.as_ref().and_then(|node| node.deadline());
         let Some((deadline, timer)) = process.deadline else { return };
-        if timer == Timer::Turn {
+        if timer == Timer::EndOfIteration {
             if process.turn.is_none() {
-                process.turn = Some(self.queue.put(now, Class::Turn, Scheduled::Turn { node: id }));
+                process.turn = Some(self.queue.put(now, Class::EndOfIteration, Scheduled::EndOfIteration { node: id }));
             }
             return;
         }

@@ -17,7 +17,7 @@ pub enum Class {
     /// Deliveries, completions, faults and client actions.
     Ready = 1,
     /// The end of a driver's loop iteration. It comes after everything that is ready at the same instant.
-    Turn = 2,
+    EndOfIteration = 2,
 }
 
 /// Identifies a scheduled item so that it can be cancelled. The 64 bits hold the class (in the most significant bits),
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn items_are_ordered_by_time_class_and_insertion() {
         let mut queue = EventQueue::default();
-        queue.put(Time(5), Class::Turn, "turn");
+        queue.put(Time(5), Class::EndOfIteration, "turn");
         queue.put(Time(5), Class::Ready, "first");
         queue.put(Time(9), Class::Ready, "late");
         queue.put(Time(5), Class::Ready, "second");

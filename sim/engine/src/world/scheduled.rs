@@ -65,7 +65,7 @@ pub enum Scheduled {
         up: bool,
     },
     /// The end of a driver's loop iteration.
-    Turn { node: NodeId },
+    EndOfIteration { node: NodeId },
     /// A member's timer fires.
     Timer { node: NodeId },
     /// A member's simulated CPU has finished processing a message.
@@ -145,7 +145,7 @@ impl Scheduled {
             Scheduled::ConnectionBroken { connection } => (6, connection.0, 0),
             Scheduled::ClientClosed { connection, .. } => (7, connection.0, 0),
             Scheduled::Link { node, peer, up } => (8, u64::from(node.0.0) << 8 | u64::from(peer.0.0), u64::from(*up)),
-            Scheduled::Turn { node } => (9, u64::from(node.0), 0),
+            Scheduled::EndOfIteration { node } => (9, u64::from(node.0), 0),
             Scheduled::Timer { node } => (10, u64::from(node.0), 0),
             Scheduled::DiskDone { node, op } => (11, u64::from(node.0.0), op.0),
             Scheduled::DiskReported { node, op, .. } => (12, u64::from(node.0.0), op.0),
@@ -177,7 +177,7 @@ impl Scheduled {
             Scheduled::Link { peer, up, .. } => Input::Link { peer: peer.0, up },
             Scheduled::DiskReported { op, result, .. } => Input::Disk { op, result },
             Scheduled::DiskBlocked { blocked, .. } => Input::DiskBlocked { blocked },
-            Scheduled::Turn { .. } | Scheduled::Timer { .. } => Input::Wake,
+            Scheduled::EndOfIteration { .. } | Scheduled::Timer { .. } => Input::Wake,
             _ => return None,
         })
     }

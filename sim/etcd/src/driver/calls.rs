@@ -320,12 +320,12 @@ impl Driver<'_> {
     pub(super) fn schedule_etcd_client(&mut self, client: u8, at: Time) {
         if let Some(state) = self.state().clients.get(usize::from(client)) {
             let timer = state.timer;
-            self.etcd_client(client).timer = timer.advanced_to(self.world, at, EtcdStep::ClientTurn { client });
+            self.etcd_client(client).timer = timer.advanced_to(self.world, at, EtcdStep::ClientIteration { client });
         }
     }
 
     /// Runs one turn of a client: it handles the replies and timeouts of its calls, and sends its pending bytes.
-    pub(super) fn run_etcd_client_turn(&mut self, client: u8) {
+    pub(super) fn run_etcd_client_iteration(&mut self, client: u8) {
         self.etcd_client(client).timer = Timer::default();
         if self.world.clients[usize::from(client)].paused {
             return;

@@ -83,7 +83,7 @@ impl Driver<'_> {
             let count = self.state().connections.len();
             let gateway = self.gateway(id);
             (0..count as u64).for_each(|connection| gateway.disconnect(ConnectionId(connection)));
-            gateway.turn(now, member);
+            gateway.run_iteration(now, member);
             gateway.take_inputs(&mut inputs);
         }
         inputs
@@ -103,7 +103,7 @@ impl Driver<'_> {
 
     fn schedule_gateway(&mut self, node: NodeId, at: Time) {
         if let Some(&SimGateway { timer, .. }) = self.state().gateways.get(&node) {
-            self.sim_gateway(node).timer = timer.advanced_to(self.world, at, EtcdStep::GatewayTurn { node });
+            self.sim_gateway(node).timer = timer.advanced_to(self.world, at, EtcdStep::GatewayIteration { node });
         }
     }
 
@@ -120,7 +120,7 @@ impl Driver<'_> {
         self.wake_gateway(id);
     }
 
-    pub(super) fn turn_gateway(&mut self, id: NodeId) {
+    pub(super) fn run_gateway_iteration(&mut self, id: NodeId) {
         self.state_mut()
             .gateways
             .get_mut(&id)
@@ -142,7 +142,7 @@ impl Driver<'_> {
         });
         self.time_out_connections(id, now);
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
-        gateway.turn(now, member);
+        gateway.run_iteration(now, member);
         // The gateway passes only one kind of HTTP request to its driver: the health service's readiness check.
         for request in gateway.take_requests() {
             let response = http::Response::builder().status(if has_leader { 200 } else { 503 });

@@ -180,10 +180,10 @@ enum EtcdStep {
     Reset {
         connection: usize,
     },
-    GatewayTurn {
+    GatewayIteration {
         node: NodeId,
     },
-    ClientTurn {
+    ClientIteration {
         client: u8,
     },
     /// A client takes its `number`-th action of one kind.
@@ -214,8 +214,8 @@ impl Step for EtcdStep {
         let detail = match *self {
             Self::Segment { connection, is_to_member, .. } => (connection as u64) << 3 | u64::from(is_to_member),
             Self::Reset { connection } => (connection as u64) << 3 | 2,
-            Self::GatewayTurn { node } => u64::from(node.0) << 3 | 3,
-            Self::ClientTurn { client } => u64::from(client) << 3 | 4,
+            Self::GatewayIteration { node } => u64::from(node.0) << 3 | 3,
+            Self::ClientIteration { client } => u64::from(client) << 3 | 4,
             Self::Action { client, activity, .. } => u64::from(client) << 3 | (4 + activity as u64),
             Self::Retry { lease, .. } => lease.cast_unsigned(),
         };
@@ -304,8 +304,8 @@ impl Driver<'_> {
                 self.receive_segment(connection, is_to_member, message_id);
             }
             EtcdStep::Reset { connection } => self.reset_etcd_connection(connection),
-            EtcdStep::GatewayTurn { node } => self.turn_gateway(node),
-            EtcdStep::ClientTurn { client } => self.run_etcd_client_turn(client),
+            EtcdStep::GatewayIteration { node } => self.run_gateway_iteration(node),
+            EtcdStep::ClientIteration { client } => self.run_etcd_client_iteration(client),
             EtcdStep::Action { .. } | EtcdStep::Retry { .. } if self.world.phase != Phase::Safety => {}
             EtcdStep::Retry { client, lease, call } => self.retry(client, lease, call),
             EtcdStep::Action { client, activity, number } => {

@@ -106,7 +106,7 @@ impl Member {
             let waited = clock.now().since(start);
             assert!(waited < TIMEOUT, "{name}: no answer, or the member stays busy");
             if gauge::is_idle() {
-                if gauge::together(|| exchange.turn()) {
+                if gauge::together(|| exchange.run_iteration()) {
                     continue;
                 } else if !needs_responses || exchange.has_response() {
                     return;

@@ -135,7 +135,7 @@ impl Load {
                 let (deadline, mut pending) = (driver.now() + Self::WRITE_TIMEOUT.into(), Self::CLIENTS);
                 (0..pending).for_each(|_| _ = driver.submit(ExecutionMode::Write, increment.clone(), deadline));
                 while pending > 0 {
-                    driver.turn(None).unwrap();
+                    driver.run_iteration(None).unwrap();
                     for completion in driver.completions() {
                         assert!(matches!(completion.outcome, Outcome::Done { .. }), "{completion:?}");
                         pending -= 1;

@@ -80,7 +80,7 @@ impl Cluster {
         // Saves memory. No test fills a segment.
         (options.journal.segment_bytes, options.journal.segment_records) = (2 << 20, 4096);
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), Responses::default());
-        (ram.queues_hellos, ram.defers_end_of_turn) = (true, true);
+        (ram.queues_hellos, ram.defers_end_of_iteration) = (true, true);
         ram.start_all();
         let gateways = ram.ids().iter().map(|id| Gateway::new("http", Limits::default(), id.0.into())).collect();
         let (events, etcd_clients, native_clients, has_logged_in, last_id, syncs) = Default::default();
@@ -199,7 +199,7 @@ impl Cluster {
         let is_due = |deadline: Option<Time>| deadline.is_some_and(|at| at <= now);
         for id in self.ram.ids().iter() {
             if is_due(self.gateway_deadline(id)) {
-                self.turn_gateway(id);
+                self.run_gateway_iteration(id);
             }
             if is_due(self.node_deadline(id)) {
                 self.ram.step(id, Input::Wake);
@@ -248,12 +248,12 @@ impl Cluster {
         }
     }
 
-    fn turn_gateway(&mut self, id: NodeId) {
+    fn run_gateway_iteration(&mut self, id: NodeId) {
         let (now, mut inputs) = (self.ram.now, Vec::new());
         let (node, gateway) = (self.ram.node(id).unwrap(), &mut self.gateways[usize::from(id.0)]);
         let (status, store, storage) = (node.status(), node.service(), Storage::Writable);
         let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
-        gateway.turn(
+        gateway.run_iteration(
             now,
             MemberStatus { status, unavailability: None, oldest_revision, usage, auth, storage, unix_ns: now.0 },
         );

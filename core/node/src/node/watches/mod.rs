@@ -199,7 +199,7 @@ impl Watch {
     }
 
     /// Whether the watch needs to be served: a response or a check is due, or it can read events.
-    fn wants_turn(&self) -> bool {
+    fn wants_iteration(&self) -> bool {
         self.is_response_due || self.is_check_due || self.can_read()
     }
 
@@ -242,7 +242,7 @@ impl Watches {
     }
 
     /// Whether [`Watches::serve`] has work to do now.
-    pub fn wants_turn(&self) -> bool {
+    pub fn wants_iteration(&self) -> bool {
         !self.queue.is_empty() || !self.backlog.is_empty()
     }
 
@@ -283,7 +283,7 @@ impl Watches {
         let mut queued: Vec<_> = queued.chain(self.removed.iter().copied()).collect();
         queued.sort_unstable();
         audit::compare("queue of watches", queue, queued)?;
-        let are_queued = watches().all(|(_, watch)| watch.is_queued || !watch.wants_turn());
+        let are_queued = watches().all(|(_, watch)| watch.is_queued || !watch.wants_iteration());
         audit::require(are_queued, "a watch has something to send, and is not queued")?;
         self.indexes.values().try_for_each(KeyIndex::audit)
     }
@@ -411,7 +411,7 @@ impl Watches {
 
     fn enqueue(&mut self, id: WatchId) {
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
-        if !watch.is_queued && watch.wants_turn() {
+        if !watch.is_queued && watch.wants_iteration() {
             watch.is_queued = true;
             match watch.offset {
                 0 if watch.is_catching_up => self.backlog.push_back(watch.tenant, SERVE_COST_BYTES, id),

@@ -286,7 +286,7 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
             client.is_slow = false;
             world.watches.add_credit(*id, 1 << 30).unwrap();
         }
-        while world.watches.wants_turn() {
+        while world.watches.wants_iteration() {
             world.serve();
         }
         for client in world.clients.values() {
@@ -315,7 +315,7 @@ fn watches_that_resume_together_do_not_delay_a_caught_up_watch() {
     world.service.write([(vec![b'a'], Vec::new())]);
     world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
-    while world.watches.wants_turn() {
+    while world.watches.wants_iteration() {
         world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
         world.watches.audit().unwrap();
     }
@@ -478,7 +478,7 @@ fn rights_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
         let (id, request) = ((ConnectionId(0), tag), Bytes::from_static(*keys));
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, Revision(2), u32::MAX).unwrap();
     }
-    let turn = |world: &mut World| {
+    let context = |world: &mut World| {
         world.now = world.now + Nanos::millis(1);
         world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, world.now, true, Nanos::secs(1), &mut Vec::new());
@@ -488,18 +488,18 @@ fn rights_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
     let write = |world: &mut World| world.service.write([(vec![b'a'], Vec::new())]);
     for _ in 0..10 {
         write(&mut world);
-        assert_eq!(turn(&mut world), (1000, 1000));
+        assert_eq!(context(&mut world), (1000, 1000));
     }
     world.service.is_forbidden = true;
     for _ in 0..10 {
         world.service.auth_revision += 1;
-        assert_eq!(turn(&mut world), (1000, 1000));
+        assert_eq!(context(&mut world), (1000, 1000));
     }
     write(&mut world);
-    assert_eq!(turn(&mut world), (1500, 500), "a watch with an event is checked at once");
+    assert_eq!(context(&mut world), (1500, 500), "a watch with an event is checked at once");
     world.now = world.watches.deadline(Nanos::secs(1)).unwrap();
     assert!(world.now < Time::ZERO + Nanos::millis(100));
-    assert_eq!(turn(&mut world), (2000, 0));
+    assert_eq!(context(&mut world), (2000, 0));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::{
     ids::{Index, NodeSet},
     limits::Limit,
     log::ENTRY_BYTES,
-    replica::{Replica, member::Member, turn::Turn},
+    replica::{Replica, member::Member, step_context::StepContext},
     time::Time,
 };
 
@@ -50,22 +50,22 @@ impl CatchUp {
 
     /// Whether a snapshot of the state at `applied` is due. `state_bytes` is the current size of that state.
     #[inline]
-    pub fn snapshot_is_due(&self, turn: &Turn, member: &Member, applied: Index, state_bytes: u64) -> bool {
-        let journal = &turn.journal;
+    pub fn snapshot_is_due(&self, context: &StepContext, member: &Member, applied: Index, state_bytes: u64) -> bool {
+        let journal = &context.journal;
         let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |meta| (meta.index, meta.length));
         journal.can_write_snapshots()
             && !member.paxos.has_lost_state()
             && journal.draft_index().is_none()
             && applied > newest
-            && (self.wants_snapshot(member, turn.now, newest, length, applied, state_bytes)
-                || self.needs_disk_space(turn, member, applied))
+            && (self.wants_snapshot(member, context.now, newest, length, applied, state_bytes)
+                || self.needs_disk_space(context, member, applied))
     }
 
     /// Whether the log has used half of its disk space, or all of it while the current snapshot is being copied.
-    fn needs_disk_space(&self, turn: &Turn, member: &Member, applied: Index) -> bool {
+    fn needs_disk_space(&self, context: &StepContext, member: &Member, applied: Index) -> bool {
         let Some(limit) = member.options.journal.log_bytes else { return false };
-        let is_copied = self.is_pinned(member) || self.is_client_copying(member, turn.now);
-        turn.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && turn.journal.can_shorten_log(applied)
+        let is_copied = self.is_pinned(member) || self.is_client_copying(member, context.now);
+        context.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && context.journal.can_shorten_log(applied)
     }
 
     /// Whether the snapshot and the log are kept for a peer.
@@ -174,7 +174,7 @@ impl CatchUp {
 
 impl Replica {
     /// Removes a bounded number of entries that are in a durable snapshot.
-    pub fn compact(&mut self, turn: &mut Turn) {
+    pub fn compact(&mut self, context: &mut StepContext) {
         let (entries, bytes) = (self.member.log().len(), self.member.log().bytes());
         // The receiver fetches the same long log, and may lead next.
         if self.catch_up.is_pinned(&self.member) || self.catch_up.snapshots.installed_from.is_some() {
@@ -186,7 +186,7 @@ impl Replica {
         if self.catch_up.wants_compaction(&self.member) {
             let last = self.member.log().base().plus(self.member.options.limits.compact_entries as u64);
             self.member.paxos.compact(self.catch_up.compaction.compact_to.min(last));
-            turn.at_limit(Limit::CompactEntries, self.catch_up.wants_compaction(&self.member));
+            context.at_limit(Limit::CompactEntries, self.catch_up.wants_compaction(&self.member));
             let exempt = &mut self.catch_up.retention.exempt;
             exempt.0 = exempt.0.saturating_sub(entries - self.member.log().len());
             exempt.1 = exempt.1.saturating_sub(bytes - self.member.log().bytes());
@@ -208,9 +208,9 @@ pub(crate) fn is_gap_too_large(member: &Member, index: Index) -> bool {
 
 /// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
 /// closed. If no room is left, only a peer's snapshot can free the disk.
-pub(super) fn room_for_gap(turn: &Turn, member: &Member) -> usize {
-    let room = if is_gap_too_large(member, member.log().last()) { turn.journal.log_room() } else { u64::MAX };
-    let can_make_room = turn.journal.can_shorten_log(member.commit_index());
+pub(super) fn room_for_gap(context: &StepContext, member: &Member) -> usize {
+    let room = if is_gap_too_large(member, member.log().last()) { context.journal.log_room() } else { u64::MAX };
+    let can_make_room = context.journal.can_shorten_log(member.commit_index());
     usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
 }
 

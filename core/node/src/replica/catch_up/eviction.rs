@@ -44,7 +44,7 @@ use crate::{
     limits::Limit,
     log::GAP_MAX,
     message::PeerMessage,
-    replica::{Replica, member::Member, turn::Turn},
+    replica::{Replica, member::Member, step_context::StepContext},
 };
 use alloc::vec::Vec;
 
@@ -87,9 +87,9 @@ impl CatchUp {
 
     /// Starts to read the next spilled batches, once all earlier batches are executed.
     #[inline]
-    pub fn reload(&mut self, turn: &mut Turn, member: &Member, applied: Index) {
+    pub fn reload(&mut self, context: &mut StepContext, member: &Member, applied: Index) {
         if applied == member.commit_index() && self.can_reload(member) && !self.is_reading_batches_for(member.id) {
-            self.read_evicted(turn, member, member.id, (applied.next(), member.log().last()), BatchRequest::Reload);
+            self.read_evicted(context, member, member.id, (applied.next(), member.log().last()), BatchRequest::Reload);
         }
     }
 
@@ -106,11 +106,11 @@ impl CatchUp {
     /// windows from the commit index to `index`: one that is in flight, and one of commits that an up-to-date follower
     /// may not know yet. The disk sets a limit too.
     #[inline]
-    pub(crate) fn is_too_far_behind(&self, turn: &Turn, member: &Member, index: Index) -> bool {
+    pub(crate) fn is_too_far_behind(&self, context: &StepContext, member: &Member, index: Index) -> bool {
         let excess = member.log().memory_bytes().saturating_sub(2 * member.options.limits.log_memory_bytes as u64);
         let is_full = member.log().spilled_bytes() + excess >= spare_bytes(member);
         is_full && index > member.commit_index().plus(2 * member.paxos.configuration().window())
-            || is_gap_too_large(member, index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
+            || is_gap_too_large(member, index) && (!self.is_catching_up_by_snapshot() || context.journal.log_room() == 0)
     }
 
     pub(super) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
@@ -120,17 +120,17 @@ impl CatchUp {
     /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
     pub(super) fn read_evicted(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         peer: NodeId,
         (first, last): (Index, Index),
         request: BatchRequest,
     ) {
         if peer != member.id {
-            self.compaction.evicted_served_at = Some(turn.now);
+            self.compaction.evicted_served_at = Some(context.now);
         }
         if self.is_reading_batches_for(peer) {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
         let (entries_max, bytes_max) = match request {
             BatchRequest::Fetch(_, pieces) => response_limits(member, pieces),
@@ -140,10 +140,10 @@ impl CatchUp {
         let may_send = |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || member.log().at(*index).committed;
         let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
         let evicted = indexes.map_while(|index| member.log().on_disk(index));
-        match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
+        match context.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, context.out) {
             Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
             // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
-            None => turn.ignore(Ignored::NotRunning),
+            None => context.ignore(Ignored::NotRunning),
         }
     }
 }
@@ -152,14 +152,14 @@ impl Replica {
     /// Evicts the oldest batches up to `applied` until the log is within its memory limit. If that is not enough,
     /// spills the batches that cannot be executed yet.
     #[inline]
-    pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
+    pub fn evict(&mut self, context: &mut StepContext, applied: Index) {
         while is_log_memory_full(&self.member)
             && let index = self.member.log().last_evicted().next()
             && index <= applied
             && !self.catch_up.compact_if_in_snapshot(index)
-            && let Some(location) = turn.journal.take_location(index, self.member.log().accepted_batch(index).digest())
+            && let Some(location) = context.journal.take_location(index, self.member.log().accepted_batch(index).digest())
         {
-            turn.at_limit(Limit::LogMemoryBytes, true);
+            context.at_limit(Limit::LogMemoryBytes, true);
             self.member.paxos.storage().evict(location);
         }
         let chosen = self.member.paxos.known_commit_index();
@@ -167,14 +167,14 @@ impl Replica {
             && !self.catch_up.wants_compaction(&self.member)
             && !self.member.is_leader_or_candidate()
         {
-            let durable = turn.journal.locations_from(self.member.log().last_spilled().next());
+            let durable = context.journal.locations_from(self.member.log().last_spilled().next());
             durable
                 .take_while(|(index, _)| *index <= chosen)
                 .for_each(|(index, at)| self.member.paxos.storage().spill(index, at));
         }
     }
 
-    fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
+    fn reloaded(&mut self, context: &mut StepContext, batches: &[(Index, Batch)]) {
         self.catch_up.fetches.has_reload_failed = batches.is_empty();
         if self.member.paxos.is_leader() {
             return;
@@ -182,33 +182,33 @@ impl Replica {
         for (index, batch) in batches {
             if self.member.log().on_disk(*index).is_some_and(|it| it.location.digest() == batch.digest()) {
                 self.member.paxos.storage().unspill(*index, batch);
-                self.commit_if_covered(turn, *index);
-                self.after_commit(turn);
+                self.commit_if_covered(context, *index);
+                self.after_commit(context);
             }
         }
-        self.conclude_promises(turn);
+        self.conclude_promises(context);
         if let Some(leader) = self.member.followed_leader {
-            self.catch_up.fetch_if_missing(turn, &self.member, leader);
+            self.catch_up.fetch_if_missing(context, &self.member, leader);
         }
     }
 
     /// Answers the requests whose batches the disk has read.
     #[inline]
-    pub fn send_evicted(&mut self, turn: &mut Turn) {
-        while let Some((op, batches)) = turn.journal.take_read_batches() {
+    pub fn send_evicted(&mut self, context: &mut StepContext) {
+        while let Some((op, batches)) = context.journal.take_read_batches() {
             let read = self.catch_up.evicted_reads.extract_if(.., |read| read.op == op).next();
             let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");
             let batches: Vec<_> = (first.0..).map(Index).zip(batches).collect();
             if batches.is_empty() && first > self.member.log().base() {
-                turn.emit_event(NodeEvent::BatchUnreadable { index: first });
+                context.emit_event(NodeEvent::BatchUnreadable { index: first });
                 self.catch_up.request_snapshot(first);
             }
             match request {
-                BatchRequest::Fetch(nonce, _) => send_entries(turn, &self.member, peer, nonce, batches),
-                BatchRequest::Reload => self.reloaded(turn, &batches),
+                BatchRequest::Fetch(nonce, _) => send_entries(context, &self.member, peer, nonce, batches),
+                BatchRequest::Reload => self.reloaded(context, &batches),
                 BatchRequest::Omitted if batches.is_empty() => {}
-                BatchRequest::Omitted if peer == self.member.id => self.batches_received(turn, peer, batches),
-                BatchRequest::Omitted => turn.send_to(peer, PeerMessage::Batches { batches }),
+                BatchRequest::Omitted if peer == self.member.id => self.batches_received(context, peer, batches),
+                BatchRequest::Omitted => context.send_to(peer, PeerMessage::Batches { batches }),
             }
         }
     }

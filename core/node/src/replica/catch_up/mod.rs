@@ -20,7 +20,7 @@ mod sources;
 use super::{
     Replica,
     member::{Member, Role},
-    turn::{Turn, is_backlogged},
+    step_context::{StepContext, is_backlogged},
 };
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
@@ -135,16 +135,16 @@ impl CatchUp {
 
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
     /// the leader sends each proposal to only one quorum, another member may be asked: see [`CatchUp::next_in_ring`].
-    pub(super) fn fetch_if_missing(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
-        self.fetch_up_to(turn, member, peer, member.paxos.highest_chosen());
+    pub(super) fn fetch_if_missing(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
+        self.fetch_up_to(context, member, peer, member.paxos.highest_chosen());
     }
 
     /// `last` need not be chosen, because a peer sends only committed batches.
-    pub(super) fn fetch_up_to(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, last: Index) {
+    pub(super) fn fetch_up_to(&mut self, context: &mut StepContext, member: &Member, peer: NodeId, last: Index) {
         let needs_repair_target = member.paxos.needs_repair_target();
         let needs_fetch = last > member.commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
-        if self.fetches.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || is_backlogged(turn, member)
+        if self.fetches.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || is_backlogged(context, member)
         {
             return;
         }
@@ -156,7 +156,7 @@ impl CatchUp {
         let faster = self.fetches.search.faster.filter(is_usable);
         // A much faster peer is worth asking even for batches that may be in flight from the leader.
         let bypasses_leader = faster.is_some() && faster != member.followed_leader;
-        let to = if bypasses_leader { last.max(from) } else { self.last_fetchable(turn, member, last.max(from)) };
+        let to = if bypasses_leader { last.max(from) } else { self.last_fetchable(context, member, last.max(from)) };
         if to < from {
             return;
         }
@@ -170,7 +170,7 @@ impl CatchUp {
             None => member.log().committed(Index(*at)).is_some_and(Batch::is_large),
         };
         let pieces_max =
-            transfer_bytes_max(member).min(room_for_gap(turn, member)).div_ceil(member.options.limits.fetch_bytes);
+            transfer_bytes_max(member).min(room_for_gap(context, member)).div_ceil(member.options.limits.fetch_bytes);
         let pieces = self.fetches.pieces.unwrap_or(1).min(pieces_max) as u8;
         let to =
             (from.0..=to.0).take(response_limits(member, pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
@@ -179,7 +179,7 @@ impl CatchUp {
         let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
         let peer = match faster {
             Some(faster) => faster,
-            None if uses_ring => self.next_in_ring(member, turn.now).unwrap_or(peer),
+            None if uses_ring => self.next_in_ring(member, context.now).unwrap_or(peer),
             None => peer,
         };
         if peer == member.id || self.fetches.unanswered.contains_key(&peer) {
@@ -187,18 +187,18 @@ impl CatchUp {
         }
         if self.fetches.pieces.is_some() {
             // Shows how much of the answer's delay is distance. Only that part calls for more pieces.
-            self.send_probe(turn, member, peer);
+            self.send_probe(context, member, peer);
         }
         self.fetches.awaited = Some(peer);
-        self.fetches.search.record_goal(member, turn.now, last);
-        turn.emit_event(NodeEvent::Fetching { from, to });
-        self.send_fetch(turn, member, peer, to, pieces, None);
+        self.fetches.search.record_goal(member, context.now, last);
+        context.emit_event(NodeEvent::Fetching { from, to });
+        self.send_fetch(context, member, peer, to, pieces, None);
     }
 
     /// Requests the batches from the commit index up to `to`. `source_time` is set for a sample.
     fn send_fetch(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         peer: NodeId,
         to: Index,
@@ -206,9 +206,9 @@ impl CatchUp {
         source_time: Option<Nanos>,
     ) {
         let message = self.new_fetch(member, to, pieces);
-        let fetch = Fetch { counter: self.fetches.counter, at: turn.now, to, pieces, source_time, latency: None };
+        let fetch = Fetch { counter: self.fetches.counter, at: context.now, to, pieces, source_time, latency: None };
         self.fetches.unanswered.insert(peer, fetch);
-        turn.send_to(peer, message);
+        context.send_to(peer, message);
     }
 
     fn new_fetch(&mut self, member: &Member, to: Index, pieces: u8) -> PeerMessage {
@@ -260,18 +260,18 @@ impl CatchUp {
     }
 
     /// Asks another member if an answer is overdue, and probes the members that owe one.
-    pub(super) fn retry_fetch(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn retry_fetch(&mut self, context: &mut StepContext, member: &Member) {
         if let Some(peer) = self.fetches.awaited
             && let at = self.fetches.unanswered[&peer].at
-            && turn.now.since(at) >= self.fetches.fetch_timeout.max(member.retry_interval())
-            && !self.may_be_in_flight(turn, member, peer, at)
+            && context.now.since(at) >= self.fetches.fetch_timeout.max(member.retry_interval())
+            && !self.may_be_in_flight(context, member, peer, at)
         {
             (self.fetches.awaited, self.fetches.pieces) = (None, None);
             self.advance_ring(member, peer);
         }
         for peer in member.links.known().iter() {
             if self.fetches.unanswered.contains_key(&peer) && self.fetches.awaited != Some(peer) {
-                self.probe(turn, member, peer);
+                self.probe(context, member, peer);
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
@@ -280,11 +280,11 @@ impl CatchUp {
             *leader != member.id && (needs_repair_target || self.idle_sources(member).contains(*leader))
         });
         if self.fetches.awaited.is_none()
-            && let Some(peer) = leader.or_else(|| self.next_in_ring(member, turn.now))
+            && let Some(peer) = leader.or_else(|| self.next_in_ring(member, context.now))
         {
-            self.fetch_if_missing(turn, member, peer);
+            self.fetch_if_missing(context, member, peer);
         }
-        self.sample_batches(turn, member);
+        self.sample_batches(context, member);
         self.fetches.has_reload_failed = false;
     }
 
@@ -300,34 +300,34 @@ impl CatchUp {
 impl Replica {
     pub(super) fn fetch_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         nonce: (Incarnation, u64),
         (first, last): (Index, Index),
         pieces: u8,
     ) {
         if first == Index::ZERO || last < first {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         if matches!(&self.member.role, Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
-            self.member.links.record_lag(from, turn.now);
+            self.member.links.record_lag(from, context.now);
         }
-        self.catch_up.retention.batches_requested(turn.now, from, first, self.member.log());
+        self.catch_up.retention.batches_requested(context.now, from, first, self.member.log());
         if first <= self.member.log().base() {
             // This replica has compacted the first requested index away, so it can only offer a snapshot.
-            return offer_snapshot(turn, &self.member, from);
+            return offer_snapshot(context, &self.member, from);
         }
         if pieces == 0
             && first <= self.member.commit_index()
-            && !turn.journal.lacks_storage()
+            && !context.journal.lacks_storage()
             && !self.member.paxos.has_lost_state()
         {
             self.catch_up.request_snapshot(first);
-            return offer_snapshot(turn, &self.member, from);
+            return offer_snapshot(context, &self.member, from);
         }
         if self.member.log().on_disk(first).is_some() && self.member.log().at(first).committed {
             return self.catch_up.read_evicted(
-                turn,
+                context,
                 &self.member,
                 from,
                 (first, last),
@@ -339,8 +339,8 @@ impl Replica {
         let (end, (entries_max, bytes_max)) =
             (last.0.min(self.member.log().last().0), response_limits(&self.member, pieces));
         for (position, at) in (first.0..=end).enumerate() {
-            if turn.at_limit(Limit::FetchEntries, position >= entries_max)
-                || turn.at_limit(Limit::FetchBytes, bytes >= bytes_max)
+            if context.at_limit(Limit::FetchEntries, position >= entries_max)
+                || context.at_limit(Limit::FetchBytes, bytes >= bytes_max)
             {
                 break;
             }
@@ -349,12 +349,12 @@ impl Replica {
                 entries.push((Index(at), batch.clone()));
             }
         }
-        send_entries(turn, &self.member, from, nonce, entries);
+        send_entries(context, &self.member, from, nonce, entries);
     }
 
     pub(super) fn entries_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         nonce: (Incarnation, u64),
         leading: Option<Box<(View, Index)>>,
@@ -363,24 +363,24 @@ impl Replica {
         let Fetches { unanswered, awaited, fetch_timeout, .. } = &self.catch_up.fetches;
         let Some(fetch) = unanswered.get(&from).filter(|fetch| nonce == (self.member.incarnation, fetch.counter))
         else {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         };
         let (was_awaited, expected, latency) =
             (*awaited == Some(from), *fetch_timeout, fetch.latency.unwrap_or(Nanos::ZERO));
         if self.catch_up.is_sampling_batches_of(from)
-            && !self.catch_up.judge_sample(&self.member, turn.now, from, !entries.is_empty())
+            && !self.catch_up.judge_sample(&self.member, context.now, from, !entries.is_empty())
         {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
-        let round_trip = self.catch_up.on_fetch_response(&self.member, turn.now, from).expect("checked above");
+        let round_trip = self.catch_up.on_fetch_response(&self.member, context.now, from).expect("checked above");
         if entries.iter().any(|(index, batch)| self.member.paxos.is_overtaken_by(*index, batch.digest())) {
-            self.become_follower(turn, StepDown::Overtaken);
+            self.become_follower(context, StepDown::Overtaken);
         }
         let old_commit_index = self.member.commit_index();
         for (index, batch) in &entries {
             let was_committed = *index <= old_commit_index || self.member.log().committed(*index).is_some();
             if self.member.log().is_within_gap(*index, self.member.options.limits.log_gap_entries)
-                && let Err(Diverged) = self.member.paxos.fetch(turn, *index, batch)
+                && let Err(Diverged) = self.member.paxos.fetch(context, *index, batch)
             {
                 if self.member.is_accepted_voter(from) {
                     self.retire(Quarantine::Forked);
@@ -397,29 +397,29 @@ impl Replica {
         {
             self.member.paxos.set_repair_target(view, commit_index);
         }
-        self.after_commit(turn);
+        self.after_commit(context);
         if self.member.commit_index() > old_commit_index {
             (self.catch_up.fetches.awaited, self.catch_up.fetches.ring_position) = (None, 0);
             self.catch_up.adapt_fetch_size(&self.member, &entries, round_trip, latency);
-            self.fetch_rest_of_epoch(turn, from);
-            self.catch_up.fetch_if_missing(turn, &self.member, from);
-            self.conclude_promises(turn);
+            self.fetch_rest_of_epoch(context, from);
+            self.catch_up.fetch_if_missing(context, &self.member, from);
+            self.conclude_promises(context);
         } else {
             if was_awaited {
                 self.catch_up.advance_ring(&self.member, from);
             }
             if round_trip > expected.max(self.member.options.heartbeat) {
-                self.catch_up.fetches.skipped.insert(from, turn.now + self.member.timeout().times(SKIP_TIMEOUTS));
+                self.catch_up.fetches.skipped.insert(from, context.now + self.member.timeout().times(SKIP_TIMEOUTS));
             }
         }
     }
 
     /// A leader has no other leader to ask, so it derives its repair target from its own commit index.
-    pub(super) fn set_own_repair_target(&mut self, turn: &mut Turn) {
+    pub(super) fn set_own_repair_target(&mut self, context: &mut StepContext) {
         if let Some((view, commit_index)) = self.member.paxos.answer_repair() {
             self.member.paxos.set_repair_target(view, commit_index);
             self.member.role.leader_mut().fill_until(self.member.paxos.incomplete_until());
-            self.after_commit(turn);
+            self.after_commit(context);
         }
     }
 }
@@ -446,11 +446,11 @@ fn response_limits(member: &Member, pieces: u8) -> (usize, usize) {
     (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(transfer_bytes_max(member)))
 }
 
-fn send_entries(turn: &mut Turn, member: &Member, to: NodeId, nonce: (Incarnation, u64), entries: Vec<(Index, Batch)>) {
+fn send_entries(context: &mut StepContext, member: &Member, to: NodeId, nonce: (Incarnation, u64), entries: Vec<(Index, Batch)>) {
     let is_committed = |index| index <= member.commit_index() || member.log().at(index).committed;
     assert!(entries.iter().all(|(index, _)| is_committed(*index)), "sender_committed: the receiver commits these");
     let leading = member.paxos.answer_repair().map(Box::new);
-    turn.send_to(to, PeerMessage::Entries { nonce, leading, entries });
+    context.send_to(to, PeerMessage::Entries { nonce, leading, entries });
 }
 
 /// The peers to ask for committed entries or a snapshot.

@@ -24,7 +24,7 @@ use crate::{
     limits::Limit,
     message::PeerMessage,
     paxos::Wanted,
-    replica::{Replica, election::timer::Evidence, member::Member, turn::Turn},
+    replica::{Replica, election::timer::Evidence, member::Member, step_context::StepContext},
     time::{Nanos, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -86,16 +86,16 @@ impl CatchUp {
     }
 
     /// Fetches the decided batches that this candidate lacks.
-    pub(crate) fn fetch_omitted(&mut self, turn: &mut Turn, member: &Member, wanted: Wanted) {
+    pub(crate) fn fetch_omitted(&mut self, context: &mut StepContext, member: &Member, wanted: Wanted) {
         self.omitted.wanted = wanted;
         if self.omitted.pending.is_none() {
-            self.ask_for_omitted(turn, member);
+            self.ask_for_omitted(context, member);
         }
     }
 
     /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
     /// `promise_entries` missing batches, the request lists those that this peer holds.
-    fn ask_for_omitted(&mut self, turn: &mut Turn, member: &Member) {
+    fn ask_for_omitted(&mut self, context: &mut StepContext, member: &Member) {
         let (view, omitted) = (member.promised(), &mut self.omitted);
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
             Some((silent, _)) => next_after(*holders, Some(silent)),
@@ -106,42 +106,42 @@ impl CatchUp {
         let first_wanted = omitted.wanted.iter().take(member.options.limits.promise_entries);
         let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
         let wanted: Vec<_> = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
-        omitted.pending = Some((peer, turn.now));
-        omitted.last_requests.insert(peer, Request::SentAt(turn.now));
+        omitted.pending = Some((peer, context.now));
+        omitted.last_requests.insert(peer, Request::SentAt(context.now));
         if peer == member.id {
             // The batch is spilled.
             return self.read_evicted(
-                turn,
+                context,
                 member,
                 peer,
                 (wanted[0].0, wanted[wanted.len() - 1].0),
                 BatchRequest::Omitted,
             );
         }
-        turn.send_to(peer, PeerMessage::BatchesAsk { view, wanted });
+        context.send_to(peer, PeerMessage::BatchesAsk { view, wanted });
     }
 
     /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
     /// request, to show that it is alive.
-    pub(crate) fn retry_omitted(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn retry_omitted(&mut self, context: &mut StepContext, member: &Member) {
         let Some((peer, at)) = self.omitted.pending else { return };
-        if turn.now.since(at) >= member.retry_interval() && !self.may_be_in_flight(turn, member, peer, at) {
-            return self.ask_for_omitted(turn, member);
+        if context.now.since(at) >= member.retry_interval() && !self.may_be_in_flight(context, member, peer, at) {
+            return self.ask_for_omitted(context, member);
         }
-        turn.send(member.others(), PeerMessage::BatchesAsk { view: member.promised(), wanted: Vec::new() });
+        context.send(member.others(), PeerMessage::BatchesAsk { view: member.promised(), wanted: Vec::new() });
     }
 }
 
 impl Replica {
     // ---- The candidate.
 
-    pub(crate) fn batches_received(&mut self, turn: &mut Turn, from: NodeId, batches: Vec<(Index, Batch)>) {
+    pub(crate) fn batches_received(&mut self, context: &mut StepContext, from: NodeId, batches: Vec<(Index, Batch)>) {
         if !self.member.paxos.is_candidate() {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
         let omitted = &mut self.catch_up.omitted;
         if let Some(&Request::SentAt(at)) = omitted.last_requests.get(&from) {
-            omitted.last_requests.insert(from, Request::AnsweredIn(turn.now.since(at)));
+            omitted.last_requests.insert(from, Request::AnsweredIn(context.now.since(at)));
         }
         let wanted_before = omitted.wanted.len();
         for (index, batch) in batches {
@@ -151,37 +151,37 @@ impl Replica {
             }
         }
         if omitted.wanted.len() == wanted_before {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
         let is_complete = omitted.wanted.is_empty();
         // A late answer also ends the wait, because the peer that was asked meanwhile may never answer.
         omitted.pending = None;
-        self.election.observe(turn, Evidence::CandidacyAdvanced);
+        self.election.observe(context, Evidence::CandidacyAdvanced);
         if is_complete {
-            self.conclude_promises(turn);
+            self.conclude_promises(context);
         } else {
-            self.catch_up.ask_for_omitted(turn, &self.member);
+            self.catch_up.ask_for_omitted(context, &self.member);
         }
     }
 
     // ---- The acceptor.
 
-    pub(crate) fn batches_requested(&mut self, turn: &mut Turn, from: NodeId, view: View, wanted: &[(Index, Digest)]) {
+    pub(crate) fn batches_requested(&mut self, context: &mut StepContext, from: NodeId, view: View, wanted: &[(Index, Digest)]) {
         if view.node != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
         if view != self.member.promised() {
-            return turn.ignore(Ignored::OldView);
+            return context.ignore(Ignored::OldView);
         }
-        self.election.observe(turn, Evidence::CandidacyAdvanced);
+        self.election.observe(context, Evidence::CandidacyAdvanced);
         if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
             && self.member.log().on_disk(first).is_some()
         {
-            return self.catch_up.read_evicted(turn, &self.member, from, (first, last), BatchRequest::Omitted);
+            return self.catch_up.read_evicted(context, &self.member, from, (first, last), BatchRequest::Omitted);
         }
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for &(index, digest) in wanted.iter().take(self.member.options.limits.promise_entries) {
-            if turn.at_limit(Limit::OmittedBytes, bytes >= self.member.options.limits.omitted_bytes) {
+            if context.at_limit(Limit::OmittedBytes, bytes >= self.member.options.limits.omitted_bytes) {
                 break;
             }
             if let Some(batch) = self.member.log().find(index, digest) {
@@ -190,7 +190,7 @@ impl Replica {
             }
         }
         if !batches.is_empty() {
-            turn.send_to(from, PeerMessage::Batches { batches });
+            context.send_to(from, PeerMessage::Batches { batches });
         }
     }
 }

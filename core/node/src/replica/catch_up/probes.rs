@@ -16,7 +16,7 @@ use crate::{
     ids::{Index, NodeId},
     interface::Ignored,
     message::{PeerMessage, Probe},
-    replica::{member::Member, turn::Turn},
+    replica::{member::Member, step_context::StepContext},
     time::Time,
 };
 use alloc::collections::BTreeMap;
@@ -47,16 +47,16 @@ impl CatchUp {
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
     pub(super) fn may_be_in_flight(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         peer: NodeId,
         requested_at: Time,
     ) -> bool {
         let may_still_arrive = self
-            .active_transfer(member, turn.now, peer)
+            .active_transfer(member, context.now, peer)
             .is_some_and(|transfer| transfer.drained_before <= requested_at);
         if may_still_arrive {
-            self.probe(turn, member, peer);
+            self.probe(context, member, peer);
         }
         may_still_arrive
     }
@@ -65,10 +65,10 @@ impl CatchUp {
     /// missing batch may still be in flight, and fetching it would transfer it twice. So the result is then also
     /// limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a later
     /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
-    pub(super) fn last_fetchable(&mut self, turn: &mut Turn, member: &Member, chosen: Index) -> Index {
+    pub(super) fn last_fetchable(&mut self, context: &mut StepContext, member: &Member, chosen: Index) -> Index {
         let leader = member.followed_leader.filter(|_| member.votes());
         let Some((leader, transfer)) =
-            leader.and_then(|leader| Some((leader, self.active_transfer(member, turn.now, leader)?)))
+            leader.and_then(|leader| Some((leader, self.active_transfer(member, context.now, leader)?)))
         else {
             return chosen;
         };
@@ -76,7 +76,7 @@ impl CatchUp {
         // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
         // later index to ask about.
         if drained_until <= member.commit_index() && transfer.drained_until < member.paxos.highest_chosen() {
-            self.probe(turn, member, leader);
+            self.probe(context, member, leader);
         }
         drained_until
     }
@@ -86,37 +86,37 @@ impl CatchUp {
         self.bulk_transfers.get(&peer).map_or(Time::ZERO, |transfer| transfer.drained_before)
     }
 
-    pub(super) fn probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    pub(super) fn probe(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         let interval = member.retry_interval();
         let transfer = self.bulk_transfers.entry(peer).or_default();
-        if transfer.probed_at.is_none_or(|at| turn.now.since(at) >= interval) {
-            self.send_probe(turn, member, peer);
+        if transfer.probed_at.is_none_or(|at| context.now.since(at) >= interval) {
+            self.send_probe(context, member, peer);
         }
     }
 
-    pub(super) fn send_probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
-        self.bulk_transfers.entry(peer).or_default().probed_at = Some(turn.now);
-        let probe = Probe { incarnation: member.incarnation, sent: turn.now, chosen: member.paxos.highest_chosen() };
-        turn.send_to(peer, PeerMessage::Probe(probe));
+    pub(super) fn send_probe(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
+        self.bulk_transfers.entry(peer).or_default().probed_at = Some(context.now);
+        let probe = Probe { incarnation: member.incarnation, sent: context.now, chosen: member.paxos.highest_chosen() };
+        context.send_to(peer, PeerMessage::Probe(probe));
     }
 
-    pub(crate) fn probe_received(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
-        self.retention.probed(turn.now, from);
+    pub(crate) fn probe_received(&mut self, context: &mut StepContext, from: NodeId, probe: Probe) {
+        self.retention.probed(context.now, from);
         // The echo must not overtake an answer that the disk is still reading. The peer probes again.
         if !self.is_reading_blocks_for(from) && !self.is_reading_batches_for(from) {
-            turn.send_to(from, PeerMessage::ProbeAck(probe));
+            context.send_to(from, PeerMessage::ProbeAck(probe));
         }
     }
 
-    pub(crate) fn probe_acked(&mut self, turn: &mut Turn, member: &Member, from: NodeId, probe: Probe) {
+    pub(crate) fn probe_acked(&mut self, context: &mut StepContext, member: &Member, from: NodeId, probe: Probe) {
         let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == member.incarnation);
-        let Some(transfer) = transfer else { return turn.ignore(Ignored::Unsolicited) };
+        let Some(transfer) = transfer else { return context.ignore(Ignored::Unsolicited) };
         transfer.probed_at.take_if(|at| *at <= probe.sent);
-        transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
+        transfer.drained_before = transfer.drained_before.max(probe.sent.min(context.now));
         transfer.drained_until = transfer.drained_until.max(probe.chosen.min(member.paxos.highest_chosen()));
-        self.fetches.record_latency(from, probe.sent, turn.now);
+        self.fetches.record_latency(from, probe.sent, context.now);
         if self.forget_lost_fetch(from) || member.followed_leader == Some(from) {
-            self.fetch_if_missing(turn, member, from);
+            self.fetch_if_missing(context, member, from);
         }
     }
 

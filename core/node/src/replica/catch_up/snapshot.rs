@@ -57,7 +57,7 @@ use crate::{
         Replica,
         election::timer::Evidence,
         member::{Member, Role},
-        turn::Turn,
+        step_context::StepContext,
     },
     time::Time,
 };
@@ -140,32 +140,32 @@ impl CatchUp {
     }
 
     /// Looks for lost blocks and for a stall, and repeats the request for a snapshot.
-    pub(crate) fn retry_snapshot(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn retry_snapshot(&mut self, context: &mut StepContext, member: &Member) {
         if let Some(Receiving { from, waiting_since, ref requested, .. }) = self.snapshots.receiving {
-            let is_overdue = turn.now.since(waiting_since) >= member.timeout().max(self.fetches.fetch_timeout);
+            let is_overdue = context.now.since(waiting_since) >= member.timeout().max(self.fetches.fetch_timeout);
             let is_stalled = !requested.is_empty()
                 && (!member.links.is_known(from)
-                    || is_overdue && !self.may_be_in_flight(turn, member, from, waiting_since));
+                    || is_overdue && !self.may_be_in_flight(context, member, from, waiting_since));
             self.snapshots.receiving.iter_mut().for_each(|receiving| receiving.is_stalled |= is_stalled);
-            self.probe(turn, member, from);
+            self.probe(context, member, from);
         } else if let Some(from) = self.snapshots.installed_from.filter(|_| member.lacks_batches()) {
             // Keeps the sender's log pinned.
-            self.probe(turn, member, from);
+            self.probe(context, member, from);
         } else {
             self.snapshots.installed_from = None;
         }
-        self.retention.expire(turn.now, member.timeout());
+        self.retention.expire(context.now, member.timeout());
         if member.paxos.has_lost_state() && !self.is_snapshot_arriving() {
             let last = self.snapshots.last_source.or(member.followed_leader);
             self.snapshots.last_source = next_after(fetch_sources(member), last);
             if let Some(peer) = self.snapshots.last_source {
-                turn.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
+                context.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
             }
         }
     }
 
     /// Samples other peers while the transfer is slow, and switches to one that is much faster.
-    pub(crate) fn search_snapshot_source(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn search_snapshot_source(&mut self, context: &mut StepContext, member: &Member) {
         let Some(receiving) = self.snapshots.receiving.as_ref().filter(|receiving| !receiving.is_stalled) else {
             return;
         };
@@ -174,24 +174,24 @@ impl CatchUp {
             if requested_at < self.drained_before(peer) {
                 self.snapshots.forget_sample(peer);
             } else {
-                self.probe(turn, member, peer);
+                self.probe(context, member, peer);
             }
         }
         let Some(Receiving { meta, from, next, search, .. }) = &mut self.snapshots.receiving else { return };
-        match search.decide(member, turn.now, meta, meta.blocks() - *next, fetch_sources(member).without(*from)) {
+        match search.decide(member, context.now, meta, meta.blocks() - *next, fetch_sources(member).without(*from)) {
             Decision::Sample(peer) if member.paxos.has_lost_state() => {
-                turn.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
+                context.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
             }
             Decision::Sample(peer) => {
                 // A fetch of zero pieces asks for a snapshot.
-                turn.send_to(peer, self.new_fetch(member, member.commit_index().next(), 0));
+                context.send_to(peer, self.new_fetch(member, member.commit_index().next(), 0));
             }
             Decision::Switch(peer, offered)
-                if can_use(member, &offered) && can_begin_snapshot(turn) && !member.paxos.is_leader() =>
+                if can_use(member, &offered) && can_begin_snapshot(context) && !member.paxos.is_leader() =>
             {
-                let search = search.after_switch(member, turn.now);
+                let search = search.after_switch(member, context.now);
                 self.fetches.search.faster = Some(peer);
-                self.receive_from(turn, member, peer, offered, search);
+                self.receive_from(context, member, peer, offered, search);
             }
             Decision::Switch(..) | Decision::Continue => {}
         }
@@ -200,43 +200,43 @@ impl CatchUp {
     /// Makes `from` the sender. If its snapshot is the one that is arriving, the transfer continues where it is.
     fn receive_from(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         from: NodeId,
         meta: SnapshotMeta,
         search: SnapshotSearch,
     ) {
         match &mut self.snapshots.receiving {
-            Some(it) if (it.meta, it.from) == (meta, from) => (it.waiting_since, it.is_stalled) = (turn.now, false),
-            Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, turn.now, search),
+            Some(it) if (it.meta, it.from) == (meta, from) => (it.waiting_since, it.is_stalled) = (context.now, false),
+            Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, context.now, search),
             _ => {
-                turn.journal.draft_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, turn.out);
+                context.journal.draft_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, context.out);
                 self.begin_snapshot(member);
                 self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
-                self.snapshots.receiving = Some(Receiving::new(meta, from, 0, turn.now, search));
+                self.snapshots.receiving = Some(Receiving::new(meta, from, 0, context.now, search));
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
-        turn.emit_event(NodeEvent::Receiving { from, index: meta.index, number });
-        self.continue_receiving(turn, member);
+        context.emit_event(NodeEvent::Receiving { from, index: meta.index, number });
+        self.continue_receiving(context, member);
     }
 
     /// Keeps the disk and the link busy. Aborts a transfer that is no longer needed.
     #[inline]
-    pub fn continue_receiving(&mut self, turn: &mut Turn, member: &Member) {
+    pub fn continue_receiving(&mut self, context: &mut StepContext, member: &Member) {
         let Some(Receiving { meta, from, .. }) = self.snapshots.receiving else { return };
-        if !can_use(member, &meta) && !turn.journal.is_finalizing_snapshot() {
-            return self.abort_snapshot_transfer(turn);
+        if !can_use(member, &meta) && !context.journal.is_finalizing_snapshot() {
+            return self.abort_snapshot_transfer(context);
         }
-        if turn.journal.wants_block() && turn.journal.pending_blocks() > 0 {
-            turn.journal.write_blocks(turn.now, turn.out);
+        if context.journal.wants_block() && context.journal.pending_blocks() > 0 {
+            context.journal.write_blocks(context.now, context.out);
         }
-        self.request_blocks(turn, member, from, meta);
+        self.request_blocks(context, member, from, meta);
     }
 
     /// Requests the lost blocks again, and as many new ones as the pipeline and the memory allow. The blocks that wait
     /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
-    fn request_blocks(&mut self, turn: &mut Turn, member: &Member, from: NodeId, meta: SnapshotMeta) {
+    fn request_blocks(&mut self, context: &mut StepContext, member: &Member, from: NodeId, meta: SnapshotMeta) {
         let (lost_before, blocks_max) = (self.drained_before(from), transfer_bytes_max(member) / meta.block as usize);
         let Some(Receiving { next, requested, pipeline, waiting_since, search, .. }) = &mut self.snapshots.receiving
         else {
@@ -246,18 +246,18 @@ impl CatchUp {
             if let Block::InFlight(at, _) = block
                 && *at < lost_before
             {
-                *at = turn.now;
-                turn.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
+                *at = context.now;
+                context.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
             }
         }
         if requested.is_empty() {
-            search.record_idle(turn.now.since(*waiting_since));
-            *waiting_since = turn.now;
+            search.record_idle(context.now.since(*waiting_since));
+            *waiting_since = context.now;
         }
-        let room = (2 * blocks_max).saturating_sub(turn.journal.pending_blocks()).min(blocks_max);
+        let room = (2 * blocks_max).saturating_sub(context.journal.pending_blocks()).min(blocks_max);
         for number in *next + requested.len() as u64..meta.blocks().min(*next + pipeline.pieces().min(room) as u64) {
-            requested.push_back(Block::InFlight(turn.now, requested.len() + 1));
-            turn.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
+            requested.push_back(Block::InFlight(context.now, requested.len() + 1));
+            context.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
         }
     }
 
@@ -272,20 +272,20 @@ impl CatchUp {
     }
 
     /// The received snapshot, once every block is durable. The snapshot can then be finalized.
-    pub fn received_snapshot(&self, turn: &Turn) -> Option<SnapshotMeta> {
+    pub fn received_snapshot(&self, context: &StepContext) -> Option<SnapshotMeta> {
         let receiving = self.snapshots.receiving.as_ref()?;
         let is_complete = receiving.next == receiving.meta.blocks()
-            && turn.journal.wants_block()
-            && turn.journal.pending_blocks() == 0;
+            && context.journal.wants_block()
+            && context.journal.pending_blocks() == 0;
         is_complete.then_some(receiving.meta)
     }
 
     /// Aborts the transfer: the snapshot is damaged or no longer needed.
-    pub fn abort_snapshot_transfer(&mut self, turn: &mut Turn) {
+    pub fn abort_snapshot_transfer(&mut self, context: &mut StepContext) {
         let Some(receiving) = self.snapshots.receiving.take() else { return };
         self.snapshots.pending_events.clear();
-        turn.journal.abandon_snapshot(turn.out);
-        turn.emit_event(NodeEvent::TransferAborted { index: receiving.meta.index });
+        context.journal.abandon_snapshot(context.out);
+        context.emit_event(NodeEvent::TransferAborted { index: receiving.meta.index });
     }
 
     pub(super) fn is_reading_blocks_for(&self, peer: NodeId) -> bool {
@@ -293,24 +293,24 @@ impl CatchUp {
     }
 
     /// Starts to read the next block for `peer`. If that is impossible, its requests are lost.
-    fn read_requested_block(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    fn read_requested_block(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         let requests = self.snapshots.block_requests.entry(peer).or_default();
-        requests.retain(|(meta, _)| turn.journal.snapshot() == Some(meta));
+        requests.retain(|(meta, _)| context.journal.snapshot() == Some(meta));
         let reads_max = member.options.limits.snapshot_reads;
-        if !requests.front().is_some_and(|(_, number)| turn.journal.read_block(*number, reads_max, turn.out)) {
+        if !requests.front().is_some_and(|(_, number)| context.journal.read_block(*number, reads_max, context.out)) {
             self.snapshots.block_requests.remove(&peer);
         }
     }
 
     /// Sends a block that the disk has read to the peer that requested it. After a failed read the peer asks again.
-    pub fn send_block(&mut self, turn: &mut Turn, member: &Member, meta: SnapshotMeta, number: u64, read: BlockRead) {
+    pub fn send_block(&mut self, context: &mut StepContext, member: &Member, meta: SnapshotMeta, number: u64, read: BlockRead) {
         let mut requests = self.snapshots.block_requests.iter_mut();
         let Some((&to, requests)) = requests.find(|(_, it)| it.front() == Some(&(meta, number))) else { return };
         requests.pop_front();
         if let BlockRead::Done(data) = read {
-            turn.send_to(to, PeerMessage::SnapshotChunk { meta: Box::new(meta), number, data });
+            context.send_to(to, PeerMessage::SnapshotChunk { meta: Box::new(meta), number, data });
         }
-        self.read_requested_block(turn, member, to);
+        self.read_requested_block(context, member, to);
     }
 
     pub(super) fn is_catching_up_by_snapshot(&self) -> bool {
@@ -325,147 +325,147 @@ impl CatchUp {
 impl Replica {
     // ---- Receiving.
 
-    pub(crate) fn snapshot_offered(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta) {
+    pub(crate) fn snapshot_offered(&mut self, context: &mut StepContext, from: NodeId, meta: SnapshotMeta) {
         let plausible = (64..=SNAPSHOT_BLOCK_MAX).contains(&meta.block) && (1..u64::MAX / 2).contains(&meta.length);
         if !plausible || !(1..u64::MAX / 2).contains(&meta.index.0) {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         self.member.paxos.observe_commit_index(meta.index);
         if self.catch_up.is_sampling_batches_of(from) {
             // The current source still has the batches, and the snapshot may be far larger than they are.
-            self.catch_up.judge_sample(&self.member, turn.now, from, false);
-            return turn.ignore(Ignored::Duplicate);
+            self.catch_up.judge_sample(&self.member, context.now, from, false);
+            return context.ignore(Ignored::Duplicate);
         }
-        self.catch_up.on_fetch_response(&self.member, turn.now, from);
+        self.catch_up.on_fetch_response(&self.member, context.now, from);
         if meta.index > self.member.commit_index() && self.replication.proposals().is_stalled_up_to(meta.index) {
-            self.become_follower(turn, StepDown::Overtaken);
+            self.become_follower(context, StepDown::Overtaken);
         } else if self.member.paxos.is_leader() && meta.index > self.member.commit_index() {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
         // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
         // another member.
-        if !can_use(&self.member, &meta) || !can_begin_snapshot(turn) {
-            return turn.ignore(Ignored::Duplicate);
+        if !can_use(&self.member, &meta) || !can_begin_snapshot(context) {
+            return context.ignore(Ignored::Duplicate);
         }
         if let Some(receiving) = self.catch_up.snapshots.receiving.as_mut().filter(|receiving| !receiving.is_stalled) {
-            if receiving.from != from && receiving.search.record_offer(turn.now, from, meta) {
-                return turn.send_to(from, PeerMessage::SnapshotAck { meta, next: 0 });
+            if receiving.from != from && receiving.search.record_offer(context.now, from, meta) {
+                return context.send_to(from, PeerMessage::SnapshotAck { meta, next: 0 });
             }
             // Only a newer snapshot of the sender interrupts a transfer that makes progress.
             if receiving.from != from || receiving.meta == meta || receiving.meta.index > meta.index {
-                return turn.ignore(Ignored::Duplicate);
+                return context.ignore(Ignored::Duplicate);
             }
         }
-        self.catch_up.receive_from(turn, &self.member, from, meta, SnapshotSearch::new(&self.member, turn.now));
+        self.catch_up.receive_from(context, &self.member, from, meta, SnapshotSearch::new(&self.member, context.now));
     }
 
     pub(crate) fn snapshot_chunk_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         meta: SnapshotMeta,
         number: u64,
         data: Bytes,
     ) {
-        let Some(receiving) = &mut self.catch_up.snapshots.receiving else { return turn.ignore(Ignored::Unsolicited) };
-        if receiving.from != from && number == 0 && receiving.search.record_sample(&self.member, turn.now, from, meta) {
+        let Some(receiving) = &mut self.catch_up.snapshots.receiving else { return context.ignore(Ignored::Unsolicited) };
+        if receiving.from != from && number == 0 && receiving.search.record_sample(&self.member, context.now, from, meta) {
             return;
         }
         if receiving.meta != meta || receiving.from != from {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
         let position = usize::try_from(number.wrapping_sub(receiving.next)).unwrap_or(usize::MAX);
         let Some(&Block::InFlight(requested_at, in_flight)) = receiving.requested.get(position) else {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         };
         if data.len() != meta.bytes_of(number) {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
-        receiving.pipeline.observe(in_flight, turn.now.since(requested_at), self.member.options.heartbeat);
+        receiving.pipeline.observe(in_flight, context.now.since(requested_at), self.member.options.heartbeat);
         receiving.requested[position] = Block::Arrived(data);
         receiving.search.record_block();
-        (receiving.waiting_since, receiving.is_stalled) = (turn.now, false);
+        (receiving.waiting_since, receiving.is_stalled) = (context.now, false);
         while let Some(Block::Arrived(data)) = receiving.requested.pop_front_if(|it| matches!(it, Block::Arrived(_))) {
             receiving.next += 1;
-            turn.journal.add_block(&data);
+            context.journal.add_block(&data);
             self.catch_up.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
         }
         if matches!(self.member.role, Role::Candidate(_)) {
-            self.election.observe(turn, Evidence::CandidacyAdvanced);
+            self.election.observe(context, Evidence::CandidacyAdvanced);
         }
     }
 
     /// Installs a durable snapshot. The node's state is now that of `meta`, and `history` holds the configurations up
     /// to the snapshot's index.
-    pub fn install(&mut self, turn: &mut Turn, meta: &SnapshotMeta, history: ConfigurationHistory) {
+    pub fn install(&mut self, context: &mut StepContext, meta: &SnapshotMeta, history: ConfigurationHistory) {
         let (index, state_hash) = (meta.index, meta.state_hash);
         if self.member.paxos.is_leader() && index > self.member.commit_index() {
-            self.become_follower(turn, StepDown::Overtaken);
+            self.become_follower(context, StepDown::Overtaken);
         }
         let from = self.catch_up.snapshots.receiving.take().map(|receiving| receiving.from);
         self.catch_up.snapshots.installed_from = from;
-        turn.emit_event(NodeEvent::Installed { index, state_hash });
+        context.emit_event(NodeEvent::Installed { index, state_hash });
         if index > self.member.commit_index() {
             self.catch_up.retention.exempt = (0, 0);
         }
         self.member.paxos.install(meta, history);
         self.witness.record_state_hash(index, state_hash);
         let leader = self.member.other_leader();
-        self.requests.reject_up_to(turn, index, leader);
-        self.forwards.reject_up_to(turn, index, leader);
+        self.requests.reject_up_to(context, index, leader);
+        self.forwards.reject_up_to(context, index, leader);
         self.catch_up.compact_to(&self.member, index);
-        self.after_commit(turn);
-        self.conclude_promises(turn);
+        self.after_commit(context);
+        self.conclude_promises(context);
         if let Some(from) = from {
-            self.catch_up.fetch_if_missing(turn, &self.member, from);
+            self.catch_up.fetch_if_missing(context, &self.member, from);
         }
     }
 
     // ---- Sending.
 
     /// Handles the request of a peer that has lost its state. The peer needs a snapshot of at least index `above`.
-    pub(crate) fn snapshot_requested(&mut self, turn: &mut Turn, from: NodeId, above: Index) {
+    pub(crate) fn snapshot_requested(&mut self, context: &mut StepContext, from: NodeId, above: Index) {
         if above == Index::ZERO || above.0 >= u64::MAX / 2 {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
-        self.member.links.record_lag(from, turn.now);
+        self.member.links.record_lag(from, context.now);
         self.member.paxos.observe_commit_index(above);
-        if turn.journal.snapshot().is_none_or(|meta| meta.index < above) {
+        if context.journal.snapshot().is_none_or(|meta| meta.index < above) {
             self.catch_up.request_snapshot(above);
         }
-        offer_snapshot(turn, &self.member, from);
+        offer_snapshot(context, &self.member, from);
         if self.replication.proposals().is_stalled_up_to(above) {
             // The asking peer can no longer vote at indexes up to `above`, nor say which batches are committed there.
             // After a new phase 1 this leader knows that those indexes are chosen, and needs no votes there.
             let promised = self.member.promised();
-            self.higher_promise_seen(turn, promised);
+            self.higher_promise_seen(context, promised);
         }
         if self.member.paxos.peer_has_lost_state(from) {
-            self.conclude_promises(turn);
+            self.conclude_promises(context);
         }
     }
 
     /// Handles a request for block `next`.
-    pub(crate) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta, next: u64) {
-        self.member.links.record_lag(from, turn.now);
-        let Some(&newest) = turn.journal.snapshot() else { return };
+    pub(crate) fn snapshot_acked(&mut self, context: &mut StepContext, from: NodeId, meta: SnapshotMeta, next: u64) {
+        self.member.links.record_lag(from, context.now);
+        let Some(&newest) = context.journal.snapshot() else { return };
         // An outdated request pins too, or snapshots could follow each other faster than an offer is answered.
         self.catch_up.retention.block_requested(
-            turn.now,
+            context.now,
             from,
             newest.index,
             if newest == meta { next.min(meta.blocks()) } else { 0 },
         );
         if newest != meta {
-            return offer_snapshot(turn, &self.member, from);
+            return offer_snapshot(context, &self.member, from);
         }
         let requests = self.catch_up.snapshots.block_requests.entry(from).or_default();
         if requests.len() >= PIECES_MAX || requests.contains(&(meta, next)) {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
         requests.push_back((meta, next));
         if requests.len() == 1 {
-            self.catch_up.read_requested_block(turn, &self.member, from);
+            self.catch_up.read_requested_block(context, &self.member, from);
         }
     }
 }
@@ -479,13 +479,13 @@ fn can_use(member: &Member, meta: &SnapshotMeta) -> bool {
     }
 }
 
-fn can_begin_snapshot(turn: &Turn) -> bool {
-    !turn.journal.is_finalizing_snapshot() && turn.journal.can_write_snapshots()
+fn can_begin_snapshot(context: &StepContext) -> bool {
+    !context.journal.is_finalizing_snapshot() && context.journal.can_write_snapshots()
 }
 
 /// Offers the newest snapshot to a peer that needs compacted entries.
-pub(crate) fn offer_snapshot(turn: &mut Turn, member: &Member, to: NodeId) {
-    if let Some(meta) = turn.journal.snapshot().copied().filter(|_| to != member.id) {
-        turn.send_to(to, PeerMessage::SnapshotOffer { meta });
+pub(crate) fn offer_snapshot(context: &mut StepContext, member: &Member, to: NodeId) {
+    if let Some(meta) = context.journal.snapshot().copied().filter(|_| to != member.id) {
+        context.send_to(to, PeerMessage::SnapshotOffer { meta });
     }
 }

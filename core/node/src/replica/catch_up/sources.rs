@@ -22,7 +22,7 @@ use super::{CatchUp, Fetch, fetch_step};
 use crate::{
     ids::{Index, NodeId, NodeSet},
     journal::SnapshotMeta,
-    replica::{member::Member, turn::Turn},
+    replica::{member::Member, step_context::StepContext},
     time::{Nanos, Time},
 };
 use alloc::collections::BTreeMap;
@@ -248,28 +248,28 @@ impl FetchSearch {
 
 impl CatchUp {
     /// Repeats the awaited fetch at another peer, if catching up takes long.
-    pub(super) fn sample_batches(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn sample_batches(&mut self, context: &mut StepContext, member: &Member) {
         let Some(source) = self.fetches.awaited else { return };
         let Fetch { at, to, pieces, .. } = self.fetches.unanswered[&source];
         let search = &self.fetches.search;
-        let is_behind = member.commit_index() < search.goal.min(to) && turn.now >= search.next_sample_at;
+        let is_behind = member.commit_index() < search.goal.min(to) && context.now >= search.next_sample_at;
         let in_flight = self.fetches.unanswered.values().filter(|fetch| fetch.source_time.is_some()).count();
         if !is_behind || pieces == 0 || in_flight >= SAMPLES_MAX || self.is_snapshot_arriving() {
             return;
         }
         // The timeout is twice the time of the last response.
-        let response_time = turn.now.since(at).max(Nanos(self.fetches.fetch_timeout.0 / 2));
+        let response_time = context.now.since(at).max(Nanos(self.fetches.fetch_timeout.0 / 2));
         let sample_pieces = pieces.min(SAMPLE_PIECES_MAX);
         let source_time = Nanos(response_time.0 / u64::from(pieces)).times(sample_pieces.into());
         if source_time <= sample_time(member, Nanos::ZERO).times(SPEEDUP_MIN) {
             return;
         }
-        let is_due = |peer: &NodeId| search.paused_until.get(peer).is_none_or(|until| *until <= turn.now);
+        let is_due = |peer: &NodeId| search.paused_until.get(peer).is_none_or(|until| *until <= context.now);
         let candidates = self.idle_sources(member);
         let Some(peer) = candidates.iter().filter(is_due).min_by_key(|peer| fetch_step(member, *peer)) else { return };
-        self.fetches.search.next_sample_at = turn.now + member.timeout();
-        self.fetches.search.paused_until.insert(peer, turn.now + pause_after(member, Nanos::ZERO));
-        self.send_fetch(turn, member, peer, to, sample_pieces, Some(source_time));
+        self.fetches.search.next_sample_at = context.now + member.timeout();
+        self.fetches.search.paused_until.insert(peer, context.now + pause_after(member, Nanos::ZERO));
+        self.send_fetch(context, member, peer, to, sample_pieces, Some(source_time));
     }
 
     /// Whether the fetch that `peer` has not responded to is a sample, and the source still works.

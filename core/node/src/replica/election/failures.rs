@@ -49,7 +49,7 @@ use crate::{
         flow::request_queue::RequestQueue,
         leader::Leader,
         member::{Member, Role},
-        turn::{Turn, WithheldEffects},
+        step_context::{StepContext, WithheldEffects},
     },
     time::{Nanos, Time},
 };
@@ -100,13 +100,13 @@ impl Election {
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
     /// acknowledging that leader's heartbeats.
-    pub(super) fn has_given_up_leader(&mut self, turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
+    pub(super) fn has_given_up_leader(&mut self, context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
         let next = (member.promised(), member.commit_index().next());
         let is_uncommitted =
             member.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == member.promised());
         // A member whose own disk stalls never gives up its leader, because it cannot support another one.
-        if next != self.progress.next || !is_uncommitted || is_disk_stalled(turn, member, catch_up) {
-            self.progress = LeaderProgress { next, ..LeaderProgress::new(turn.now) };
+        if next != self.progress.next || !is_uncommitted || is_disk_stalled(context, member, catch_up) {
+            self.progress = LeaderProgress { next, ..LeaderProgress::new(context.now) };
         }
         self.progress.has_stopped_renewing
     }
@@ -128,14 +128,14 @@ impl Election {
     #[inline]
     pub(crate) fn detect_unheard_acceptance(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         withheld: &WithheldEffects,
         from: NodeId,
         view: View,
         index: Index,
     ) {
-        let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(member, turn.now);
+        let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(member, context.now);
         if is_stalled
             && from == view.node
             && index > member.commit_index()
@@ -144,8 +144,8 @@ impl Election {
         {
             // Retransmissions are about one election timeout apart. So each one extends this deadline before it passes,
             // and the leader stays ignored until the retransmissions stop.
-            self.progress.ignores_leader_until = turn.now + member.options.election_timeout.times(2);
-            self.observe(turn, Evidence::NoLeader);
+            self.progress.ignores_leader_until = context.now + member.options.election_timeout.times(2);
+            self.observe(context, Evidence::NoLeader);
         }
     }
 
@@ -165,11 +165,11 @@ impl Election {
 
 impl Replica {
     /// Records that bulk data is moving on the link to `peer`.
-    pub fn transferring(&mut self, turn: &mut Turn, peer: NodeId) {
+    pub fn transferring(&mut self, context: &mut StepContext, peer: NodeId) {
         if !self.member.is_linked(peer) {
-            return turn.ignore(Ignored::Unverified);
+            return context.ignore(Ignored::Unverified);
         }
-        let (now, grace) = (turn.now, self.member.bulk_grace_period());
+        let (now, grace) = (context.now, self.member.bulk_grace_period());
         self.catch_up.bulk_data_moved(now, peer);
         self.forwards.bulk_activity_at = now;
         match &mut self.member.role {
@@ -179,14 +179,14 @@ impl Replica {
                 }
             }
             Role::Follower if self.member.followed_leader == Some(peer) => {
-                self.election.observe(turn, Evidence::BulkDataMoved)
+                self.election.observe(context, Evidence::BulkDataMoved)
             }
             // In a new epoch, a member promises only once it has fetched all entries of the old one.
             Role::Candidate(candidate)
                 if self.catch_up.fetches_omitted_from(peer)
                     || candidate.since >= now - grace && !self.member.paxos.has_heard(peer) =>
             {
-                self.election.observe(turn, Evidence::CandidacyAdvanced);
+                self.election.observe(context, Evidence::CandidacyAdvanced);
             }
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
@@ -210,14 +210,14 @@ pub(crate) fn is_acknowledged(member: &Member, leader: &Leader, now: Time) -> bo
 /// - It accepts no writes.
 /// - A write has taken a vote timeout longer than expected for its size.
 /// - The log is full, and for a vote timeout the disk has had no room for a snapshot.
-pub fn is_disk_stalled(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
-    if turn.journal.is_blocked() {
+pub fn is_disk_stalled(context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
+    if context.journal.is_blocked() {
         return true;
     }
-    let full_since = turn.journal.full_since().filter(|_| catch_up.is_log_full(member));
+    let full_since = context.journal.full_since().filter(|_| catch_up.is_log_full(member));
     let write_expected_at =
-        turn.journal.waiting_since().map(|since| since + turn.journal.transfer_time().min(member.bulk_grace_period()));
-    Time::earlier(write_expected_at, full_since).is_some_and(|since| turn.now.since(since) >= member.vote_timeout())
+        context.journal.waiting_since().map(|since| since + context.journal.transfer_time().min(member.bulk_grace_period()));
+    Time::earlier(write_expected_at, full_since).is_some_and(|since| context.now.since(since) >= member.vote_timeout())
 }
 
 /// Whether this leader's disk has not answered for a vote timeout, and every entry of the pending disk write
@@ -228,7 +228,7 @@ pub fn is_disk_stalled(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool
 /// Members write their snapshots at different times, so a wait behind a snapshot is no sign of a slower disk. That wait
 /// is measured at this disk's best rate, so that a quick disk that hangs during a snapshot is still noticed soon.
 pub(super) fn is_disk_lagging(
-    turn: &Turn,
+    context: &StepContext,
     member: &Member,
     requests: &RequestQueue,
     withheld: &WithheldEffects,
@@ -238,9 +238,9 @@ pub(super) fn is_disk_lagging(
     // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
     // already durable.
     let is_unsynced = |index| index > requests.durable() && withheld.holds_acceptance(index);
-    let is_late = |since| turn.now.since(since + turn.journal.time_behind_snapshot()) >= member.vote_timeout();
-    turn.journal.waiting_since().is_some_and(is_late)
+    let is_late = |since| context.now.since(since + context.journal.time_behind_snapshot()) >= member.vote_timeout();
+    context.journal.waiting_since().is_some_and(is_late)
         && leader
             .earlier_commit_index()
-            .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_group_commit())
+            .is_some_and(|index| is_unsynced(index) && index >= context.journal.last_index_in_group_commit())
 }

@@ -11,7 +11,7 @@ use crate::{
     replica::{
         Replica,
         member::Role,
-        turn::{Effect, Turn},
+        step_context::{Effect, StepContext},
     },
 };
 use alloc::boxed::Box;
@@ -20,24 +20,24 @@ impl Replica {
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
     /// instead. Heartbeats that are started for reads do not postpone the regular heartbeat. Otherwise a steady
     /// stream of reads would prevent these checks. Also called when the disk stops or resumes accepting writes.
-    pub(crate) fn heartbeat_due(&mut self, turn: &mut Turn) {
+    pub(crate) fn heartbeat_due(&mut self, context: &mut StepContext) {
         let (is_stalled, commit_index) =
-            (is_disk_stalled(turn, &self.member, &self.catch_up), self.member.commit_index());
+            (is_disk_stalled(context, &self.member, &self.catch_up), self.member.commit_index());
         if is_stalled && self.withheld.holds_acceptance(commit_index)
-            || is_disk_lagging(turn, &self.member, &self.requests, &self.withheld)
+            || is_disk_lagging(context, &self.member, &self.requests, &self.withheld)
         {
-            self.election.give_way(&self.member, turn.now);
-            return self.become_follower(turn, StepDown::DiskStalled);
+            self.election.give_way(&self.member, context.now);
+            return self.become_follower(context, StepDown::DiskStalled);
         }
         let (is_alone, vote_timeout) =
             (self.member.voters().without(self.member.id).is_empty(), self.member.vote_timeout());
         let Role::Leader(leader) = &mut self.member.role else { return };
-        leader.next_heartbeat_at = turn.now + self.member.options.heartbeat_for(self.member.paxos.configuration());
-        leader.sample(commit_index, turn.now, vote_timeout);
+        leader.next_heartbeat_at = context.now + self.member.options.heartbeat_for(self.member.paxos.configuration());
+        leader.sample(commit_index, context.now, vote_timeout);
         leader.is_disk_stalled = is_stalled;
         let is_idle = self.member.paxos.has_recovered() && self.member.paxos.next_index() <= commit_index.next();
         if is_idle && !is_stalled {
-            leader.clock.advance(turn.now);
+            leader.clock.advance(context.now);
         }
         if is_idle && is_stalled && !is_alone {
             leader.fill_until(Some(self.member.paxos.next_index()));
@@ -46,68 +46,68 @@ impl Replica {
         // until it has applied an entry.
         leader.fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
         let Role::Leader(leader) = &self.member.role else { return };
-        if !self.election.has_followers(&self.member, leader, turn.now) {
-            return self.become_follower(turn, StepDown::NoQuorum);
+        if !self.election.has_followers(&self.member, leader, context.now) {
+            return self.become_follower(context, StepDown::NoQuorum);
         }
-        self.send_heartbeat(turn);
-        self.hand_over_to_better_role(turn);
+        self.send_heartbeat(context);
+        self.hand_over_to_better_role(context);
     }
 
     /// Starts a heartbeat, which also confirms every read that has arrived by now.
-    pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn) {
+    pub(crate) fn send_heartbeat(&mut self, context: &mut StepContext) {
         let commit_index = self.member.paxos.advertised_commit_index();
         let (others, voters) = (self.member.others(), self.member.voters());
         let leader = self.member.role.leader_mut();
         leader.last_heartbeat += 1;
         let (view, number) = (leader.view, leader.last_heartbeat);
-        self.replication.latency.heartbeat_sent(others.intersection(voters), number, turn.now);
-        self.reads.confirm_by_heartbeat(turn, &self.member, number);
-        turn.send(
+        self.replication.latency.heartbeat_sent(others.intersection(voters), number, context.now);
+        self.reads.confirm_by_heartbeat(context, &self.member, number);
+        context.send(
             others.union(self.member.links.learner_ids()),
             PeerMessage::Heartbeat { view, number, commit_index, prefix: self.member.log().prefix() },
         );
-        self.reads.confirm_acknowledged(turn, &self.member);
+        self.reads.confirm_acknowledged(context, &self.member);
     }
 
     pub(crate) fn heartbeat_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         view: View,
         number: u64,
         commit_index: Index,
     ) {
         if view.node != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
         if view < self.member.promised() {
-            return turn.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
+            return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
-        if self.election.ignores_leader(&self.member, view, turn.now) {
-            return self.learn_commit_index(turn, view, commit_index);
+        if self.election.ignores_leader(&self.member, view, context.now) {
+            return self.learn_commit_index(context, view, commit_index);
         }
-        self.adopt_view(turn, view, Some(view.node));
-        self.election.backoff.observe_leader(turn.now, from, self.member.role_of(from));
-        if self.election.has_given_up_leader(turn, &self.member, &self.catch_up) {
-            return self.learn_commit_index(turn, view, commit_index);
+        self.adopt_view(context, view, Some(view.node));
+        self.election.backoff.observe_leader(context.now, from, self.member.role_of(from));
+        if self.election.has_given_up_leader(context, &self.member, &self.catch_up) {
+            return self.learn_commit_index(context, view, commit_index);
         }
-        self.reads.grant(from, turn.now);
-        self.learn_commit_index(turn, view, commit_index);
+        self.reads.grant(from, context.now);
+        self.learn_commit_index(context, view, commit_index);
         let (lacks_state, prefix) = (self.catch_up.lacks_state(&self.member), self.member.log().prefix());
         let incomplete_until = if lacks_state { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
         let checkpoint = self.witness.checkpoint().map(Box::new);
-        let can_lead = self.can_take_over(turn, from);
+        let can_lead = self.can_take_over(context, from);
         let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, prefix };
-        if self.member.paxos.is_promise_durable(turn.journal) {
-            turn.send_to(from, message);
-        } else if !self.withheld.is_full(turn, &self.member) {
-            self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
+        if self.member.paxos.is_promise_durable(context.journal) {
+            context.send_to(from, message);
+        } else if !self.withheld.is_full(context, &self.member) {
+            self.withheld.push(context.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
         }
     }
 
     pub(crate) fn heartbeat_acked(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         view: View,
         number: u64,
@@ -117,7 +117,7 @@ impl Replica {
         let commit_index = self.member.commit_index();
         let window_end = commit_index.plus(self.member.paxos.configuration().window());
         if !self.member.leads(view) {
-            return turn.ignore(Ignored::OldView);
+            return context.ignore(Ignored::OldView);
         }
         // Only another leader can have committed more. If that was an earlier one, an old copy of a disk has hidden its
         // entries from this election. The follower would then confirm stale reads, and accept nothing, for ever.
@@ -125,19 +125,19 @@ impl Replica {
         let committable = if has_delegates { self.member.paxos.next_index().minus(1) } else { commit_index };
         let leader = self.member.role.leader_mut();
         if number > leader.last_heartbeat {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
         let ack = leader.acks.entry(from).or_default();
         if ack.reported_commit_index > committable && self.member.paxos.has_recovered() {
-            return self.become_follower(turn, StepDown::Overtaken);
+            return self.become_follower(context, StepDown::Overtaken);
         }
         ack.number = ack.number.max(number);
-        ack.received_at = turn.now;
-        (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
+        ack.received_at = context.now;
+        (ack.heard_at, ack.lacks_state) = (context.now, incomplete_until == Some(Index::ZERO));
         (ack.is_repairing, ack.can_lead) = (incomplete_until.is_some(), can_lead);
-        self.replication.latency.heartbeat_acked(from, number, turn.now, &self.member.options);
+        self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
-        self.compare_state(turn, from, checkpoint);
-        self.reads.confirm_acknowledged(turn, &self.member);
+        self.compare_state(context, from, checkpoint);
+        self.reads.confirm_acknowledged(context, &self.member);
     }
 }

@@ -32,7 +32,7 @@ use super::{
     catch_up::CatchUp,
     member::{Member, Role},
     membership::learners::report_status,
-    turn::Turn,
+    step_context::StepContext,
 };
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
@@ -95,11 +95,11 @@ impl Election {
     }
 
     #[inline]
-    pub(super) fn observe(&mut self, turn: &mut Turn, evidence: Evidence) {
+    pub(super) fn observe(&mut self, context: &mut StepContext, evidence: Evidence) {
         if evidence == Evidence::ElectionEnded {
             (self.has_yielded, self.gives_way_until) = (false, Time::ZERO);
         }
-        self.timer.observe(turn.now, turn.rng, evidence);
+        self.timer.observe(context.now, context.rng, evidence);
     }
 
     #[inline(always)]
@@ -131,60 +131,60 @@ impl Election {
 
 impl Replica {
     /// Handles the election timer: the leader seems to be gone, or the last attempt has failed.
-    pub(super) fn election_due(&mut self, turn: &mut Turn) {
+    pub(super) fn election_due(&mut self, context: &mut StepContext) {
         if let Role::Candidate(_) = self.member.role {
-            self.election.count_failed_candidacy(turn, &self.member);
-            self.become_follower(turn, StepDown::TimedOut);
+            self.election.count_failed_candidacy(context, &self.member);
+            self.become_follower(context, StepDown::TimedOut);
         }
-        self.election.observe(turn, Evidence::WaitBegan);
+        self.election.observe(context, Evidence::WaitBegan);
         // Clients must not be referred to a leader that has gone silent.
         self.member.followed_leader = None;
         let blocked_until = self.reads.promise_blocked_until(&self.member, self.member.id);
-        if turn.now < blocked_until {
-            return self.election.observe(turn, Evidence::LeasedUntil(blocked_until));
+        if context.now < blocked_until {
+            return self.election.observe(context, Evidence::LeasedUntil(blocked_until));
         }
-        if can_lead(turn, &self.member, &self.catch_up) {
-            self.start_pre_vote(turn);
+        if can_lead(context, &self.member, &self.catch_up) {
+            self.start_pre_vote(context);
         } else if self.member.votes() {
             // A pre-vote would have told the others of this epoch. Those that can lead may not have entered it yet.
-            report_status(turn, &self.member, self.member.others());
+            report_status(context, &self.member, self.member.others());
         }
     }
 
-    fn start_pre_vote(&mut self, turn: &mut Turn) {
+    fn start_pre_vote(&mut self, context: &mut StepContext) {
         let view = self.election.next_view(&self.member);
         let me = NodeSet::only(self.member.id);
         self.member.role = Role::PreCandidate(PreCandidate { view, missing: me, replied: me });
-        turn.emit_event(NodeEvent::PreVoteStarted { view });
-        turn.send(self.member.others(), PeerMessage::PreVote { view, commit_index: self.member.commit_index() });
-        self.conclude_pre_vote(turn);
+        context.emit_event(NodeEvent::PreVoteStarted { view });
+        context.send(self.member.others(), PeerMessage::PreVote { view, commit_index: self.member.commit_index() });
+        self.conclude_pre_vote(context);
     }
 
-    pub(super) fn pre_vote_received(&mut self, turn: &mut Turn, from: NodeId, view: View, commit_index: Index) {
+    pub(super) fn pre_vote_received(&mut self, context: &mut StepContext, from: NodeId, view: View, commit_index: Index) {
         if view.node != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
         if self.member.followed_leader == Some(from) {
-            self.election.observe(turn, Evidence::LeaderResigned);
+            self.election.observe(context, Evidence::LeaderResigned);
         }
         let Self { member, election, catch_up, reads, .. } = self;
-        let is_leased = turn.now < reads.promise_blocked_until(member, from);
-        let missing_leader = election.misses_leader(member, turn.now) && !is_leased;
-        let would_lead = missing_leader && can_lead(turn, member, catch_up) && !election.gives_way(turn.now);
+        let is_leased = context.now < reads.promise_blocked_until(member, from);
+        let missing_leader = election.misses_leader(member, context.now) && !is_leased;
+        let would_lead = missing_leader && can_lead(context, member, catch_up) && !election.gives_way(context.now);
         let is_far_ahead = would_lead && is_far_ahead_of(member, commit_index);
-        let is_silent = election.timer.is_leader_silent(turn.now, member.response_timeout());
+        let is_silent = election.timer.is_leader_silent(context.now, member.response_timeout());
         if is_far_ahead && (member.followed_leader.is_none() || is_silent) && !member.is_leader_or_candidate() {
-            election.observe(turn, Evidence::NoLeader);
+            election.observe(context, Evidence::NoLeader);
         }
         let promised = member.promised();
-        turn.send_to(from, PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised });
+        context.send_to(from, PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised });
         election.progress.has_stopped_renewing |=
-            is_leased && matches!(member.role, Role::Follower) && election.is_leader_stalled(member, turn.now);
+            is_leased && matches!(member.role, Role::Follower) && election.is_leader_stalled(member, context.now);
     }
 
     pub(super) fn pre_vote_reply_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         view: View,
         (missing_leader, is_far_ahead): (bool, bool),
@@ -192,39 +192,39 @@ impl Replica {
     ) {
         self.election.observe_view(promised);
         let Role::PreCandidate(pre_vote) = &mut self.member.role else {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         };
         if pre_vote.view != view {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
         if is_far_ahead && !mem::replace(&mut self.election.has_yielded, true) {
-            return self.become_follower(turn, StepDown::Overtaken);
+            return self.become_follower(context, StepDown::Overtaken);
         }
         if promised > view {
             // The peer has promised a higher view, so ask again with a view above it. The round grows each time, so
             // this terminates.
-            return self.start_pre_vote(turn);
+            return self.start_pre_vote(context);
         }
         pre_vote.replied.insert(from);
         if missing_leader {
             pre_vote.missing.insert(from);
         }
-        self.conclude_pre_vote(turn);
+        self.conclude_pre_vote(context);
     }
 
-    fn conclude_pre_vote(&mut self, turn: &mut Turn) {
+    fn conclude_pre_vote(&mut self, context: &mut StepContext) {
         let Role::PreCandidate(pre_vote) = &self.member.role else { return };
         let quorums = self.member.quorums();
         let has_won = quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied);
-        if has_won && !self.election.gives_way(turn.now) {
-            self.campaign(turn, pre_vote.view);
+        if has_won && !self.election.gives_way(context.now) {
+            self.campaign(context, pre_vote.view);
         }
     }
 }
 
 /// A candidate needs a working disk to make its view durable, and the state to execute batches. A reader is never one.
-fn can_lead(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
-    !is_disk_stalled(turn, member, catch_up)
+fn can_lead(context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
+    !is_disk_stalled(context, member, catch_up)
         && member.paxos.may_campaign()
         && member.may_vote()
         && member.voters().contains(member.id)

@@ -22,7 +22,7 @@ use crate::{
         Replica,
         member::{Member, Role},
         recent_max::RecentMax,
-        turn::Turn,
+        step_context::StepContext,
     },
     time::{Nanos, Time},
 };
@@ -139,32 +139,32 @@ impl Member {
 
 impl Replica {
     /// Updates the timeouts, and pings the members if that is due. The retry timer has fired `late`.
-    pub(crate) fn measure_pace(&mut self, turn: &mut Turn, late: Nanos) {
+    pub(crate) fn measure_pace(&mut self, context: &mut StepContext, late: Nanos) {
         let timeout = self.member.options.election_timeout;
         // Processes that are throttled together answer quickly whenever they run. A longer pause is an outage.
         let is_throttled = (self.member.options.heartbeat..timeout.times(2)).contains(&late);
         let pause = if is_throttled { late + self.member.retry_interval() } else { Nanos::ZERO };
-        self.member.paces.own_pause.record(turn.now, timeout.times(2), pause);
-        self.measure_own_sync(turn);
-        let is_slow = self.update_timeouts(turn.now);
+        self.member.paces.own_pause.record(context.now, timeout.times(2), pause);
+        self.measure_own_sync(context);
+        let is_slow = self.update_timeouts(context.now);
         let uncommitted = Some(self.member.commit_index().next()).filter(|index| *index <= self.member.log().last());
         let is_unchanged = core::mem::replace(&mut self.member.paces.uncommitted, uncommitted) == uncommitted;
         let is_stuck = self.member.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
-        let interval = turn.now.since(self.member.paces.pinged_at);
+        let interval = context.now.since(self.member.paces.pinged_at);
         if (is_slow || is_stuck) && interval.times(PING_FACTOR) >= timeout
             || interval >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
         {
-            self.member.paces.pinged_at = turn.now;
+            self.member.paces.pinged_at = context.now;
             let is_candidate = matches!(self.member.role, Role::Candidate(_));
-            let ping = Ping { incarnation: self.member.incarnation, sent: turn.now, is_candidate };
-            turn.send(self.member.links.verified(), PeerMessage::Ping(ping));
+            let ping = Ping { incarnation: self.member.incarnation, sent: context.now, is_candidate };
+            context.send(self.member.links.verified(), PeerMessage::Ping(ping));
         }
     }
 
-    fn measure_own_sync(&mut self, turn: &Turn) {
+    fn measure_own_sync(&mut self, context: &StepContext) {
         let timeout = self.member.options.election_timeout;
-        match turn.journal.sync_time(turn.now, timeout.times(SLOWNESS_MAX)) {
-            Some(sample) => self.member.paces.own_sync.get_or_insert_default().record(turn.now, timeout, sample),
+        match context.journal.sync_time(context.now, timeout.times(SLOWNESS_MAX)) {
+            Some(sample) => self.member.paces.own_sync.get_or_insert_default().record(context.now, timeout, sample),
             None => self.member.paces.own_sync = None,
         }
     }
@@ -181,12 +181,12 @@ impl Replica {
         is_slow
     }
 
-    pub(crate) fn ping_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping) {
+    pub(crate) fn ping_received(&mut self, context: &mut StepContext, from: NodeId, ping: Ping) {
         if ping.is_candidate && matches!(self.member.role, Role::Follower) {
-            self.election.observe(turn, Evidence::CandidateHeard);
+            self.election.observe(context, Evidence::CandidateHeard);
         }
-        self.measure_own_sync(turn);
-        turn.send_to(
+        self.measure_own_sync(context);
+        context.send_to(
             from,
             PeerMessage::Pong {
                 ping,
@@ -196,19 +196,19 @@ impl Replica {
         );
     }
 
-    pub(crate) fn pong_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping, pause: Nanos, sync: Option<Nanos>) {
-        let (round_trip, timeout) = (turn.now.since(ping.sent).max(pause), self.member.options.election_timeout);
+    pub(crate) fn pong_received(&mut self, context: &mut StepContext, from: NodeId, ping: Ping, pause: Nanos, sync: Option<Nanos>) {
+        let (round_trip, timeout) = (context.now.since(ping.sent).max(pause), self.member.options.election_timeout);
         let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
         let is_own = ping.incarnation == self.member.incarnation && ping.sent <= self.member.paces.pinged_at;
         if !is_new || !is_own || round_trip.max(sync.unwrap_or_default()) > timeout.times(SLOWNESS_MAX) {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
         let peer = self.member.paces.peers.entry(from).or_default();
-        peer.round_trip.record(turn.now, timeout, turn.now.since(ping.sent));
+        peer.round_trip.record(context.now, timeout, context.now.since(ping.sent));
         peer.pause = pause;
         // One lost packet stalls a TCP connection for about a round trip.
-        (peer.sync, peer.answered, peer.expires_at) = (sync, ping.sent, turn.now + round_trip + timeout.times(2));
-        self.update_timeouts(turn.now);
+        (peer.sync, peer.answered, peer.expires_at) = (sync, ping.sent, context.now + round_trip + timeout.times(2));
+        self.update_timeouts(context.now);
     }
 }
 
@@ -219,12 +219,12 @@ mod tests {
 
     #[test]
     fn a_peer_with_a_very_slow_sync_counts_as_failed() {
-        cluster().take(0).in_turn(|replica, turn| {
+        cluster().take(0).with_context(|replica, context| {
             let limit = replica.member.options.election_timeout.times(SLOWNESS_MAX);
-            let ping = Ping { incarnation: replica.member.incarnation, sent: turn.now, is_candidate: false };
+            let ping = Ping { incarnation: replica.member.incarnation, sent: context.now, is_candidate: false };
             for (sync, is_measured) in [(limit, true), (limit + Nanos::nanos(1), false)] {
-                replica.member.paces = Paces { pinged_at: turn.now, ..Paces::default() };
-                replica.pong_received(turn, NodeId(1), ping, Nanos::ZERO, Some(sync));
+                replica.member.paces = Paces { pinged_at: context.now, ..Paces::default() };
+                replica.pong_received(context, NodeId(1), ping, Nanos::ZERO, Some(sync));
                 assert_eq!(replica.member.paces.peers.contains_key(&NodeId(1)), is_measured);
             }
         });
@@ -234,7 +234,7 @@ mod tests {
     fn only_the_oldest_reads_of_a_slow_cluster_count_as_pending() {
         let mut node = cluster().take(0);
         (1..=257).for_each(|tag| assert!(node.request_read(tag).is_empty()));
-        node.in_turn(|replica, _| {
+        node.with_context(|replica, _| {
             replica.member.paces.quorum.sync = replica.member.options.election_timeout;
             assert_eq!([256, 257].map(|tag| replica.is_pending(ConnectionId(1), RequestKey::Tag(tag))), [true, false]);
         });

@@ -21,7 +21,7 @@ use crate::{
         Replica,
         leader::Leader,
         member::{Member, Role},
-        turn::{Effect, Turn},
+        step_context::{Effect, StepContext},
     },
     time::Time,
 };
@@ -36,10 +36,10 @@ pub(crate) struct Candidate {
 
 impl Election {
     /// Called when this node's candidacy, if it has one, times out or is preempted.
-    pub(crate) fn count_failed_candidacy(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn count_failed_candidacy(&mut self, context: &mut StepContext, member: &Member) {
         // A quick failure is no sign of slow links or disks, and jitter resolves it.
-        if matches!(&member.role, Role::Candidate(it) if turn.now.since(it.since) >= member.vote_timeout()) {
-            self.observe(turn, Evidence::CandidacyTooSlow);
+        if matches!(&member.role, Role::Candidate(it) if context.now.since(it.since) >= member.vote_timeout()) {
+            self.observe(context, Evidence::CandidacyTooSlow);
         }
     }
 }
@@ -48,108 +48,108 @@ impl Replica {
     // ---- The candidate.
 
     /// Promises `view`, which this node owns, and asks peers for promises once its own promise is durable.
-    pub(crate) fn campaign(&mut self, turn: &mut Turn, view: View) {
+    pub(crate) fn campaign(&mut self, context: &mut StepContext, view: View) {
         assert!(
-            turn.now >= self.reads.promise_blocked_until(&self.member, self.member.id),
+            context.now >= self.reads.promise_blocked_until(&self.member, self.member.id),
             "no candidacy begins while another leader may hold a lease"
         );
-        let campaign = self.member.paxos.campaign(turn, view);
-        self.view_changed(turn);
-        self.member.role = Role::Candidate(Candidate { view, since: turn.now });
-        self.election.observe(turn, Evidence::CandidacyAdvanced);
-        self.withheld.push(turn.journal, campaign.map(Effect::Candidacy));
+        let campaign = self.member.paxos.campaign(context, view);
+        self.view_changed(context);
+        self.member.role = Role::Candidate(Candidate { view, since: context.now });
+        self.election.observe(context, Evidence::CandidacyAdvanced);
+        self.withheld.push(context.journal, campaign.map(Effect::Candidacy));
     }
 
-    pub(crate) fn candidacy_durable(&mut self, turn: &mut Turn, campaign: Campaign) {
-        let Some(from) = self.member.paxos.prepare(turn, campaign) else { return };
-        self.election.observe(turn, Evidence::OwnPromiseSynced);
-        turn.send(self.member.others(), prepare(&self.member.paxos, from));
-        self.conclude_promises(turn);
+    pub(crate) fn candidacy_durable(&mut self, context: &mut StepContext, campaign: Campaign) {
+        let Some(from) = self.member.paxos.prepare(context, campaign) else { return };
+        self.election.observe(context, Evidence::OwnPromiseSynced);
+        context.send(self.member.others(), prepare(&self.member.paxos, from));
+        self.conclude_promises(context);
     }
 
     /// Retransmits `Prepare` to peers whose answer is not complete.
-    pub(crate) fn retry_promises(&mut self, turn: &mut Turn) {
+    pub(crate) fn retry_promises(&mut self, context: &mut StepContext) {
         for peer in self.member.others().iter() {
             if let Some(from) = self.member.paxos.unreported(peer) {
-                turn.send_to(peer, prepare(&self.member.paxos, from));
+                context.send_to(peer, prepare(&self.member.paxos, from));
             }
         }
-        self.catch_up.retry_omitted(turn, &self.member);
+        self.catch_up.retry_omitted(context, &self.member);
     }
 
-    pub(crate) fn promise_received(&mut self, turn: &mut Turn, from: NodeId, promise: Promise) {
+    pub(crate) fn promise_received(&mut self, context: &mut StepContext, from: NodeId, promise: Promise) {
         let storable_until = self.member.log().last().plus(self.member.options.limits.log_gap_entries as u64);
         let view = promise.view;
         if !self.member.paxos.collects(view) {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
-        if turn.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
+        if context.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
             // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
             // others from campaigning.
             if promise.commit_index > self.member.commit_index() {
                 self.member.paxos.record_chosen(promise.commit_index);
-                self.become_follower(turn, StepDown::Overtaken);
-                self.catch_up.fetch_if_missing(turn, &self.member, from);
+                self.become_follower(context, StepDown::Overtaken);
+                self.catch_up.fetch_if_missing(context, &self.member, from);
             }
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         if let Err(why) = self.member.paxos.collect(from, promise) {
-            return turn.ignore(why);
+            return context.ignore(why);
         }
-        let Some(next) = self.member.paxos.unreported(from) else { return self.conclude_promises(turn) };
-        turn.send_to(from, prepare(&self.member.paxos, next));
+        let Some(next) = self.member.paxos.unreported(from) else { return self.conclude_promises(context) };
+        context.send_to(from, prepare(&self.member.paxos, next));
         // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
         // keep-alive to the members whose promises are complete, so that they do not start an election.
         let finished = self.member.others().iter().filter(|peer| self.member.paxos.unreported(*peer).is_none());
-        turn.send_with(finished.collect(), || PeerMessage::BatchesAsk { view, wanted: Vec::new() });
-        self.election.observe(turn, Evidence::CandidacyAdvanced);
+        context.send_with(finished.collect(), || PeerMessage::BatchesAsk { view, wanted: Vec::new() });
+        self.election.observe(context, Evidence::CandidacyAdvanced);
     }
 
     /// Becomes the leader if the answers so far decide every index.
-    pub(crate) fn conclude_promises(&mut self, turn: &mut Turn) {
-        match self.member.paxos.lead(turn, self.catch_up.fetched_batches()) {
+    pub(crate) fn conclude_promises(&mut self, context: &mut StepContext) {
+        match self.member.paxos.lead(context, self.catch_up.fetched_batches()) {
             Outcome::Wait => {}
-            Outcome::Install(node) => self.catch_up.fetch_if_missing(turn, &self.member, node),
-            Outcome::Fetch(wanted) => self.catch_up.fetch_omitted(turn, &self.member, wanted),
+            Outcome::Install(node) => self.catch_up.fetch_if_missing(context, &self.member, node),
+            Outcome::Fetch(wanted) => self.catch_up.fetch_omitted(context, &self.member, wanted),
             Outcome::Elected(voters) => {
                 let is_followed = self.member.quorums().has_phase2_quorum(voters);
-                self.member.role = Role::Leader(Box::new(Leader::new(self.member.promised(), is_followed, turn.now)));
+                self.member.role = Role::Leader(Box::new(Leader::new(self.member.promised(), is_followed, context.now)));
                 self.member.followed_leader = Some(self.member.id);
                 self.catch_up.candidacy_ended();
-                self.end_election(turn);
+                self.end_election(context);
                 self.witness.reset_comparisons();
-                self.propose_recovered_range(turn);
-                self.heartbeat_due(turn);
+                self.propose_recovered_range(context);
+                self.heartbeat_due(context);
             }
         }
     }
 
     // ---- The acceptor.
 
-    pub(crate) fn prepare_received(&mut self, turn: &mut Turn, from: NodeId, view: View, first: Index) {
+    pub(crate) fn prepare_received(&mut self, context: &mut StepContext, from: NodeId, view: View, first: Index) {
         if view.node != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
         if first == Index::ZERO {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         if view < self.member.promised() {
-            return turn.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
+            return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
-        if view > self.member.promised() && turn.now < self.reads.promise_blocked_until(&self.member, from) {
-            return turn.ignore(Ignored::Leased);
+        if view > self.member.promised() && context.now < self.reads.promise_blocked_until(&self.member, from) {
+            return context.ignore(Ignored::Leased);
         }
         if let Role::Leader(leader) = &self.member.role
             && view > self.member.promised()
-            && self.election.has_followers(&self.member, leader, turn.now)
+            && self.election.has_followers(&self.member, leader, context.now)
         {
             // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. If
             // this leader promised, it would depose itself although it is healthy.
-            return self.higher_promise_seen(turn, view);
+            return self.higher_promise_seen(context, view);
         }
-        self.adopt_view(turn, view, None);
-        if self.withheld.is_full(turn, &self.member) {
-            return turn.ignore(Ignored::NotRunning);
+        self.adopt_view(context, view, None);
+        if self.withheld.is_full(context, &self.member) {
+            return context.ignore(Ignored::NotRunning);
         }
         let (Limits { promise_entries, promise_bytes, .. }, mut bytes) = (self.member.options.limits, 0);
         let (promise, has_more) = self.member.paxos.report(view, first, promise_entries, |batch| {
@@ -157,37 +157,37 @@ impl Replica {
             bytes += if omits { 0 } else { batch.bytes().len() };
             omits
         });
-        turn.at_limit(Limit::PromiseBytes, bytes >= promise_bytes);
-        if turn.at_limit(Limit::PromiseEntries, has_more) {
+        context.at_limit(Limit::PromiseBytes, bytes >= promise_bytes);
+        if context.at_limit(Limit::PromiseEntries, has_more) {
             // The candidate is alive and will ask for the next chunk, so do not start an election meanwhile.
-            self.election.observe(turn, Evidence::CandidacyAdvanced);
+            self.election.observe(context, Evidence::CandidacyAdvanced);
         }
         let send = |promise| Effect::Send { to: from, message: Box::new(PeerMessage::Promise(Box::new(promise))) };
-        self.withheld.push(turn.journal, promise.map(send));
+        self.withheld.push(context.journal, promise.map(send));
     }
 
     // ---- A higher promise.
 
-    pub(crate) fn reject_received(&mut self, turn: &mut Turn, from: NodeId, view: View, promised: View) {
+    pub(crate) fn reject_received(&mut self, context: &mut StepContext, from: NodeId, view: View, promised: View) {
         self.election.observe_view(promised);
         if view != self.member.promised() || promised <= view {
-            return turn.ignore(Ignored::OldView);
+            return context.ignore(Ignored::OldView);
         }
         match &self.member.role {
             Role::Leader(_) => {
-                self.higher_promise_seen(turn, promised);
+                self.higher_promise_seen(context, promised);
                 if let Role::Leader(leader) = &mut self.member.role {
                     // The leader has not moved to a higher view, so stop counting the sender as a follower.
                     leader.acks.remove(&from);
                 }
             }
             Role::Candidate(_) => {
-                self.election.count_failed_candidacy(turn, &self.member);
-                self.become_follower(turn, StepDown::HigherPromise);
+                self.election.count_failed_candidacy(context, &self.member);
+                self.become_follower(context, StepDown::HigherPromise);
                 // The holder of the higher promise may be about to lead.
-                self.election.observe(turn, Evidence::CandidacyAdvanced);
+                self.election.observe(context, Evidence::CandidacyAdvanced);
             }
-            Role::Follower | Role::PreCandidate(_) => turn.ignore(Ignored::Unsolicited),
+            Role::Follower | Role::PreCandidate(_) => context.ignore(Ignored::Unsolicited),
         }
     }
 
@@ -195,24 +195,24 @@ impl Replica {
     /// timeout. It does so only if a phase 2 quorum has recently acknowledged its heartbeats. A leader that was elected
     /// by delayed promises may already have lost its followers, and then must not move. Without this condition two
     /// leaders would depose each other for ever.
-    pub(crate) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
+    pub(crate) fn higher_promise_seen(&mut self, context: &mut StepContext, promised: View) {
         self.election.observe_view(promised);
         let Role::Leader(leader) = &self.member.role else { return };
-        let renewed_recently = self.election.renewed_at.is_some_and(|at| turn.now.since(at) < self.member.timeout());
+        let renewed_recently = self.election.renewed_at.is_some_and(|at| context.now.since(at) < self.member.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently
-            || !is_acknowledged(&self.member, leader, turn.now)
-            || is_disk_stalled(turn, &self.member, &self.catch_up)
+            || !is_acknowledged(&self.member, leader, context.now)
+            || is_disk_stalled(context, &self.member, &self.catch_up)
             || !self.member.may_vote()
         {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
-        self.election.renewed_at = Some(turn.now);
-        turn.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
-        self.election.abort_requested_transfer(turn);
+        self.election.renewed_at = Some(context.now);
+        context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
+        self.election.abort_requested_transfer(context);
         let view = self.election.next_view(&self.member);
         // Requests already proposed keep their indexes and their clients: recovery proposes them again.
-        self.campaign(turn, view);
+        self.campaign(context, view);
     }
 }
 

@@ -41,7 +41,7 @@ use crate::{
         member::{Member, Role},
         membership::changes::is_changing,
         replication::{Replication, delegation::is_healthy},
-        turn::Turn,
+        step_context::StepContext,
     },
     time::Time,
 };
@@ -63,10 +63,10 @@ pub(crate) struct Handover {
 
 impl Election {
     /// Aborts a requested transfer, because the leader moves to a higher view, in which it proposes again.
-    pub(crate) fn abort_requested_transfer(&mut self, turn: &mut Turn) {
+    pub(crate) fn abort_requested_transfer(&mut self, context: &mut StepContext) {
         if self.handover.is_some_and(|handover| handover.waiter.is_some()) {
             let why = "the leader had to move to a higher view".to_string();
-            self.end_requested_transfer(turn, Err(Rejection::NoTransfer(why)));
+            self.end_requested_transfer(context, Err(Rejection::NoTransfer(why)));
         }
     }
 
@@ -77,9 +77,9 @@ impl Election {
         }
     }
 
-    fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Rejection>) {
+    fn end_requested_transfer(&mut self, context: &mut StepContext, result: Result<(), Rejection>) {
         if let Some(client) = self.handover.take().and_then(|handover| handover.waiter) {
-            respond(turn, client, result);
+            respond(context, client, result);
         }
     }
 }
@@ -87,28 +87,28 @@ impl Election {
 impl Replica {
     /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
     /// been elected, or has no healthy member that can take over.
-    pub fn begin_transfer(&mut self, turn: &mut Turn) -> bool {
+    pub fn begin_transfer(&mut self, context: &mut StepContext) -> bool {
         if !self.member.paxos.has_recovered() {
             return false;
         }
-        let Some(to) = successors(&self.member, &self.replication, turn.now).next() else { return false };
-        self.hand_over(turn, to, None);
+        let Some(to) = successors(&self.member, &self.replication, context.now).next() else { return false };
+        self.hand_over(context, to, None);
         true
     }
 
-    fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
+    fn hand_over(&mut self, context: &mut StepContext, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
         // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
         // even though the successor has since handed the leadership back.
-        self.election.end_requested_transfer(turn, Err(Rejection::Deposed { leader: None }));
+        self.election.end_requested_transfer(context, Err(Rejection::Deposed { leader: None }));
         let leader = self.member.role.leader_mut();
         leader.successor = Some(to);
-        self.election.handover = Some(Handover { view: leader.view, since: turn.now, waiter });
-        self.requests.backlog.reject_all(turn, Some(to));
+        self.election.handover = Some(Handover { view: leader.view, since: context.now, waiter });
+        self.requests.backlog.reject_all(context, Some(to));
     }
 
     /// At a leader's heartbeat: starts a transfer to the best successor with a better role, if there is one.
-    pub(super) fn hand_over_to_better_role(&mut self, turn: &mut Turn) {
-        let (member, now) = (&self.member, turn.now);
+    pub(super) fn hand_over_to_better_role(&mut self, context: &mut StepContext) {
+        let (member, now) = (&self.member, context.now);
         let (leader, role) = (member.role.leader(), member.role_of(member.id));
         if leader.successor.is_some() {
             return;
@@ -127,50 +127,50 @@ impl Replica {
         let is_wanted = |to: &NodeId| member.role_of(*to) < role && self.election.backoff.allows(now, *to);
         let to = successors(member, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
         if let Some(to) = to.filter(|_| member.quorums().has_both_quorums(fit)) {
-            turn.emit_event(NodeEvent::HandingOver { to });
+            context.emit_event(NodeEvent::HandingOver { to });
             self.election.backoff.observe_leader(now, to, member.role_of(to));
-            self.hand_over(turn, to, None);
+            self.hand_over(context, to, None);
         }
     }
 
     /// Whether this follower would campaign if `leader` handed over now, and has the links to win and to commit.
-    pub(super) fn can_take_over(&self, turn: &Turn, leader: NodeId) -> bool {
-        can_lead(turn, &self.member, &self.catch_up)
+    pub(super) fn can_take_over(&self, context: &StepContext, leader: NodeId) -> bool {
+        can_lead(context, &self.member, &self.catch_up)
             && !self.catch_up.lacks_state(&self.member)
             && self.member.quorums().has_both_quorums(self.member.reachable())
-            && turn.now >= self.reads.promise_blocked_until(&self.member, leader)
+            && context.now >= self.reads.promise_blocked_until(&self.member, leader)
     }
 
     /// Starts a transfer to the best successor in `staying`, because a configuration change removes this leader.
     /// Returns the successor.
-    pub(crate) fn transfer_before_removal(&mut self, turn: &mut Turn, staying: NodeSet) -> Option<NodeId> {
-        let to = successors(&self.member, &self.replication, turn.now).find(|id| staying.contains(*id))?;
-        self.hand_over(turn, to, None);
+    pub(crate) fn transfer_before_removal(&mut self, context: &mut StepContext, staying: NodeSet) -> Option<NodeId> {
+        let to = successors(&self.member, &self.replication, context.now).find(|id| staying.contains(*id))?;
+        self.hand_over(context, to, None);
         Some(to)
     }
 
     // ---- Requested by a client.
 
     /// Handles a client's request for a transfer. The client is answered when the transfer has succeeded or failed.
-    pub fn transfer_requested(&mut self, turn: &mut Turn, client: (ConnectionId, u64), to: Option<NodeId>) {
-        match choose_successor(turn, &self.member, &self.replication, to) {
-            Ok(to) => self.hand_over(turn, to, Some(client)),
-            Err(rejection) => respond(turn, client, Err(rejection)),
+    pub fn transfer_requested(&mut self, context: &mut StepContext, client: (ConnectionId, u64), to: Option<NodeId>) {
+        match choose_successor(context, &self.member, &self.replication, to) {
+            Ok(to) => self.hand_over(context, to, Some(client)),
+            Err(rejection) => respond(context, client, Err(rejection)),
         }
     }
 
     /// Advances a transfer that was caused by a client, a role or the removal of this leader, not by a shutdown.
     /// If the proposals are not executed in time, this node resumes leading.
     #[inline]
-    pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
+    pub fn advance_requested_transfer(&mut self, context: &mut StepContext) {
         if let Some(Handover { view, .. }) = self.election.handover {
-            self.conclude_requested_transfer(turn, view);
+            self.conclude_requested_transfer(context, view);
         }
     }
 
-    fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
+    fn conclude_requested_transfer(&mut self, context: &mut StepContext, view: View) {
         let is_elected_again = matches!(&self.member.role, Role::Leader(leader) if leader.view > view);
-        if !is_elected_again && !self.proceed_with_transfer(turn) {
+        if !is_elected_again && !self.proceed_with_transfer(context) {
             return;
         }
         let new_leader = self.member.other_leader();
@@ -183,71 +183,71 @@ impl Replica {
             Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
             _ => Err(Rejection::Deposed { leader: new_leader }),
         };
-        self.election.end_requested_transfer(turn, result);
+        self.election.end_requested_transfer(context, result);
     }
 
     /// Stops leading and sends `Transfer` to the successor, once every proposal is executed and answered. Returns
     /// whether this node has nothing left to do, because it has heard from another leader or the transfer has timed
     /// out.
-    pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
+    pub fn proceed_with_transfer(&mut self, context: &mut StepContext) -> bool {
         let Some(Handover { view, since, .. }) = self.election.handover else { return true };
         if let Role::Leader(leader) = &self.member.role
             && let Some(to) = leader.successor
             && self.member.commit_index() >= self.member.paxos.next_index().minus(1)
             && self.requests.is_drained()
         {
-            self.become_follower(turn, StepDown::Transferred);
+            self.become_follower(context, StepDown::Transferred);
             if self.member.paxos.configuration().lease().is_some() {
-                turn.send(self.member.others().without(to), PeerMessage::Released { view });
+                context.send(self.member.others().without(to), PeerMessage::Released { view });
             }
-            turn.send_to(to, PeerMessage::Transfer { view });
+            context.send_to(to, PeerMessage::Transfer { view });
         }
         let succeeded =
             self.member.promised() > view && self.member.followed_leader.is_some_and(|leader| leader != self.member.id);
         // The last commit, the promise of the successor and those of the others may each be slow.
         succeeded
-            || turn.now.since(since) + self.member.options.election_timeout.times(2)
+            || context.now.since(since) + self.member.options.election_timeout.times(2)
                 >= self.member.vote_timeout().times(3)
     }
 
-    pub(crate) fn transfer_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    pub(crate) fn transfer_received(&mut self, context: &mut StepContext, from: NodeId, view: View) {
         if view.node != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.member.role, Role::Follower) && can_lead(turn, &self.member, &self.catch_up);
+        let eligible = matches!(self.member.role, Role::Follower) && can_lead(context, &self.member, &self.catch_up);
         if view != self.member.promised() || !eligible {
-            return turn.ignore(Ignored::OldView);
+            return context.ignore(Ignored::OldView);
         }
         self.reads.release(from);
-        if turn.now < self.reads.promise_blocked_until(&self.member, self.member.id) {
-            return turn.ignore(Ignored::Leased);
+        if context.now < self.reads.promise_blocked_until(&self.member, self.member.id) {
+            return context.ignore(Ignored::Leased);
         }
         if self.member.role_of(from) < self.member.role_of(self.member.id) {
-            self.election.backoff.pause(turn.now);
+            self.election.backoff.pause(context.now);
         }
         self.member.followed_leader = None;
-        self.campaign(turn, self.election.next_view(&self.member));
+        self.campaign(context, self.election.next_view(&self.member));
     }
 
-    pub(crate) fn release_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    pub(crate) fn release_received(&mut self, context: &mut StepContext, from: NodeId, view: View) {
         if view.node != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
         if view != self.member.promised() {
             // The sender may lead a later view by now, with a new lease.
-            return turn.ignore(Ignored::OldView);
+            return context.ignore(Ignored::OldView);
         }
         self.reads.release(from);
     }
 }
 
 /// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
-pub(crate) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), result: Result<(), Rejection>) {
+pub(crate) fn respond(context: &mut StepContext, (connection, tag): (ConnectionId, u64), result: Result<(), Rejection>) {
     let response = match result {
         Ok(()) => ClientResponse::Done { tag },
         Err(rejection) => ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection },
     };
-    turn.out.push(Output::Reply { connection, response });
+    context.out.push(Output::Reply { connection, response });
 }
 
 /// The members that could lead at once, by role and then by round trip. A new leader also lists those that have had no
@@ -273,7 +273,7 @@ pub(crate) fn is_far_behind(member: &Member, node: NodeId) -> bool {
 }
 
 fn choose_successor(
-    turn: &Turn,
+    context: &StepContext,
     member: &Member,
     replication: &Replication,
     to: Option<NodeId>,
@@ -289,8 +289,8 @@ fn choose_successor(
     if member.paxos.epoch_boundary().is_some() {
         return refuse("the configuration is changing".to_string());
     }
-    let mut eligible = successors(member, replication, turn.now);
-    let responds = |to| replication.peers_by_latency(member, turn.now).any(|(_, node)| node == to);
+    let mut eligible = successors(member, replication, context.now);
+    let responds = |to| replication.peers_by_latency(member, context.now).any(|(_, node)| node == to);
     match to {
         Some(to) if to == member.id => refuse(format!("{to} leads already")),
         Some(to) if !member.members().contains(to) => refuse(format!("{to} is not a member")),

@@ -49,7 +49,7 @@ use crate::{
         election::transfer::respond,
         member::{Member, Role},
         membership::{changes::SentChange, learners::as_learner},
-        turn::Turn,
+        step_context::StepContext,
     },
     service::CommandResult,
     time::{Nanos, Time},
@@ -225,25 +225,25 @@ impl Forwards {
 
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
     /// are unknown.
-    pub(crate) fn reject_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
+    pub(crate) fn reject_up_to(&mut self, context: &mut StepContext, index: Index, leader: Option<NodeId>) {
         self.applied = self.applied.max(index);
         for waiter in self.remove(|command| command.index.is_some_and(|proposed| proposed <= index)) {
-            reject(turn, waiter, Rejection::Deposed { leader });
+            reject(context, waiter, Rejection::Deposed { leader });
         }
     }
 
     /// Refuses all waiting clients. Commands that have been sent may still be executed.
     #[inline]
-    pub(crate) fn reject_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
+    pub(crate) fn reject_all(&mut self, context: &mut StepContext, options: &Options, leader: Option<NodeId>) {
         if self.is_idle() {
             return;
         }
-        self.backlog.reject_all(turn, leader);
+        self.backlog.reject_all(context, leader);
         for waiter in self.remove(|_| true) {
-            reject(turn, waiter, Rejection::Deposed { leader });
+            reject(context, waiter, Rejection::Deposed { leader });
         }
         if let Some(change) = self.change.take() {
-            respond(turn, change.client, Err(Rejection::Deposed { leader }));
+            respond(context, change.client, Err(Rejection::Deposed { leader }));
         }
         self.sent.clear();
         self.early_results.clear();
@@ -253,12 +253,12 @@ impl Forwards {
     /// Sends the waiting clients to the leader, because this replica has fallen behind and would respond too late.
     /// Local clients cannot move, so they keep waiting. With `keeps_urgent`, so do the clients of urgent commands.
     #[cold]
-    pub(crate) fn redirect_clients(&mut self, turn: &mut Turn, member: &Member, keeps_urgent: bool) {
+    pub(crate) fn redirect_clients(&mut self, context: &mut StepContext, member: &Member, keeps_urgent: bool) {
         let leader = member.other_leader();
         let should_move = |waiter: &Waiter, is_urgent: bool| waiter.can_change_member() && !(keeps_urgent && is_urgent);
-        self.backlog.redirect(turn, leader, |request| should_move(&request.waiter, request.is_urgent));
+        self.backlog.redirect(context, leader, |request| should_move(&request.waiter, request.is_urgent));
         for waiter in self.remove(|command| should_move(command.waiter, command.is_urgent)) {
-            reject(turn, waiter, Rejection::Deposed { leader });
+            reject(context, waiter, Rejection::Deposed { leader });
         }
     }
 
@@ -285,7 +285,7 @@ impl Forwards {
     }
 
     /// Queues a command for the leader. Hands the request back if this replica does not forward it.
-    pub(super) fn forward(&mut self, turn: &mut Turn, member: &Member, request: Request) -> Option<Request> {
+    pub(super) fn forward(&mut self, context: &mut StepContext, member: &Member, request: Request) -> Option<Request> {
         let is_forwarded = request.waiter.connection().is_some_and(|connection| member.forwards_for(connection));
         if !is_forwarded || member.forwards_to().is_none() {
             return Some(request);
@@ -293,7 +293,7 @@ impl Forwards {
         // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
         // A slow commit is no lag.
         let first = self.proposed.range(..=member.paxos.known_commit_index()).next();
-        let lag = first.map_or(Nanos::ZERO, |(_, first)| turn.now.since(first.at));
+        let lag = first.map_or(Nanos::ZERO, |(_, first)| context.now.since(first.at));
         if request.is_urgent
             && redirects_while_lagging(member)
             && request.waiter.can_change_member()
@@ -303,32 +303,32 @@ impl Forwards {
             // referred to the leader, which answers sooner.
             return Some(request);
         }
-        if !request.is_urgent && lag > request.delay_max(turn.now, member.timeout()) {
-            shed(turn, request.waiter, member.options.election_timeout);
+        if !request.is_urgent && lag > request.delay_max(context.now, member.timeout()) {
+            shed(context, request.waiter, member.options.election_timeout);
         } else {
-            self.backlog.admit(turn, &member.options, self.waiting, request);
+            self.backlog.admit(context, &member.options, self.waiting, request);
         }
         None
     }
 
     /// Sends the commands that have arrived, as far as the send window permits.
-    pub(crate) fn forward_queued(&mut self, turn: &mut Turn, member: &Member, has_executed: HasExecuted) {
+    pub(crate) fn forward_queued(&mut self, context: &mut StepContext, member: &Member, has_executed: HasExecuted) {
         if self.is_idle() {
             return;
         }
         let Some(leader) = member.forwards_to() else {
-            return self.reject_all(turn, &member.options, member.other_leader());
+            return self.reject_all(context, &member.options, member.other_leader());
         };
-        self.backlog.expire_front(turn);
-        while self.wants_to_send(turn.now) {
-            self.send_forward(turn, member, leader, has_executed);
+        self.backlog.expire_front(context);
+        while self.wants_to_send(context.now) {
+            self.send_forward(context, member, leader, has_executed);
         }
     }
 
-    fn send_forward(&mut self, turn: &mut Turn, member: &Member, leader: NodeId, has_executed: HasExecuted) {
+    fn send_forward(&mut self, context: &mut StepContext, member: &Member, leader: NodeId, has_executed: HasExecuted) {
         let (options, backlog, counter) = (&member.options, &mut self.backlog, &mut self.counter);
         *counter += 1;
-        let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
+        let (now, number, is_urgent) = (context.now, *counter, backlog.may_send_urgent());
         let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
         let take = |Queued { mut request, .. }| {
             omit_executed_payload(&mut request.command, has_executed);
@@ -340,14 +340,14 @@ impl Forwards {
         if is_urgent {
             backlog.take_urgent(options, number, &mut room, take);
         } else {
-            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Nanos::ZERO, take);
+            backlog.take_ordinary(context, options, number, &mut room, &|_, _| Nanos::ZERO, take);
         }
         self.waiting += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
         let (nonce, batch) = ((member.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
         let view = if member.votes() { member.promised() } else { self.observed_view };
         let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
-        turn.send_to(leader, PeerMessage::Forward { nonce, batch, forward_options });
+        context.send_to(leader, PeerMessage::Forward { nonce, batch, forward_options });
     }
 
     /// Times out a command if the leader has not reported its index in time, or if its batch was not executed here in
@@ -355,11 +355,11 @@ impl Forwards {
     ///
     /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
     /// would only add load.
-    pub(crate) fn time_out(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn time_out(&mut self, context: &mut StepContext, member: &Member) {
         if self.is_idle() {
             return;
         }
-        let (now, timeout, grace) = (turn.now, member.timeout().times(2), member.bulk_grace_period());
+        let (now, timeout, grace) = (context.now, member.timeout().times(2), member.bulk_grace_period());
         let last_bulk_activity = self.bulk_activity_at;
         let is_late =
             |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
@@ -375,26 +375,26 @@ impl Forwards {
                 && command.index.is_some_and(|index| index <= commit_index)
                 && now.since(command.since) > lag_max
         };
-        self.backlog.expire(turn);
+        self.backlog.expire(context);
         if let Some(change) = self.change.take_if(|change| now.since(change.at) >= timeout) {
-            respond(turn, change.client, Err(Rejection::Deposed { leader }));
+            respond(context, change.client, Err(Rejection::Deposed { leader }));
         }
         for waiter in self.remove(|command| is_late(command.since) || should_redirect(&command)) {
-            reject(turn, waiter, Rejection::Deposed { leader });
+            reject(context, waiter, Rejection::Deposed { leader });
         }
         while let Some(first) = self.sent.first_entry().filter(|first| is_late(first.get().at)) {
             let (number, sent) = first.remove_entry();
             self.acknowledge(now, number, sent.is_urgent);
             // The leader is not answering. Refuse the queued commands too. Otherwise they would be sent one send window
             // at a time, and each such group would wait for the same timeout.
-            self.backlog.reject_all(turn, leader);
+            self.backlog.reject_all(context, leader);
         }
         self.drop_old_results();
     }
 
     pub(crate) fn forward_outcome_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         from: NodeId,
         nonce: (Incarnation, u64),
@@ -403,23 +403,23 @@ impl Forwards {
         let leader = member.other_leader();
         let incarnation = member.sender_incarnation();
         let sent = self.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == incarnation && sent.to == from);
-        let Some(sent) = sent else { return turn.ignore(Ignored::Unsolicited) };
+        let Some(sent) = sent else { return context.ignore(Ignored::Unsolicited) };
         let (first, count) = outcome.range();
         let Some(waiters) = sent.waiters.get_mut(first..first.saturating_add(count)) else {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         };
         let waiters = waiters.iter_mut().enumerate().filter_map(|(position, waiter)| Some((position, waiter.take()?)));
         let (waiters, is_urgent): (Vec<_>, _) = (waiters.collect(), sent.is_urgent);
         if sent.waiters.iter().all(Option::is_none) {
             self.sent.remove(&nonce.1);
         }
-        self.acknowledge(turn.now, nonce.1, is_urgent);
+        self.acknowledge(context.now, nonce.1, is_urgent);
         if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
             && index > self.applied
         {
-            turn.emit_event(NodeEvent::ForwardProposed { index });
+            context.emit_event(NodeEvent::ForwardProposed { index });
             let proposed =
-                self.proposed.entry(index).or_insert(ProposedForward { digest, at: turn.now, commands: Vec::new() });
+                self.proposed.entry(index).or_insert(ProposedForward { digest, at: context.now, commands: Vec::new() });
             if proposed.digest == digest {
                 let command = |(offset, waiter)| ProposedCommand { position: at as usize + offset, waiter, is_urgent };
                 proposed.commands.extend(waiters.into_iter().map(command));
@@ -437,7 +437,7 @@ impl Forwards {
             self.finish(&waiter);
             match self.early_result(&outcome, offset, &waiter) {
                 Some(result) => self.reported_results.push((waiter, result)),
-                None => reject(turn, waiter, rejection.clone()),
+                None => reject(context, waiter, rejection.clone()),
             }
         }
         self.drop_old_results();
@@ -467,10 +467,10 @@ impl Forwards {
 
     /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
     /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
-    pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, member: &Member, index: Index) -> Vec<(usize, Waiter)> {
+    pub fn take_forwarded_waiters(&mut self, context: &mut StepContext, member: &Member, index: Index) -> Vec<(usize, Waiter)> {
         self.applied = index;
         if member.log().committed(index).is_some_and(Batch::is_large) {
-            self.bulk_activity_at = turn.now;
+            self.bulk_activity_at = context.now;
         }
         if self.proposed.is_empty() {
             return Vec::new();
@@ -485,7 +485,7 @@ impl Forwards {
         };
         let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
         let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(is_at_position);
-        mismatched.into_iter().for_each(|(_, waiter)| reject(turn, waiter, Rejection::Deposed { leader }));
+        mismatched.into_iter().for_each(|(_, waiter)| reject(context, waiter, Rejection::Deposed { leader }));
         matching
     }
 }
@@ -512,13 +512,13 @@ impl Replica {
     /// view, or if the message is a duplicate.
     pub(crate) fn forward_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         nonce: (Incarnation, u64),
         batch: &Batch,
         forward_options: &ForwardOptions,
     ) {
-        let reply = |turn: &mut Turn, outcome| turn.send_to(from, PeerMessage::Forwarded { nonce, outcome });
+        let reply = |context: &mut StepContext, outcome| context.send_to(from, PeerMessage::Forwarded { nonce, outcome });
         let latest_nonce = match &mut self.member.role {
             Role::Leader(leader)
                 if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
@@ -529,21 +529,21 @@ impl Replica {
             _ => None,
         };
         let Some(latest_nonce) = latest_nonce.filter(|latest| **latest < nonce) else {
-            return reply(turn, ForwardOutcome::Rejected { first: 0, count: batch.len() as u32 });
+            return reply(context, ForwardOutcome::Rejected { first: 0, count: batch.len() as u32 });
         };
         *latest_nonce = nonce;
-        turn.emit_event(NodeEvent::ForwardQueued { from, commands: batch.len() as u32 });
+        context.emit_event(NodeEvent::ForwardQueued { from, commands: batch.len() as u32 });
         let backlog = &self.requests.backlog;
-        let will_wait = backlog.is_congested(turn.now) || backlog.send_window().base() > backlog.send_window().target();
+        let will_wait = backlog.is_congested(context.now) || backlog.send_window().base() > backlog.send_window().target();
         for ((position, (caller, command)), timeout) in
             (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
         {
             let waiter = Waiter::Forwarder { node: from, nonce, position, write: command.write_key() };
-            let deadline = turn.now + Nanos::millis(u64::from(*timeout));
-            self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
+            let deadline = context.now + Nanos::millis(u64::from(*timeout));
+            self.submit(context, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
         }
         if batch.is_large() || will_wait {
-            reply(turn, ForwardOutcome::Received);
+            reply(context, ForwardOutcome::Received);
         }
     }
 }
@@ -552,7 +552,7 @@ impl Replica {
 /// each command of the batch at `index`, starting at position `at`.
 #[inline]
 pub(super) fn report_positions<'a>(
-    turn: &mut Turn,
+    context: &mut StepContext,
     (index, digest): (Index, Digest),
     mut at: u32,
     waiters: impl Iterator<Item = &'a Waiter>,
@@ -565,7 +565,7 @@ pub(super) fn report_positions<'a>(
                 count += 1;
             }
             let outcome = ForwardOutcome::Proposed { index, digest, at, first, count };
-            turn.send_to(node, PeerMessage::Forwarded { nonce, outcome });
+            context.send_to(node, PeerMessage::Forwarded { nonce, outcome });
         }
         at += count;
     }
@@ -573,7 +573,7 @@ pub(super) fn report_positions<'a>(
 
 /// Reports to a follower that the command at `position` of its message is refused. Adjacent commands share one answer.
 pub(super) fn report_rejection(
-    turn: &mut Turn,
+    context: &mut StepContext,
     node: NodeId,
     nonce: (Incarnation, u64),
     position: u32,
@@ -586,14 +586,14 @@ pub(super) fn report_rejection(
     };
     let to = NodeSet::only(node);
     if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
-        turn.out.iter_mut().rev().take(MERGE_LOOKBACK_OUTPUTS).find(|output| !matches!(output, Output::Event(_)))
+        context.out.iter_mut().rev().take(MERGE_LOOKBACK_OUTPUTS).find(|output| !matches!(output, Output::Event(_)))
         && let (first, count) = last.range()
         && (*last_to, *last_nonce, first + count) == (to, nonce, position as usize)
         && *last == outcome(first as u32, count as u32)
     {
         *last = outcome(first as u32, count as u32 + 1);
     } else {
-        turn.send(to, PeerMessage::Forwarded { nonce, outcome: outcome(position, 1) });
+        context.send(to, PeerMessage::Forwarded { nonce, outcome: outcome(position, 1) });
     }
 }
 
@@ -620,11 +620,11 @@ mod tests {
     fn rejections_are_not_merged_across_many_notes() {
         let mut node = cluster().take(0);
         for (notes, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
-            node.in_turn(|_, turn| {
-                report_rejection(turn, NodeId(1), (Incarnation(1), 1), 0, &Rejection::OVERLOADED);
-                (0..notes).for_each(|_| turn.ignore(Ignored::Unsolicited));
-                report_rejection(turn, NodeId(1), (Incarnation(1), 1), 1, &Rejection::OVERLOADED);
-                assert_eq!(turn.out.len(), notes + messages);
+            node.with_context(|_, context| {
+                report_rejection(context, NodeId(1), (Incarnation(1), 1), 0, &Rejection::OVERLOADED);
+                (0..notes).for_each(|_| context.ignore(Ignored::Unsolicited));
+                report_rejection(context, NodeId(1), (Incarnation(1), 1), 1, &Rejection::OVERLOADED);
+                assert_eq!(context.out.len(), notes + messages);
             });
         }
     }

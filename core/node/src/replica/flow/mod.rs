@@ -16,7 +16,7 @@ use super::{
     leader::Leader,
     member::{Member, Role},
     membership::learners::has_lagging_learner,
-    turn::Turn,
+    step_context::StepContext,
 };
 use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
@@ -53,33 +53,33 @@ pub(crate) enum Next {
 
 impl Replica {
     /// Queues a client's command if this node leads; otherwise forwards or refuses it.
-    pub fn submit(&mut self, turn: &mut Turn, request: Request) {
+    pub fn submit(&mut self, context: &mut StepContext, request: Request) {
         let waiter = request.waiter;
         let Role::Leader(leader) = &self.member.role else {
-            if let Some(request) = self.forwards.forward(turn, &self.member, request) {
+            if let Some(request) = self.forwards.forward(context, &self.member, request) {
                 let rejection = if self.member.is_running() { self.member.not_leader() } else { Rejection::NotReady };
-                reject(turn, request.waiter, rejection);
+                reject(context, request.waiter, rejection);
             }
             return;
         };
-        if self.requests.take_over(turn, self.member.id, &request) {
+        if self.requests.take_over(context, self.member.id, &request) {
             return;
         }
         // A forwarded command waits for the end of a handover. Its follower would only send it here again.
         if leader.successor.is_some() && waiter.connection().is_some() {
-            return reject(turn, waiter, Rejection::NotLeader { leader: leader.successor });
+            return reject(context, waiter, Rejection::NotLeader { leader: leader.successor });
         }
         if leader.is_disk_stalled {
             // Without a pause, the follower's client would send its large value across the link again and again.
             if waiter.connection().is_none() && request.size() >= LARGE_PAYLOAD_BYTES {
-                return reject(turn, waiter, Rejection::Overloaded { retry_after: self.member.options.election_timeout });
+                return reject(context, waiter, Rejection::Overloaded { retry_after: self.member.options.election_timeout });
             }
-            return reject(turn, waiter, Rejection::NoStorage);
+            return reject(context, waiter, Rejection::NoStorage);
         }
-        if self.catch_up.is_log_full(&self.member) || turn.journal.awaits_snapshot() {
-            return reject(turn, waiter, Rejection::OVERLOADED);
+        if self.catch_up.is_log_full(&self.member) || context.journal.awaits_snapshot() {
+            return reject(context, waiter, Rejection::OVERLOADED);
         }
-        self.requests.enqueue(turn, &self.member.options, request);
+        self.requests.enqueue(context, &self.member.options, request);
     }
 
     /// Drops the requests of a closed connection that are not proposed yet. Nobody would receive their results, and the
@@ -163,37 +163,37 @@ impl Replica {
     /// Proposes everything that is ready, as far as the window allows.
     pub(super) fn propose_ready(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         expiries: &Expiries,
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
         lifetimes: &dyn Lifetimes,
     ) {
-        self.requests.backlog.expire_front(turn);
-        while let Some(next) = self.next_proposal(turn.now, expiries) {
+        self.requests.backlog.expire_front(context);
+        while let Some(next) = self.next_proposal(context.now, expiries) {
             let queued = self.requests.backlog.urgent_commands();
-            self.member.role.leader_mut().clock.wait_before_expiry(turn.now, expiries, queued, lifetimes);
+            self.member.role.leader_mut().clock.wait_before_expiry(context.now, expiries, queued, lifetimes);
             match next {
                 Next::Start => {
                     let start = self.member.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
-                    self.propose(turn, start, None);
+                    self.propose(context, start, None);
                 }
                 Next::Capacities => {
                     let leader = self.member.role.leader_mut();
                     leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
-                    let batch = Batch::capacities(leader.stamp(turn.now), &leader.capacities);
-                    self.propose(turn, batch, None);
+                    let batch = Batch::capacities(leader.stamp(context.now), &leader.capacities);
+                    self.propose(context, batch, None);
                 }
                 Next::Change => {
                     let change =
                         self.member.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
-                    self.propose(turn, change, None);
+                    self.propose(context, change, None);
                 }
-                Next::Queued => self.propose_queued(turn, has_executed, execution_time, lifetimes),
+                Next::Queued => self.propose_queued(context, has_executed, execution_time, lifetimes),
                 Next::Tick => {
                     let leader = self.member.role.leader_mut();
-                    let tick = BatchBuilder::default().finish(leader.stamp(turn.now));
-                    self.propose(turn, tick, None);
+                    let tick = BatchBuilder::default().finish(leader.stamp(context.now));
+                    self.propose(context, tick, None);
                 }
             }
         }
@@ -201,23 +201,23 @@ impl Replica {
 
     fn propose_queued(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
         lifetimes: &dyn Lifetimes,
     ) {
-        let has_lagging_learner = has_lagging_learner(&self.member, turn.now);
+        let has_lagging_learner = has_lagging_learner(&self.member, context.now);
         let leader = self.member.role.leader_mut();
         let inputs = BatchInputs {
             index: self.member.paxos.next_index(),
-            stamp: leader.stamp(turn.now),
+            stamp: leader.stamp(context.now),
             has_executed,
             execution_time,
             has_lagging_learner,
         };
-        let (batch, origin) = self.requests.cut(turn, &self.member.options, &inputs);
+        let (batch, origin) = self.requests.cut(context, &self.member.options, &inputs);
         self.member.role.leader_mut().clock.proposed(inputs.index, &batch, lifetimes);
-        self.propose(turn, batch, origin);
+        self.propose(context, batch, origin);
     }
 
     // ---- Opening the window.
@@ -235,20 +235,20 @@ impl Replica {
 
     /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
     /// at that point.
-    pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
+    pub fn open_window(&mut self, context: &mut StepContext, log_time: Time) {
         let commit_index = self.member.commit_index();
         let leader = self.member.role.leader_mut();
         self.member.paxos.finish_recovery();
-        leader.clock = LogClock::new(log_time, turn.now, &self.member.options);
-        leader.clock.guard = ExpiryGuard::new(turn.now, log_time, &self.execution_delay);
+        leader.clock = LogClock::new(log_time, context.now, &self.member.options);
+        leader.clock.guard = ExpiryGuard::new(context.now, log_time, &self.execution_delay);
         leader.stamp_base_index = commit_index;
         if self.member.paxos.log().history().epoch_after(commit_index).epoch > Epoch::ZERO {
             // Make sure that the epoch gets a first entry, because the operator and removed members wait for it.
             leader.fill_until(Some(self.member.paxos.epoch_start()));
         }
         let view = leader.view;
-        turn.emit_event(NodeEvent::WindowOpened { view, commit_index });
-        self.heartbeat_due(turn);
+        context.emit_event(NodeEvent::WindowOpened { view, commit_index });
+        self.heartbeat_due(context);
     }
 
     /// Records that the batch at `index`, which has commands, was executed at `log_time`. The TTLs that it has started
@@ -262,9 +262,9 @@ impl Replica {
     }
 
     /// The recipients of the results of the batch executed at `index`.
-    pub fn take_waiters(&mut self, turn: &mut Turn, index: Index) -> vec_deque::Drain<'_, Waiter> {
+    pub fn take_waiters(&mut self, context: &mut StepContext, index: Index) -> vec_deque::Drain<'_, Waiter> {
         let batch = self.member.log().committed(index).expect("executed entries are committed");
-        self.requests.take_waiters(turn, &self.member.options, (index, batch), self.member.followed_leader)
+        self.requests.take_waiters(context, &self.member.options, (index, batch), self.member.followed_leader)
     }
 }
 

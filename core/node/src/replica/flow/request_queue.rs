@@ -32,7 +32,7 @@ use crate::{
     interface::NodeEvent,
     message::{Rejection, RequestKey},
     options::{Delegate, Options},
-    replica::turn::Turn,
+    replica::step_context::StepContext,
     time::Time,
 };
 use alloc::collections::{VecDeque, vec_deque};
@@ -162,27 +162,27 @@ impl RequestQueue {
 
     /// Queues a request, or refuses it because of overload.
     #[inline]
-    pub(super) fn enqueue(&mut self, turn: &mut Turn, options: &Options, request: Request) {
-        self.backlog.admit(turn, options, 0, request);
-        self.batch_delay.record_arrival(turn.now, self.commands_in_progress());
+    pub(super) fn enqueue(&mut self, context: &mut StepContext, options: &Options, request: Request) {
+        self.backlog.admit(context, options, 0, request);
+        self.batch_delay.record_arrival(context.now, self.commands_in_progress());
     }
 
     /// Replaces an earlier attempt of the same write with this request. Returns false if there is no earlier attempt.
     #[inline]
-    pub(super) fn take_over(&mut self, turn: &mut Turn, me: NodeId, request: &Request) -> bool {
+    pub(super) fn take_over(&mut self, context: &mut StepContext, me: NodeId, request: &Request) -> bool {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
         let queued = self.backlog.replace_with_retry(write, request);
-        let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(turn, write, request)) else { return false };
+        let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(context, write, request)) else { return false };
         // The old attempt is refused, unless both attempts came on the same connection. There the client could not tell
         // two answers apart, so one answer serves both attempts.
         if old_waiter.connection().is_none() || old_waiter.connection() != request.waiter.connection() {
-            reject(turn, old_waiter, Rejection::Deposed { leader: Some(me) });
+            reject(context, old_waiter, Rejection::Deposed { leader: Some(me) });
         }
         true
     }
 
     #[cold]
-    fn take_over_proposal(&mut self, turn: &mut Turn, write: RequestKey, request: &Request) -> Option<Waiter> {
+    fn take_over_proposal(&mut self, context: &mut StepContext, write: RequestKey, request: &Request) -> Option<Waiter> {
         let mut first_waiter = 0;
         for ProposedBatch { index, batch, .. } in &self.proposed_batches {
             let has_same_user = |at| {
@@ -192,7 +192,7 @@ impl RequestQueue {
             if let Some(at) =
                 (0..batch.len()).find(|at| self.waiters[first_waiter + at].write() == Some(write) && has_same_user(*at))
             {
-                forwarding::report_positions(turn, (*index, batch.digest()), at as u32, [&request.waiter].into_iter());
+                forwarding::report_positions(context, (*index, batch.digest()), at as u32, [&request.waiter].into_iter());
                 return Some(core::mem::replace(&mut self.waiters[first_waiter + at], request.waiter));
             }
             first_waiter += batch.len();
@@ -206,10 +206,10 @@ impl RequestQueue {
     ///   follower that forwarded the commands of this batch.
     /// - Otherwise the origin is a follower that must get the `Accept` from the leader, even with delegates or in
     ///   thrifty mode: see [`needs_index_first`].
-    pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
-        let is_ordinary_permitted = self.ordinary_permitted_at(turn.now).is_some_and(|at| at <= turn.now);
+    pub(super) fn cut(&mut self, context: &mut StepContext, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
+        let is_ordinary_permitted = self.ordinary_permitted_at(context.now).is_some_and(|at| at <= context.now);
         let Self { backlog, builder, waiters, .. } = self;
-        let (now, index, first_waiter) = (turn.now, inputs.index, waiters.len());
+        let (now, index, first_waiter) = (context.now, inputs.index, waiters.len());
         let (first_arrival, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
         let mut origin = None;
         let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
@@ -232,7 +232,7 @@ impl RequestQueue {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
         let bytes = if is_ordinary_permitted {
-            backlog.take_ordinary(turn, options, index.0, &mut room, inputs.execution_time, &mut take)
+            backlog.take_ordinary(context, options, index.0, &mut room, inputs.execution_time, &mut take)
         } else {
             0
         };
@@ -245,7 +245,7 @@ impl RequestQueue {
             self.throttle = Throttle::BusySince(now);
         }
         let batch = builder.finish(inputs.stamp);
-        forwarding::report_positions(turn, (index, batch.digest()), 0, waiters.range(first_waiter..));
+        forwarding::report_positions(context, (index, batch.digest()), 0, waiters.range(first_waiter..));
         self.batch_delay.record_proposal();
         self.durable = self.durable.min(index.minus(1));
         self.proposed_batches.push_back(ProposedBatch {
@@ -291,27 +291,27 @@ impl RequestQueue {
     }
 
     /// Refuses all waiting clients. A queued command is never executed; a proposed command may still be executed.
-    pub(crate) fn reject_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
-        self.backlog.reject_all(turn, leader);
-        self.reject_up_to(turn, Index(u64::MAX), leader);
+    pub(crate) fn reject_all(&mut self, context: &mut StepContext, options: &Options, leader: Option<NodeId>) {
+        self.backlog.reject_all(context, leader);
+        self.reject_up_to(context, Index(u64::MAX), leader);
         *self = Self { batch_delay: self.batch_delay, ..Self::new(options) };
     }
 
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
     /// are unknown.
-    pub(crate) fn reject_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
+    pub(crate) fn reject_up_to(&mut self, context: &mut StepContext, index: Index, leader: Option<NodeId>) {
         while let Some(proposed) = self.proposed_batches.pop_front_if(|proposed| proposed.index <= index) {
-            self.reject_proposed(turn, proposed.batch.len(), leader);
+            self.reject_proposed(context, proposed.batch.len(), leader);
         }
     }
 
     /// Refuses the first `count` proposed commands. A forwarding follower gets no refusal: it knows the index of its
     /// command, and will see which batch is committed there.
-    fn reject_proposed(&mut self, turn: &mut Turn, count: usize, leader: Option<NodeId>) {
+    fn reject_proposed(&mut self, context: &mut StepContext, count: usize, leader: Option<NodeId>) {
         for waiter in self.waiters.drain(..count) {
             self.backlog.finish(&waiter);
             if waiter.connection().is_some() {
-                reject(turn, waiter, Rejection::Deposed { leader });
+                reject(context, waiter, Rejection::Deposed { leader });
             }
         }
     }
@@ -325,25 +325,25 @@ impl RequestQueue {
     /// another leader's proposal won, and the waiters of this leader's batch are refused.
     pub(super) fn take_waiters(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         options: &Options,
         (index, batch): (Index, &Batch),
         leader: Option<NodeId>,
     ) -> vec_deque::Drain<'_, Waiter> {
         self.executed = index;
-        self.acknowledge(turn.now);
+        self.acknowledge(context.now);
         let Some(first) = self.proposed_batches.pop_front_if(|first| first.index <= index) else {
             return self.waiters.drain(..0);
         };
         assert!(first.index == index, "batches are applied in the order of their proposal");
-        let sync = first.durable.unwrap_or(turn.now).since(first.proposed);
-        self.batch_delay.record_execution(turn.now, first.batch.len(), sync, turn.now.since(first.proposed));
+        let sync = first.durable.unwrap_or(context.now).since(first.proposed);
+        self.batch_delay.record_execution(context.now, first.batch.len(), sync, context.now.since(first.proposed));
         if first.batch.digest() != batch.digest() {
-            self.reject_proposed(turn, first.batch.len(), leader);
+            self.reject_proposed(context, first.batch.len(), leader);
             return self.waiters.drain(..0);
         }
-        if options.is_slow(turn.now.since(first.first_arrival)) {
-            turn.emit_event(first.slow_note(turn.now, batch));
+        if options.is_slow(context.now.since(first.first_arrival)) {
+            context.emit_event(first.slow_note(context.now, batch));
         }
         self.waiters.range(..first.batch.len()).for_each(|waiter| self.backlog.finish(waiter));
         self.waiters.drain(..first.batch.len())

@@ -34,7 +34,7 @@ use crate::{
         Hello, LinkRejection, PeerMessage, Quarantine,
         lineage::{Conflict, RecoveredVotes, Sighting, Start},
     },
-    replica::{Replica, member::Member, turn::Turn},
+    replica::{Replica, member::Member, step_context::StepContext},
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
@@ -75,22 +75,22 @@ impl From<Conflict> for LinkRejection {
 }
 
 impl Witness {
-    pub(super) fn judge_self(&self, turn: &Turn, member: &Member, hello: &Hello) -> Option<LinkRejection> {
+    pub(super) fn judge_self(&self, context: &StepContext, member: &Member, hello: &Hello) -> Option<LinkRejection> {
         let seen = hello.lineage.sighting(member.id, member.links.nonce())?;
-        turn.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, seen).map(Into::into)
+        context.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, seen).map(Into::into)
     }
 
-    pub(super) fn observe_hello(&mut self, turn: &mut Turn, member: &Member, hello: &Hello) {
+    pub(super) fn observe_hello(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
         if hello.has_syncs {
             let (node, disk, start) = (hello.node, hello.nonce, hello.start());
-            self.observe(turn, member, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
+            self.observe(context, member, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
         }
     }
 
     #[inline]
     pub(crate) fn observe_acceptance(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         from: (NodeId, Incarnation),
         view: View,
@@ -98,57 +98,57 @@ impl Witness {
     ) {
         // In an earlier epoch, another disk may have had the same id and incarnation.
         let disk = member.links.voter(from.0).filter(|_| view.epoch() == member.paxos.epoch());
-        let seen = disk.and_then(|disk| turn.journal.identity().lineage.sighting(from.0, disk));
+        let seen = disk.and_then(|disk| context.journal.identity().lineage.sighting(from.0, disk));
         if let Some(&seen) = seen.filter(|seen| seen.start.incarnation == from.1) {
-            self.record_sighting(turn, member, Sighting { promised: view, accepted: index, ..seen });
+            self.record_sighting(context, member, Sighting { promised: view, accepted: index, ..seen });
         }
     }
 
-    pub(crate) fn progress_received(&mut self, turn: &mut Turn, member: &Member, from: NodeId, seen: Sighting) {
+    pub(crate) fn progress_received(&mut self, context: &mut StepContext, member: &Member, from: NodeId, seen: Sighting) {
         // A disk reports only its own votes. A learner under a voter's id could otherwise make that voter an old copy.
         if seen.node != from || member.links.linked_start(from) != Some((seen.disk, seen.start)) {
-            return turn.ignore(Ignored::OtherIncarnation);
+            return context.ignore(Ignored::OtherIncarnation);
         }
-        self.observe(turn, member, seen);
+        self.observe(context, member, seen);
     }
 
     /// Records a sighting of an admitted start. A disk that has never voted has nothing to forget.
-    pub(super) fn observe(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
-        let known = turn.journal.identity().lineage.sighting(seen.node, seen.disk).map(|known| known.start);
+    pub(super) fn observe(&mut self, context: &mut StepContext, member: &Member, seen: Sighting) {
+        let known = context.journal.identity().lineage.sighting(seen.node, seen.disk).map(|known| known.start);
         if known.is_some() || member.links.voter(seen.node) == Some(seen.disk) {
-            self.record_sighting(turn, member, seen);
+            self.record_sighting(context, member, seen);
             // A new cluster stores its sightings with the bootstrap.
             if known != Some(seen.start) && member.is_running() {
-                self.store_sightings(turn);
+                self.store_sightings(context);
             }
         }
     }
 
-    fn record_sighting(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
+    fn record_sighting(&mut self, context: &mut StepContext, member: &Member, seen: Sighting) {
         // The rare ticks of an idle cluster are not worth a write.
         let is_tick = member.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
-            && turn
+            && context
                 .journal
                 .identity()
                 .lineage
                 .sightings
                 .contains(&Sighting { accepted: seen.accepted.minus(1), ..seen });
-        if turn.journal.lineage_mut().record_sighting(seen, |it| member.links.voter(it.node) == Some(it.disk))
+        if context.journal.lineage_mut().record_sighting(seen, |it| member.links.voter(it.node) == Some(it.disk))
             && !is_tick
         {
-            self.copies.unstored_since.get_or_insert(turn.now);
+            self.copies.unstored_since.get_or_insert(context.now);
         }
     }
 
-    fn store_sightings(&mut self, turn: &mut Turn) {
+    fn store_sightings(&mut self, context: &mut StepContext) {
         // On a copy-on-write file system that is full, the write would fail and stop the node.
-        if turn.journal.full_since().is_none() && self.copies.unstored_since.take().is_some() {
-            turn.journal.store_lineage(turn.now, turn.out);
+        if context.journal.full_since().is_none() && self.copies.unstored_since.take().is_some() {
+            context.journal.store_lineage(context.now, context.out);
         }
     }
 
     /// Called when the link to `peer` goes up or down.
-    pub(super) fn link_reset(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    pub(super) fn link_reset(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         self.copies.challenges.remove(&peer);
         self.copies.reported.1.remove(peer);
         self.forks.remove(&peer);
@@ -158,99 +158,99 @@ impl Witness {
         // The peer may come back with a copy of its disk. If it leads, the write would delay the next promise, which
         // stores the sightings too.
         if member.links.is_verified(peer) && member.followed_leader != Some(peer) {
-            self.store_sightings(turn);
+            self.store_sightings(context);
         }
     }
 
     /// Reports new votes to the witnesses, and stores theirs when that is due. An idle member does neither.
-    pub(crate) fn exchange_progress(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn exchange_progress(&mut self, context: &mut StepContext, member: &Member) {
         // A slow disk needs its time for the log.
         let delay = || member.options.election_timeout.times(STORE_TIMEOUTS).max(member.timeout().times(4));
-        if self.copies.unstored_since.is_some_and(|since| since + delay() <= turn.now) {
-            self.store_sightings(turn);
+        if self.copies.unstored_since.is_some_and(|since| since + delay() <= context.now) {
+            self.store_sightings(context);
         }
-        if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(turn.journal) {
+        if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(context.journal) {
             let (promised, accepted, witnesses) = (member.promised(), self.copies.accepted, member.links.verified());
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
-            let (node, disk, start) = (member.id, member.links.nonce(), own_start(turn, member));
-            turn.send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
+            let (node, disk, start) = (member.id, member.links.nonce(), own_start(context, member));
+            context.send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
         }
     }
 
     /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
-    pub fn newcomer(&mut self, turn: &mut Turn, member: &Member, hello: &Hello) {
+    pub fn newcomer(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
         let (peer, start) = (hello.node, hello.start());
         let (process, admit) = ((hello.nonce, start), Output::Newcomer { peer, start, rejection: None });
-        let Some(incumbent) = member.links.linked_start(peer) else { return turn.out.push(admit) };
+        let Some(incumbent) = member.links.linked_start(peer) else { return context.out.push(admit) };
         // Only a challenge shows whether the id is still taken.
         if let Some(why) =
-            reason_to_reject(turn, member, peer, hello).filter(|why| !matches!(why, LinkRejection::Taken(_)))
+            reason_to_reject(context, member, peer, hello).filter(|why| !matches!(why, LinkRejection::Taken(_)))
         {
-            return self.reject_newcomer(turn, member, peer, process, why);
+            return self.reject_newcomer(context, member, peer, process, why);
         }
         let outranks = !member.links.is_verified(peer) && member.links.voter(peer) == Some(hello.nonce);
         let silence = self.copies.challenges.get(&peer).map_or(Nanos::ZERO, |(_, silence)| *silence);
         if process == incumbent || outranks || silence >= member.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
-            return turn.out.push(admit);
+            return context.out.push(admit);
         }
         self.copies.challenges.insert(peer, (process, silence));
-        turn.send_to(peer, PeerMessage::Challenge(start));
+        context.send_to(peer, PeerMessage::Challenge(start));
     }
 
-    pub(crate) fn retry_challenges(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn retry_challenges(&mut self, context: &mut StepContext, member: &Member) {
         let interval = member.retry_interval();
         for (peer, ((_, start), silence)) in &mut self.copies.challenges {
             *silence = *silence + interval;
-            turn.send_to(*peer, PeerMessage::Challenge(*start));
+            context.send_to(*peer, PeerMessage::Challenge(*start));
         }
     }
 
-    pub(crate) fn challenge_acked(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, start: Start) {
+    pub(crate) fn challenge_acked(&mut self, context: &mut StepContext, member: &Member, peer: NodeId, start: Start) {
         let Some((nonce, _)) = member.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
-            return turn.ignore(Ignored::Unverified);
+            return context.ignore(Ignored::Unverified);
         };
         let Some((process, _)) = self.copies.challenges.remove(&peer).filter(|((_, asked), _)| *asked == start) else {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         };
         let why = if process.0 == nonce { LinkRejection::Clone } else { LinkRejection::Taken(member.paxos.epoch()) };
-        self.reject_newcomer(turn, member, peer, process, why);
+        self.reject_newcomer(context, member, peer, process, why);
     }
 
     /// The `Hello` identifies this member as a voter, and its sightings are the proof for which an old copy retires.
     fn reject_newcomer(
         &self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         peer: NodeId,
         (nonce, start): (DiskNonce, Start),
         why: LinkRejection,
     ) {
-        turn.emit_event(NodeEvent::LinkRejected { peer, why });
-        let hello = PeerMessage::Hello(self.hello(turn, member, false));
+        context.emit_event(NodeEvent::LinkRejected { peer, why });
+        let hello = PeerMessage::Hello(self.hello(context, member, false));
         let rejection = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
         for message in [hello, rejection] {
-            turn.out.push(Output::Newcomer { peer, start, rejection: Some(Box::new(message)) });
+            context.out.push(Output::Newcomer { peer, start, rejection: Some(Box::new(message)) });
         }
     }
 }
 
 impl Replica {
-    pub(super) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRejection) {
+    pub(super) fn accused(&mut self, context: &mut StepContext, hello: &Hello, why: LinkRejection) {
         // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
         // disk, in a copy of the whole cluster.
         let may_be_clone =
             self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
         if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
-            return turn.emit_event(NodeEvent::LinkRejected { peer: hello.node, why });
+            return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, why });
         }
         let (with_loss, lineage) =
-            (RecoveredVotes { last: Index::MAX, ..self.witness.copies.recovered }, &turn.journal.identity().lineage);
+            (RecoveredVotes { last: Index::MAX, ..self.witness.copies.recovered }, &context.journal.identity().lineage);
         let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
         let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
-        if lacks_more || !turn.journal.was_torn || self.member.is_leader_or_candidate() {
+        if lacks_more || !context.journal.was_torn || self.member.is_leader_or_candidate() {
             self.retire(Quarantine::OldCopy);
-        } else if turn.journal.lose_tail(turn.now, turn.out) {
+        } else if context.journal.lose_tail(context.now, context.out) {
             // The next `Hello` reports the loss.
             self.witness.copies.recovered = with_loss;
             self.member.paxos.restart_incomplete();
@@ -258,18 +258,18 @@ impl Replica {
     }
 }
 
-fn own_start(turn: &Turn, member: &Member) -> Start {
-    turn.journal.identity().lineage.start(member.incarnation)
+fn own_start(context: &StepContext, member: &Member) -> Start {
+    context.journal.identity().lineage.start(member.incarnation)
 }
 
-pub(super) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRejection> {
-    let seen = turn.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
+pub(super) fn judge_sender(context: &StepContext, hello: &Hello) -> Option<LinkRejection> {
+    let seen = context.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
     hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
 }
 
-pub(crate) fn challenge_received(turn: &mut Turn, member: &Member, from: NodeId, newcomer: Start) {
-    if newcomer != own_start(turn, member) {
-        turn.send_to(from, PeerMessage::ChallengeAck(newcomer));
+pub(crate) fn challenge_received(context: &mut StepContext, member: &Member, from: NodeId, newcomer: Start) {
+    if newcomer != own_start(context, member) {
+        context.send_to(from, PeerMessage::ChallengeAck(newcomer));
     }
 }
 
@@ -284,29 +284,29 @@ mod tests {
         let mut restarted = original.clone();
         restarted.stop(NodeId(1));
         restarted.start(NodeId(1)).unwrap();
-        let hello = restarted.take(1).in_turn(|replica, turn| replica.witness.hello(turn, &replica.member, true));
-        original.take(0).in_turn(|Replica { witness, member, .. }, turn| {
+        let hello = restarted.take(1).with_context(|replica, context| replica.witness.hello(context, &replica.member, true));
+        original.take(0).with_context(|Replica { witness, member, .. }, context| {
             let retries = member.options.election_timeout.times(CHALLENGE_TIMEOUTS).0 / member.retry_interval().0;
             for retry in 0..=retries {
-                witness.newcomer(turn, member, &hello);
-                let is_admitted = matches!(turn.out.last(), Some(Output::Newcomer { rejection: None, .. }));
+                witness.newcomer(context, member, &hello);
+                let is_admitted = matches!(context.out.last(), Some(Output::Newcomer { rejection: None, .. }));
                 assert_eq!(is_admitted, retry == retries, "retry {retry}");
-                witness.retry_challenges(turn, member);
+                witness.retry_challenges(context, member);
             }
         });
     }
 
     #[test]
     fn sightings_are_stored_after_a_delay() {
-        cluster().take(0).in_turn(|Replica { witness, member, .. }, turn| {
-            let due = turn.now + member.options.election_timeout.times(STORE_TIMEOUTS);
-            witness.copies.unstored_since = Some(turn.now);
+        cluster().take(0).with_context(|Replica { witness, member, .. }, context| {
+            let due = context.now + member.options.election_timeout.times(STORE_TIMEOUTS);
+            witness.copies.unstored_since = Some(context.now);
             // A pause at the start of the cluster would lengthen the delay.
             member.paces = Default::default();
             for (now, is_stored) in [(due - Nanos::nanos(1), false), (due, true)] {
-                turn.now = now;
-                witness.exchange_progress(turn, member);
-                assert_eq!(turn.out.iter().any(|output| matches!(output, Output::Disk { .. })), is_stored);
+                context.now = now;
+                witness.exchange_progress(context, member);
+                assert_eq!(context.out.iter().any(|output| matches!(output, Output::Disk { .. })), is_stored);
             }
         });
     }

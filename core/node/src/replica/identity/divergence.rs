@@ -23,7 +23,7 @@ use crate::{
     ids::{Index, NodeId},
     interface::{Fault, Ignored, NodeEvent},
     message::PeerMessage,
-    replica::{Replica, turn::Turn},
+    replica::{Replica, step_context::StepContext},
 };
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -83,7 +83,7 @@ impl Witness {
 
 impl Replica {
     /// Compares a follower's checkpoint with this leader's.
-    pub(crate) fn compare_state(&mut self, turn: &mut Turn, from: NodeId, checkpoint: Option<(Index, u64)>) {
+    pub(crate) fn compare_state(&mut self, context: &mut StepContext, from: NodeId, checkpoint: Option<(Index, u64)>) {
         let Some((index, follower_hash)) = checkpoint else { return };
         let Some(state_hash) = self.witness.checkpoints.at(index) else { return };
         let compared = &mut self.witness.checkpoints.compared;
@@ -91,7 +91,7 @@ impl Replica {
             compared.insert(from, Comparison::Agrees(index));
             return;
         }
-        turn.emit_event(NodeEvent::StateDiffers { from, index });
+        context.emit_event(NodeEvent::StateDiffers { from, index });
         let newest = Comparison::Differs(index, state_hash);
         let (index, state_hash) = match compared.get(&from) {
             Some(&Comparison::Differs(disputed, state_hash)) => (disputed, state_hash),
@@ -109,23 +109,23 @@ impl Replica {
         } else if agreeing_count >= majority {
             // The follower may no longer have the disputed checkpoint.
             compared.insert(from, newest);
-            turn.send_to(from, PeerMessage::Diverged { index, state_hash });
+            context.send_to(from, PeerMessage::Diverged { index, state_hash });
         }
     }
 
     /// Handles the leader's report that this replica's state after `index` differs from that of the leader and a
     /// majority.
-    pub(crate) fn divergence_reported(&mut self, turn: &mut Turn, from: NodeId, index: Index, state_hash: u64) {
+    pub(crate) fn divergence_reported(&mut self, context: &mut StepContext, from: NodeId, index: Index, state_hash: u64) {
         if self.member.followed_leader != Some(from) || self.member.paxos.is_leader() {
-            return turn.ignore(Ignored::OldView);
+            return context.ignore(Ignored::OldView);
         }
         // A reader leads only until it has handed over. The next leader repeats the comparison.
         if !self.member.is_accepted_voter(from) {
-            return turn.ignore(Ignored::Unverified);
+            return context.ignore(Ignored::Unverified);
         }
         match self.witness.checkpoints.at(index) {
             Some(own) if own != state_hash => self.stop_with_fault(Fault::State { index }),
-            _ => turn.ignore(Ignored::Unsolicited),
+            _ => context.ignore(Ignored::Unsolicited),
         }
     }
 }

@@ -23,14 +23,14 @@ use crate::{
     interface::{Ignored, NodeEvent},
     message::{PeerMessage, Prefix, Quarantine},
     quorum::QuorumSystem,
-    replica::{Replica, turn::Turn},
+    replica::{Replica, step_context::StepContext},
 };
 
 impl Witness {
-    pub(crate) fn report_forks(&self, turn: &mut Turn) {
+    pub(crate) fn report_forks(&self, context: &mut StepContext) {
         for (peer, prefix) in &self.forks {
-            turn.emit_event(NodeEvent::StateDiffers { from: *peer, index: prefix.index });
-            turn.send_to(*peer, PeerMessage::Forked(*prefix));
+            context.emit_event(NodeEvent::StateDiffers { from: *peer, index: prefix.index });
+            context.send_to(*peer, PeerMessage::Forked(*prefix));
         }
     }
 }
@@ -41,7 +41,7 @@ impl Replica {
     #[inline]
     pub(crate) fn detect_fork(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         peer: NodeId,
         disk: Option<DiskNonce>,
         Prefix { index, hash }: Prefix,
@@ -58,27 +58,27 @@ impl Replica {
             }
         }
         self.member.links.unverify(peer);
-        self.witness.report_forks(turn);
+        self.witness.report_forks(context);
         true
     }
 
     #[cold]
-    pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    pub(crate) fn receive_across_fork(&mut self, context: &mut StepContext, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Heartbeat { view, .. } = message {
             let has_no_other_leader =
-                self.member.followed_leader == Some(from) || self.election.misses_leader(&self.member, turn.now);
+                self.member.followed_leader == Some(from) || self.election.misses_leader(&self.member, context.now);
             let is_led_by_other_side =
                 self.witness.forked_voters.contains(from) && *view >= self.member.promised() && has_no_other_leader;
-            if is_led_by_other_side || self.is_outvoted(turn) {
+            if is_led_by_other_side || self.is_outvoted(context) {
                 self.retire(Quarantine::Forked);
             }
         }
-        turn.ignore(Ignored::Unverified);
+        context.ignore(Ignored::Unverified);
     }
 
     /// Looks for the leader of a fork's other side on a link that is not admitted.
     #[cold]
-    pub(crate) fn observe_unverified(&mut self, turn: &Turn, from: NodeId, message: &PeerMessage) {
+    pub(crate) fn observe_unverified(&mut self, context: &StepContext, from: NodeId, message: &PeerMessage) {
         match message {
             PeerMessage::Forked(Prefix { index, hash })
                 if self.witness.rejected_copies.contains(from)
@@ -87,15 +87,15 @@ impl Replica {
                 self.witness.unverified_forks.insert(from);
                 self.witness.known_forks.insert(from);
             }
-            PeerMessage::Heartbeat { .. } if self.witness.unverified_forks.contains(from) && self.is_outvoted(turn) => {
+            PeerMessage::Heartbeat { .. } if self.witness.unverified_forks.contains(from) && self.is_outvoted(context) => {
                 self.retire(Quarantine::Forked)
             }
             _ => {}
         }
     }
 
-    fn is_outvoted(&self, turn: &Turn) -> bool {
-        self.election.misses_leader(&self.member, turn.now)
+    fn is_outvoted(&self, context: &StepContext) -> bool {
+        self.election.misses_leader(&self.member, context.now)
             && prevents_election(self.member.quorums(), self.witness.forked_voters, self.witness.unverified_forks)
     }
 }

@@ -30,7 +30,7 @@ use crate::{
         leader::Leader,
         member::{Member, Role},
         replication::delegation::{acked_recently, is_healthy},
-        turn::Turn,
+        step_context::StepContext,
     },
     time::Time,
 };
@@ -55,14 +55,14 @@ pub(crate) struct SentChange {
 impl Forwards {
     pub(crate) fn on_change_reply(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         nonce: (Incarnation, u64),
         rejection: Option<Box<str>>,
     ) {
         match self.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
-            Some(sent) => respond(turn, sent.client, rejection.map_or(Ok(()), |why| Err(Rejection::NoChange(why.into())))),
-            None => turn.ignore(Ignored::Unsolicited),
+            Some(sent) => respond(context, sent.client, rejection.map_or(Ok(()), |why| Err(Rejection::NoChange(why.into())))),
+            None => context.ignore(Ignored::Unsolicited),
         }
     }
 }
@@ -73,29 +73,29 @@ impl Replica {
     /// change is accepted even if the failure of one new disk would then stop the cluster.
     pub fn change_requested(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         client: (ConnectionId, u64),
         caller: Caller,
         change: Box<Change>,
         force: bool,
     ) {
         let result = match self.member.forwards_to().filter(|_| self.member.forwards_for(client.0)) {
-            _ if self.member.paxos.is_leader() => self.queue_change(turn, &change, force).map_err(Rejection::NoChange),
+            _ if self.member.paxos.is_leader() => self.queue_change(context, &change, force).map_err(Rejection::NoChange),
             None => Err(self.member.not_leader()),
             Some(_) if !self.member.votes() => Err(self.member.not_leader()),
             Some(_) if self.forwards.change.is_some() => Err(Rejection::NoChange(CHANGE_IN_PROGRESS.to_string())),
             Some(to) => {
                 let nonce = (self.member.incarnation, self.forwards.next_number());
-                self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
+                self.forwards.change = Some(SentChange { to, nonce, at: context.now, client });
                 let request = ForwardedChange { nonce, view: self.member.promised(), caller, change, force };
-                return turn.send_to(to, PeerMessage::ForwardChange(Box::new(request)));
+                return context.send_to(to, PeerMessage::ForwardChange(Box::new(request)));
             }
         };
-        respond(turn, client, result);
+        respond(context, client, result);
     }
 
     /// Handles a forwarded change. It is ignored if it is a duplicate or this node does not lead the request's view.
-    pub(crate) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
+    pub(crate) fn change_forwarded(&mut self, context: &mut StepContext, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
         let latest_nonce = match &mut self.member.role {
             // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
@@ -103,19 +103,19 @@ impl Replica {
             Role::Leader(leader) if leader.view == view => {
                 leader.last_forward_nonces.entry((from, None, true)).or_insert((Incarnation(0), 0))
             }
-            _ => return turn.ignore(Ignored::OldView),
+            _ => return context.ignore(Ignored::OldView),
         };
         if nonce <= *latest_nonce {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
         *latest_nonce = nonce;
-        let rejection = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
-        turn.emit_event(NodeEvent::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
-        turn.send_to(from, PeerMessage::ChangeReply { nonce, rejection });
+        let rejection = self.queue_change(context, &change, force).err().map(String::into_boxed_str);
+        context.emit_event(NodeEvent::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
+        context.send_to(from, PeerMessage::ChangeReply { nonce, rejection });
     }
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
-    pub(super) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
+    pub(super) fn queue_change(&mut self, context: &mut StepContext, change: &Change, force: bool) -> Result<(), String> {
         let epoch_config = self.member.log().history().epoch_after(self.member.commit_index());
         if change.epoch == self.member.paxos.epoch() && epoch_config.is_result_of(change) {
             // A repeated request: this change is committed already.
@@ -125,12 +125,12 @@ impl Replica {
         check_versions(&self.member, &changed, change.level)?;
         let members = changed.quorums().members();
         if !members.contains(self.member.id) {
-            return Err(match self.transfer_before_removal(turn, members) {
+            return Err(match self.transfer_before_removal(context, members) {
                 Some(to) => format!("{} leads, so it hands over to {to} first; repeat the request", self.member.id),
                 None => format!("{} is the leader, and none of the remaining members is ready to lead", self.member.id),
             });
         }
-        check_voters(&self.member, turn.now, self.member.role.leader(), &changed, &change.disks, force)?;
+        check_voters(&self.member, context.now, self.member.role.leader(), &changed, &change.disks, force)?;
         self.member.role.leader_mut().pending_change = Some(Batch::change(change));
         Ok(())
     }
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_last_epoch_that_a_view_can_encode_has_no_successor() {
-        cluster().take(0).in_turn(|Replica { member, .. }, _| {
+        cluster().take(0).with_context(|Replica { member, .. }, _| {
             let mut check_after = |epoch: Epoch| {
                 member.paxos.skip_to_epoch(epoch);
                 let change = Change {

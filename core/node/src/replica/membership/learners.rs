@@ -54,7 +54,7 @@ use crate::{
         Replica,
         flow::forwarding::Forwards,
         member::{Member, Role},
-        turn::Turn,
+        step_context::StepContext,
     },
     service::hash_words,
     time::{Nanos, Time},
@@ -157,24 +157,24 @@ impl Member {
 
 impl Replica {
     /// Follows the leader of `view` without a promise. Requests that wait for another leader are refused.
-    pub(super) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
+    pub(super) fn follow_as_learner(&mut self, context: &mut StepContext, view: View) {
         self.member.followed_leader = Some(view.node);
         if core::mem::replace(&mut self.forwards.observed_view, view) != view {
-            self.forwards.reject_all(turn, &self.member.options, self.member.followed_leader);
-            self.reads.reject_outstanding(turn, self.member.followed_leader);
+            self.forwards.reject_all(context, &self.member.options, self.member.followed_leader);
+            self.reads.reject_outstanding(context, self.member.followed_leader);
         }
     }
 
     /// Handles the status report of a peer. The peer is in this replica's epoch or in an earlier one.
-    pub(crate) fn status_received(&mut self, turn: &mut Turn, from: NodeId, status: Box<PeerStatus>) {
+    pub(crate) fn status_received(&mut self, context: &mut StepContext, from: NodeId, status: Box<PeerStatus>) {
         if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         if !self.member.votes() {
             self.member.paxos.observe_commit_index(status.commit_index);
             // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
             if status.commit_index > self.member.commit_index() {
-                self.catch_up.fetch_if_missing(turn, &self.member, from);
+                self.catch_up.fetch_if_missing(context, &self.member, from);
             }
         } else if self.member.leader().is_none()
             && status.commit_index > self.member.commit_index()
@@ -182,7 +182,7 @@ impl Replica {
         {
             // The election may wait for a batch that no reachable voter has. But readers report at every election,
             // and may be far or slow. The regular fetch asks them last.
-            self.catch_up.fetch_up_to(turn, &self.member, from, status.commit_index);
+            self.catch_up.fetch_up_to(context, &self.member, from, status.commit_index);
         }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
         let has_advanced =
@@ -190,26 +190,26 @@ impl Replica {
         let is_behind =
             matches!(&self.member.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
         if status.wants_vote() && has_advanced && is_behind {
-            self.member.links.record_lag(from, turn.now);
+            self.member.links.record_lag(from, context.now);
         }
-        self.member.links.record_status(from, status, turn.now);
+        self.member.links.record_status(from, status, context.now);
     }
 
     /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
     /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
-    pub(crate) fn leave_if_removed(&mut self, turn: &Turn) {
+    pub(crate) fn leave_if_removed(&mut self, context: &StepContext) {
         let must_leave = self.member.epochs.is_removed || has_lost_reservation(&self.member, &self.forwards);
         if must_leave && self.member.paxos.known_commit_index() >= self.member.paxos.epoch_start() {
-            let at = *self.member.epochs.leaves_at.get_or_insert(turn.now + self.member.response_timeout());
-            if turn.now >= at && !self.member.epochs.is_entering {
+            let at = *self.member.epochs.leaves_at.get_or_insert(context.now + self.member.response_timeout());
+            if context.now >= at && !self.member.epochs.is_entering {
                 self.stop_with_fault(Fault::Removed { epoch: self.member.paxos.epoch() });
             }
         }
     }
 
     /// At the leader, promotes a learner that is ready, if it or its reservation asks for that.
-    pub(crate) fn promote_learner(&mut self, turn: &mut Turn) {
-        let roster = self.member.roster(turn.now, self.member.paxos.configuration());
+    pub(crate) fn promote_learner(&mut self, context: &mut StepContext) {
+        let roster = self.member.roster(context.now, self.member.paxos.configuration());
         for (id, disk) in &roster.learners {
             let is_expected = |it: &Reservation| it.promotes && it.addresses.shares_peer_with(&disk.addresses);
             let edit = if roster.reservations.get(id).is_some_and(is_expected) {
@@ -221,7 +221,7 @@ impl Replica {
             };
             // A cluster of one can only grow through a cluster of two, which needs both.
             if let Ok(Some(change)) = roster.edited(&edit)
-                && self.queue_change(turn, &change, roster.has_one_voter()).is_ok()
+                && self.queue_change(context, &change, roster.has_one_voter()).is_ok()
             {
                 return;
             }
@@ -242,11 +242,11 @@ impl Replica {
 }
 
 /// Reports this replica's status on all links at which one end has no vote.
-pub(crate) fn report_on_learner_links(turn: &mut Turn, member: &Member) {
-    report_status(turn, member, if member.votes() { member.links.learner_ids() } else { member.links.known() });
+pub(crate) fn report_on_learner_links(context: &mut StepContext, member: &Member) {
+    report_status(context, member, if member.votes() { member.links.learner_ids() } else { member.links.known() });
 }
 
-pub(crate) fn report_status(turn: &mut Turn, member: &Member, to: NodeSet) {
+pub(crate) fn report_status(context: &mut StepContext, member: &Member, to: NodeSet) {
     if to.is_empty() {
         return;
     }
@@ -256,12 +256,12 @@ pub(crate) fn report_status(turn: &mut Turn, member: &Member, to: NodeSet) {
         commit_index: if member.paxos.has_lost_state() { Index::ZERO } else { member.commit_index() },
         request: match (member.epochs.unopposed_since, member.options.replace_after) {
             _ if member.votes() || member.epochs.is_removed => VoteRequest::None,
-            (Some(since), Some(wait)) if turn.now.since(since) >= wait => VoteRequest::Replace,
+            (Some(since), Some(wait)) if context.now.since(since) >= wait => VoteRequest::Replace,
             _ => VoteRequest::Waiting,
         },
         addresses: member.options.addresses.get(&member.id).cloned().unwrap_or_default(),
     };
-    turn.send(to, PeerMessage::Standing(Box::new(status)));
+    context.send(to, PeerMessage::Standing(Box::new(status)));
 }
 
 /// Whether a learner has recently fetched old entries or a snapshot.
@@ -294,8 +294,8 @@ mod tests {
         cluster.replace_disk(id, crate::journal::format_to_join(id, 100, &cluster.configuration, bootstrap).unwrap());
         cluster.start(id).unwrap();
         cluster.settle();
-        cluster.take(0).in_turn(|replica, turn| {
-            let end = turn.now + replica.member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
+        cluster.take(0).with_context(|replica, context| {
+            let end = context.now + replica.member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
             assert_eq!([Time(end.0 - 1), end].map(|now| has_lagging_learner(&replica.member, now)), [true, false]);
         });
     }

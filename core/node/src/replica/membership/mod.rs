@@ -80,7 +80,7 @@ use super::{
     Replica,
     election::timer::Evidence,
     member::{Member, Role},
-    turn::{Effect, Turn},
+    step_context::{Effect, StepContext},
 };
 use crate::{
     ids::{Index, NodeId, View},
@@ -159,22 +159,22 @@ impl Replica {
 
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
     /// whenever the commit index may have risen, before any read is answered.
-    pub(crate) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
+    pub(crate) fn end_epoch(&mut self, context: &mut StepContext) -> bool {
         if self.member.epochs.recording_end.is_some() || !self.member.epoch_is_over() || !self.member.is_running() {
             return false;
         }
         self.reads.end_epoch();
         if self.member.paxos.is_leader() {
-            self.send_heartbeat(turn);
+            self.send_heartbeat(context);
         }
         self.member.epochs.recording_end = Some(self.member.commit_index());
-        self.member.paxos.sync_commit_index(turn.journal);
-        self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEnded));
+        self.member.paxos.sync_commit_index(context.journal);
+        self.withheld.push(context.journal, AfterSync::new(Effect::EpochEnded));
         true
     }
 
     /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
-    pub(super) fn enter_epoch(&mut self, turn: &mut Turn) {
+    pub(super) fn enter_epoch(&mut self, context: &mut StepContext) {
         let recorded_end = self.member.epochs.recording_end.take().expect("the end was being recorded");
         let next = self.member.paxos.log().history().epoch_after(self.member.commit_index());
         if next.first > recorded_end.next() {
@@ -195,22 +195,22 @@ impl Replica {
         let campaigns =
             self.member.paxos.is_leader() && self.member.votes() && self.member.epochs.latest_view <= initial_view;
         let view = if campaigns { View { round: initial_view.round + 1, node: self.member.id } } else { initial_view };
-        self.member.paxos.enter(turn, view, is_removed);
+        self.member.paxos.enter(context, view, is_removed);
         self.member.epochs.is_entering = true;
         self.reads.enter_epoch();
         self.election.enter_epoch(&self.member.options);
-        self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEntered));
+        self.withheld.push(context.journal, AfterSync::new(Effect::EpochEntered));
         if let Role::Leader(leader) = &self.member.role
             && campaigns
         {
-            turn.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
-            self.election.abort_requested_transfer(turn);
+            context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
+            self.election.abort_requested_transfer(context);
             // Waiting requests stay queued; their clients are not refused.
-            self.campaign(turn, view);
+            self.campaign(context, view);
         } else {
-            self.member.paxos.promise(turn, view);
-            self.view_changed(turn);
-            self.become_follower(turn, StepDown::HigherView);
+            self.member.paxos.promise(context, view);
+            self.view_changed(context);
+            self.become_follower(context, StepDown::HigherView);
         }
     }
 
@@ -225,14 +225,14 @@ impl Replica {
     }
 
     /// The new epoch is durable: this replica votes in it from now on.
-    pub(super) fn epoch_entered(&mut self, turn: &mut Turn) {
+    pub(super) fn epoch_entered(&mut self, context: &mut StepContext) {
         self.member.epochs.is_entering = false;
         self.rebase_request_numbers();
         let (epoch, first) = (self.member.paxos.epoch(), self.member.paxos.epoch_start());
-        turn.emit_event(NodeEvent::Entered { epoch, first });
+        context.emit_event(NodeEvent::Entered { epoch, first });
         if !self.member.votes() {
             // No peer answers the quorum reads of a learner. Clients are referred to the leader.
-            self.reads.give_up_quorum_reads(turn, &self.member, Time::NEVER);
+            self.reads.give_up_quorum_reads(context, &self.member, Time::NEVER);
         }
         if let Some((from, view, first)) =
             self.member.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)
@@ -240,7 +240,7 @@ impl Replica {
             && self.member.votes()
             && self.member.links.is_verified(from)
         {
-            self.prepare_received(turn, from, view, first);
+            self.prepare_received(context, from, view, first);
         }
     }
 
@@ -249,27 +249,27 @@ impl Replica {
     /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Either kind may raise the
     /// commit index.
     #[cold]
-    pub(super) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    pub(super) fn handle_non_voting(&mut self, context: &mut StepContext, from: NodeId, message: &PeerMessage) {
         if is_from_later_epoch(&self.member, message) {
-            self.observe_later_epoch(turn, from, message);
+            self.observe_later_epoch(context, from, message);
         } else {
-            self.observe_without_vote(turn, from, message);
+            self.observe_without_vote(context, from, message);
         }
     }
 
-    fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    fn observe_later_epoch(&mut self, context: &mut StepContext, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Prepare { view, from: first, .. } = message
             && self.member.epochs.deferred_prepare.is_none_or(|(_, deferred_view, _)| deferred_view < *view)
         {
             self.member.epochs.deferred_prepare = Some((from, *view, *first));
         }
         self.member.epochs.latest_view = self.member.epochs.latest_view.max(message.latest_view());
-        self.fetch_rest_of_epoch(turn, from);
-        turn.ignore(Ignored::NotRunning);
+        self.fetch_rest_of_epoch(context, from);
+        context.ignore(Ignored::NotRunning);
     }
 
     /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
-    pub(super) fn fetch_rest_of_epoch(&mut self, turn: &mut Turn, peer: NodeId) {
+    pub(super) fn fetch_rest_of_epoch(&mut self, context: &mut StepContext, peer: NodeId) {
         if self.member.epochs.latest_view.epoch() <= self.member.paxos.epoch()
             || self.member.epoch_is_over()
             || self.member.paxos.has_lost_state()
@@ -280,12 +280,12 @@ impl Replica {
         // window above the commit index.
         let earliest_boundary = self.member.commit_index().plus(self.member.paxos.configuration().window());
         self.member.paxos.observe_commit_index(self.member.paxos.epoch_boundary().unwrap_or(earliest_boundary));
-        self.catch_up.fetch_if_missing(turn, &self.member, peer);
+        self.catch_up.fetch_if_missing(context, &self.member, peer);
     }
 
     /// Handles a message whose sender or receiver has no vote. A replica without a vote learns the commit index from
     /// the leader's messages.
-    fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    fn observe_without_vote(&mut self, context: &mut StepContext, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
         if self.member.votes() && view > View::ZERO && view.epoch() == self.member.paxos.epoch() {
             // Only a disk with a vote sends a message with a view of this epoch, so this replica is wrong about which
@@ -300,14 +300,14 @@ impl Replica {
             }
             PeerMessage::Chosen { index, .. } if self.member.links.is_verified(from) && !self.member.votes() => {
                 self.member.paxos.record_chosen(*index);
-                return self.catch_up.fetch_if_missing(turn, &self.member, from);
+                return self.catch_up.fetch_if_missing(context, &self.member, from);
             }
-            _ => return turn.ignore(Ignored::Unverified),
+            _ => return context.ignore(Ignored::Unverified),
         };
-        self.election.observe(turn, Evidence::WaitBegan);
-        self.follow_as_learner(turn, view);
+        self.election.observe(context, Evidence::WaitBegan);
+        self.follow_as_learner(context, view);
         self.member.paxos.observe_commit_index(commit_index);
-        self.catch_up.fetch_if_missing(turn, &self.member, from);
+        self.catch_up.fetch_if_missing(context, &self.member, from);
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
         Replica,
         flow::admission::Request,
         member::{Member, Role},
-        turn::Turn,
+        step_context::StepContext,
     },
 };
 
@@ -55,13 +55,13 @@ impl Replica {
     /// Refuses the newly queued commands that fail `check`. A leader waits with that until it has executed the entries
     /// of earlier leaders, and proposes no command before.
     #[inline]
-    pub(crate) fn check_queued(&mut self, turn: &mut Turn, check: impl Fn(&Request, &Programs) -> Result<(), Rejection>) {
+    pub(crate) fn check_queued(&mut self, context: &mut StepContext, check: impl Fn(&Request, &Programs) -> Result<(), Rejection>) {
         if self.member.links.program.is_some()
             && self.member.paxos.has_recovered()
             && self.requests.backlog.has_unchecked()
         {
             let programs = self.member.programs();
-            self.requests.backlog.check_new(turn, |request| check(request, &programs));
+            self.requests.backlog.check_new(context, |request| check(request, &programs));
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     ids::{Index, NodeSet},
     interface::NodeEvent,
     options::Delegate,
-    replica::{member::Member, turn::Turn},
+    replica::{member::Member, step_context::StepContext},
 };
 
 /// A read index that misses no commit from before the read's arrival.
@@ -36,14 +36,14 @@ pub(super) fn confirm_leader_read(member: &Member, index: Index, followers: Node
 }
 
 /// Confirms a read that arrives now, if the leader holds a [lease](super::lease).
-pub(super) fn confirm_lease_read(turn: &mut Turn, member: &Member, held: &LeaderLease) -> Option<Confirmed> {
+pub(super) fn confirm_lease_read(context: &mut StepContext, member: &Member, held: &LeaderLease) -> Option<Confirmed> {
     let lease = member.paxos.configuration().lease()?;
     let expiry = held.since().filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
-    if turn.now >= expiry {
-        turn.emit_event(NodeEvent::LeaseExpired { at: expiry });
+    if context.now >= expiry {
+        context.emit_event(NodeEvent::LeaseExpired { at: expiry });
         return None;
     }
     let index = record_read_index(member);
-    turn.emit_event(NodeEvent::LeaseRead { index });
+    context.emit_event(NodeEvent::LeaseRead { index });
     Some(Confirmed(index))
 }

@@ -25,7 +25,7 @@ mod pending_reads;
 pub(super) mod quorum_read;
 pub(super) mod read_index;
 
-use super::{leader::Leader, member::Member, turn::Turn};
+use super::{leader::Leader, member::Member, step_context::StepContext};
 use crate::{
     caller::{Caller, fair::Tenant},
     ids::{ConnectionId, Index, NodeId},
@@ -146,9 +146,9 @@ impl LeaderReads {
     }
 }
 
-pub(super) fn reject_read(turn: &mut Turn, read: &Read, rejection: Rejection) {
+pub(super) fn reject_read(context: &mut StepContext, read: &Read, rejection: Rejection) {
     let response = ClientResponse::Rejected { request: read.key(), rejection };
-    turn.out.push(Output::Reply { connection: read.connection, response });
+    context.out.push(Output::Reply { connection: read.connection, response });
 }
 
 impl Reads {
@@ -157,11 +157,11 @@ impl Reads {
     }
 
     /// Heartbeats and leases of the old view count for nothing in the new one.
-    pub(super) fn view_changed(&mut self, turn: &mut Turn) {
+    pub(super) fn view_changed(&mut self, context: &mut StepContext) {
         (self.lease, self.leader_time) = Default::default();
         self.at_leader.confirm_again();
         self.index_requests.confirm_again();
-        self.reject_outstanding(turn, None);
+        self.reject_outstanding(context, None);
     }
 
     /// Discards all read indexes, because the epoch is over.
@@ -173,11 +173,11 @@ impl Reads {
     }
 
     /// Refuses the reads that depend on a leader. Even a confirmed one waits for an index that may never be committed.
-    pub(super) fn reject_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    pub(super) fn reject_all(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
         self.at_leader.confirm_again();
-        self.at_leader.unsent.drain(..).for_each(|read| reject_read(turn, &read, Rejection::NotLeader { leader }));
-        self.reject_outstanding(turn, leader);
-        self.index_requests.reject_followers(turn);
+        self.at_leader.unsent.drain(..).for_each(|read| reject_read(context, &read, Rejection::NotLeader { leader }));
+        self.reject_outstanding(context, leader);
+        self.index_requests.reject_followers(context);
     }
 
     /// Drops the reads of a closed connection.
@@ -202,22 +202,22 @@ impl Reads {
     }
 
     /// Accepts a read request. It is answered or refused later.
-    pub fn read(&mut self, turn: &mut Turn, member: &Member, read: Read) {
+    pub fn read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
         if !member.paxos.is_leader() {
             let rejection = if member.is_running() { member.not_leader() } else { Rejection::NotReady };
-            return if let Some(read) = self.read_at_follower(turn, member, read) {
-                reject_read(turn, &read, rejection)
+            return if let Some(read) = self.read_at_follower(context, member, read) {
+                reject_read(context, &read, rejection)
             };
         }
         if is_read_queue_full(member, &read, self.at_leader.len()) {
-            return reject_read(turn, &read, Rejection::OVERLOADED);
+            return reject_read(context, &read, Rejection::OVERLOADED);
         }
-        self.leader_time = member.role.leader().clock.read(turn.now);
-        match confirm_lease_read(turn, member, &self.lease) {
+        self.leader_time = member.role.leader().clock.read(context.now);
+        match confirm_lease_read(context, member, &self.lease) {
             Some(confirmed) => self.at_leader.confirmed.push_back((confirmed, Vec::from([read]))),
             None => {
                 if self.at_leader.unsent.is_empty() {
-                    self.at_leader.since = turn.now;
+                    self.at_leader.since = context.now;
                 }
                 self.at_leader.unsent.push(read);
             }
@@ -242,7 +242,7 @@ impl Reads {
     }
 
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
-    pub(super) fn confirm_acknowledged(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn confirm_acknowledged(&mut self, context: &mut StepContext, member: &Member) {
         let Leader { acks, clock, .. } = member.role.leader();
         let confirm = |number, index| {
             let followers = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node);
@@ -254,30 +254,30 @@ impl Reads {
         {
             let SentReads { index, since, at, reads, .. } = sent;
             assert!(reads.last().is_none_or(|read| read.at <= at), "after_arrival: the heartbeat follows the read");
-            if member.options.is_slow(turn.now.since(since)) {
-                let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
+            if member.options.is_slow(context.now.since(since)) {
+                let (requests, queue, consensus) = (reads.len() as u32, at.since(since), context.now.since(at));
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
-                turn.emit_event(NodeEvent::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
+                context.emit_event(NodeEvent::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
             }
             self.at_leader.confirmed.push_back((confirmed, reads));
         }
-        self.index_requests.confirm(turn, clock.read(turn.now), member.log().prefix(), confirm);
+        self.index_requests.confirm(context, clock.read(context.now), member.log().prefix(), confirm);
     }
 
     /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
-    pub(super) fn confirm_by_heartbeat(&mut self, turn: &mut Turn, member: &Member, number: u64) {
-        if !turn.at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
+    pub(super) fn confirm_by_heartbeat(&mut self, context: &mut StepContext, member: &Member, number: u64) {
+        if !context.at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
         {
-            self.lease.heartbeat_sent(number, turn.now);
+            self.lease.heartbeat_sent(number, context.now);
         }
         if !member.paxos.has_recovered() || !member.may_vote() {
             return;
         }
         let index = record_read_index(member);
         if !self.at_leader.unsent.is_empty() {
-            turn.emit_event(NodeEvent::ReadQueued { index });
+            context.emit_event(NodeEvent::ReadQueued { index });
             let (since, reads) = (self.at_leader.since, core::mem::take(&mut self.at_leader.unsent));
-            self.at_leader.sent.push_back(SentReads { number, index, since, at: turn.now, reads });
+            self.at_leader.sent.push_back(SentReads { number, index, since, at: context.now, reads });
         }
         self.index_requests.heartbeat_sent(number, index);
     }

@@ -38,7 +38,7 @@ use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent},
     message::{PeerMessage, ReadMode, Rejection},
-    replica::{Replica, member::Member, turn::Turn},
+    replica::{Replica, member::Member, step_context::StepContext},
     time::Time,
 };
 
@@ -64,15 +64,15 @@ pub(crate) struct HighWaterReply {
 
 impl Reads {
     /// Accepts a quorum read ([`ReadMode::Participant`]). It is answered or refused later.
-    pub fn participant_read(&mut self, turn: &mut Turn, member: &Member, read: Read) {
+    pub fn participant_read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
         if !member.options.participant_read {
-            return reject_read(turn, &read, Rejection::NotServed { mode: ReadMode::Participant });
+            return reject_read(context, &read, Rejection::NotServed { mode: ReadMode::Participant });
         }
         if !member.is_running() || !member.votes() {
-            return reject_read(turn, &read, Rejection::NotReady);
+            return reject_read(context, &read, Rejection::NotReady);
         }
         if is_read_queue_full(member, &read, self.quorum_reads.len()) {
-            return reject_read(turn, &read, Rejection::OVERLOADED);
+            return reject_read(context, &read, Rejection::OVERLOADED);
         }
         self.quorum_reads.push(read);
     }
@@ -84,17 +84,17 @@ impl Reads {
     }
 
     /// Asks all members for their highest index, in one request for all reads that have arrived.
-    pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn begin_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
         let answers = match member.paxos.report_high_water() {
             Some(high) => Responses { answered: NodeSet::only(member.id), high },
             None => Responses { answered: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
         };
-        let number = self.quorum_reads.send_request(answers, turn.now);
-        turn.send(
+        let number = self.quorum_reads.send_request(answers, context.now);
+        context.send(
             member.others(),
             PeerMessage::HighWaterAsk { nonce: (member.incarnation, number), prefix: member.log().prefix() },
         );
-        self.confirm_quorum_read(turn, member);
+        self.confirm_quorum_read(context, member);
     }
 
     /// Counts an answer. Returns whether it belongs to the request in flight.
@@ -119,22 +119,22 @@ impl Reads {
         true
     }
 
-    fn confirm_quorum_read(&mut self, turn: &mut Turn, member: &Member) {
+    fn confirm_quorum_read(&mut self, context: &mut StepContext, member: &Member) {
         let Some(&InFlight { request: Responses { answered, high }, .. }) = self.quorum_reads.in_flight() else {
             return;
         };
         if member.quorums().has_phase1_quorum(answered) {
-            turn.emit_event(NodeEvent::QuorumReadConfirmed { high, commit_index: member.commit_index() });
+            context.emit_event(NodeEvent::QuorumReadConfirmed { high, commit_index: member.commit_index() });
             self.quorum_reads.respond(high);
         }
     }
 
     /// Retries the request to members that have not answered, and falls back to leader reads after a timeout.
-    pub(crate) fn retry_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
-        self.give_up_quorum_reads(turn, member, reads_late_before(member, turn.now));
+    pub(crate) fn retry_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
+        self.give_up_quorum_reads(context, member, reads_late_before(member, context.now));
         if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
             let silent = member.others().difference(request.answered);
-            turn.send(
+            context.send(
                 silent,
                 PeerMessage::HighWaterAsk { nonce: (member.incarnation, *number), prefix: member.log().prefix() },
             );
@@ -142,9 +142,9 @@ impl Reads {
     }
 
     /// Falls back to leader reads for all reads that have waited since before `time`.
-    pub(crate) fn give_up_quorum_reads(&mut self, turn: &mut Turn, member: &Member, time: Time) {
+    pub(crate) fn give_up_quorum_reads(&mut self, context: &mut StepContext, member: &Member, time: Time) {
         for read in self.quorum_reads.take_older_than(time) {
-            self.read(turn, member, read);
+            self.read(context, member, read);
         }
     }
 }
@@ -152,26 +152,26 @@ impl Reads {
 impl Replica {
     pub(crate) fn high_water_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         nonce: (Incarnation, u64),
         reply: HighWaterReply,
     ) {
         if !self.reads.raise_high_water(&self.member, from, nonce, reply) {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
         self.election.observe_view(reply.view);
         // A leader has proposals of its own at the indexes that it would fetch.
         if !self.member.paxos.is_leader() {
             self.member.paxos.record_chosen(reply.commit_index);
-            self.catch_up.fetch_if_missing(turn, &self.member, from);
+            self.catch_up.fetch_if_missing(context, &self.member, from);
         }
-        self.reads.confirm_quorum_read(turn, &self.member);
+        self.reads.confirm_quorum_read(context, &self.member);
     }
 }
 
-pub(crate) fn high_water_requested(turn: &mut Turn, member: &Member, from: NodeId, nonce: (Incarnation, u64)) {
-    let Some(high) = member.paxos.report_high_water() else { return turn.ignore(Ignored::Incomplete) };
+pub(crate) fn high_water_requested(context: &mut StepContext, member: &Member, from: NodeId, nonce: (Incarnation, u64)) {
+    let Some(high) = member.paxos.report_high_water() else { return context.ignore(Ignored::Incomplete) };
     let (commit_index, view) = (member.paxos.known_commit_index(), member.promised());
-    turn.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });
+    context.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });
 }

@@ -51,7 +51,7 @@ use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent},
     message::{PeerMessage, Prefix, Rejection},
-    replica::{member::Member, turn::Turn},
+    replica::{member::Member, step_context::StepContext},
     time::Time,
 };
 use alloc::collections::BTreeMap;
@@ -72,9 +72,9 @@ struct FollowerRequest {
 
 impl ReadIndexRequests {
     /// Tells every waiting follower that this node does not lead.
-    pub(super) fn reject_followers(&mut self, turn: &mut Turn) {
+    pub(super) fn reject_followers(&mut self, context: &mut StepContext) {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
-            turn.send_to(
+            context.send_to(
                 node,
                 PeerMessage::ReadIndex {
                     nonce: request.nonce,
@@ -107,41 +107,41 @@ impl ReadIndexRequests {
     /// Answers the requests whose heartbeat a phase 2 quorum has acknowledged.
     pub(super) fn confirm(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         time: Time,
         prefix: Prefix,
         confirm: impl Fn(u64, Index) -> Option<Confirmed>,
     ) {
         self.follower_requests.retain(|node, request| {
             let confirmed = request.confirmation.and_then(|(number, index)| confirm(number, index));
-            confirmed.inspect(|it| respond(turn, *node, request.nonce, *it, time, prefix)).is_none()
+            confirmed.inspect(|it| respond(context, *node, request.nonce, *it, time, prefix)).is_none()
         });
     }
 }
 
-fn respond(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), confirmed: Confirmed, time: Time, prefix: Prefix) {
+fn respond(context: &mut StepContext, to: NodeId, nonce: (Incarnation, u64), confirmed: Confirmed, time: Time, prefix: Prefix) {
     let index = confirmed.index();
-    turn.emit_event(NodeEvent::ReadIndexServed { to, index });
-    turn.send_to(to, PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
+    context.emit_event(NodeEvent::ReadIndexServed { to, index });
+    context.send_to(to, PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
 }
 
 impl Reads {
     /// Refuses the reads that have no index yet, because the node that was asked no longer leads.
-    pub(crate) fn reject_outstanding(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    pub(crate) fn reject_outstanding(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
         self.at_follower
             .take_outstanding()
             .iter()
-            .for_each(|read| reject_read(turn, read, Rejection::NotLeader { leader }));
+            .for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
     }
 
     /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
     /// serve such reads.
-    pub(super) fn read_at_follower(&mut self, turn: &mut Turn, member: &Member, read: Read) -> Option<Read> {
+    pub(super) fn read_at_follower(&mut self, context: &mut StepContext, member: &Member, read: Read) -> Option<Read> {
         if !member.forwards_for(read.connection) || member.forwards_to().is_none() {
             return Some(read);
         }
         if is_read_queue_full(member, &read, self.at_follower.len()) {
-            reject_read(turn, &read, Rejection::OVERLOADED);
+            reject_read(context, &read, Rejection::OVERLOADED);
         } else {
             self.at_follower.push(read);
         }
@@ -153,22 +153,22 @@ impl Reads {
     }
 
     /// Asks the leader for one read index for all reads that have arrived.
-    pub(crate) fn request_read_index(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn request_read_index(&mut self, context: &mut StepContext, member: &Member) {
         if !self.at_follower.has_outstanding() {
             return;
         }
         let Some(leader) = member.forwards_to() else {
-            return self.reject_outstanding(turn, member.other_leader());
+            return self.reject_outstanding(context, member.other_leader());
         };
         if self.wants_read_index(member) {
-            let number = self.at_follower.send_request(leader, turn.now);
-            turn.send_to(leader, read_index_request(member, number));
+            let number = self.at_follower.send_request(leader, context.now);
+            context.send_to(leader, read_index_request(member, number));
         }
     }
 
     pub(crate) fn read_index_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         from: NodeId,
         nonce: (Incarnation, u64),
@@ -179,7 +179,7 @@ impl Reads {
         let matches_request =
             |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
         if !self.at_follower.in_flight().is_some_and(matches_request) {
-            return turn.ignore(Ignored::Unsolicited);
+            return context.ignore(Ignored::Unsolicited);
         }
         self.leader_time = time;
         match index {
@@ -188,36 +188,36 @@ impl Reads {
             None => {
                 let leader = member.followed_leader.filter(|leader| *leader != member.id && *leader != from);
                 let reads = self.at_follower.cancel_request();
-                reads.iter().for_each(|read| reject_read(turn, read, Rejection::NotLeader { leader }));
+                reads.iter().for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
             }
         }
     }
 
     /// Retries an unanswered request, and refuses reads that have timed out.
-    pub(crate) fn retry_read_index(&mut self, turn: &mut Turn, member: &Member) {
-        self.give_up_read_index(turn, member, reads_late_before(member, turn.now));
+    pub(crate) fn retry_read_index(&mut self, context: &mut StepContext, member: &Member) {
+        self.give_up_read_index(context, member, reads_late_before(member, context.now));
         if let Some(InFlight { number, request: leader, .. }) = self.at_follower.in_flight() {
-            turn.send_to(*leader, read_index_request(member, *number));
+            context.send_to(*leader, read_index_request(member, *number));
         }
     }
 
     /// Refuses the reads that have waited since before `time`; [`Time::NEVER`] refuses all.
-    pub(crate) fn give_up_read_index(&mut self, turn: &mut Turn, member: &Member, time: Time) {
+    pub(crate) fn give_up_read_index(&mut self, context: &mut StepContext, member: &Member, time: Time) {
         let late = self.at_follower.take_older_than(time);
         let leader = member.other_leader();
-        late.iter().for_each(|read| reject_read(turn, read, Rejection::NotLeader { leader }));
+        late.iter().for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
     }
 
     pub(crate) fn read_index_requested(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         from: NodeId,
         nonce: (Incarnation, u64),
         promised: View,
     ) {
         if !member.paxos.is_leader() {
-            return turn.send_to(
+            return context.send_to(
                 from,
                 PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO, prefix: Default::default() },
             );
@@ -225,16 +225,16 @@ impl Reads {
         let is_duplicate =
             self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
         if is_duplicate {
-            return turn.ignore(Ignored::Duplicate);
+            return context.ignore(Ignored::Duplicate);
         }
         let leader = member.role.leader();
         let follows = member.links.is_verified(from) && promised == leader.view;
         let index = (follows && member.paxos.has_recovered() && member.may_vote()).then(|| record_read_index(member));
         let confirmed = index.and_then(|index| confirm_leader_read(member, index, NodeSet::only(from)));
-        match confirmed.or_else(|| confirm_lease_read(turn, member, &self.lease)) {
+        match confirmed.or_else(|| confirm_lease_read(context, member, &self.lease)) {
             Some(confirmed) => {
                 self.index_requests.follower_requests.remove(&from);
-                respond(turn, from, nonce, confirmed, leader.clock.read(turn.now), member.log().prefix());
+                respond(context, from, nonce, confirmed, leader.clock.read(context.now), member.log().prefix());
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })

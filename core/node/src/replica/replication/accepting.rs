@@ -12,47 +12,47 @@ use crate::{
         Replica,
         catch_up::{compaction::is_gap_too_large, snapshot::offer_snapshot},
         member::Member,
-        turn::{Effect, Turn, WithheldEffects, is_backlogged},
+        step_context::{Effect, StepContext, WithheldEffects, is_backlogged},
     },
 };
 use alloc::boxed::Box;
 
 impl Replica {
-    pub(crate) fn accept_received(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
+    pub(crate) fn accept_received(&mut self, context: &mut StepContext, from: NodeId, accept: Accept) {
         let Accept { view, index, batch, commit_index, coordinator } = accept;
         if coordinator != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
-        if self.admit_proposal(turn, from, view, index, commit_index) {
-            self.election.detect_unheard_acceptance(turn, &self.member, &self.withheld, from, view, index);
-            self.store(turn, view, index, batch, coordinator);
-            self.learn_commit_index(turn, view, commit_index);
+        if self.admit_proposal(context, from, view, index, commit_index) {
+            self.election.detect_unheard_acceptance(context, &self.member, &self.withheld, from, view, index);
+            self.store(context, view, index, batch, coordinator);
+            self.learn_commit_index(context, view, commit_index);
         }
     }
 
-    pub(crate) fn accept_digest_received(&mut self, turn: &mut Turn, from: NodeId, accept: AcceptDigest) {
+    pub(crate) fn accept_digest_received(&mut self, context: &mut StepContext, from: NodeId, accept: AcceptDigest) {
         let AcceptDigest { view, index, digest, commit_index, attempt } = accept;
-        if !self.admit_proposal(turn, from, view, index, commit_index) {
+        if !self.admit_proposal(context, from, view, index, commit_index) {
             return;
         }
-        self.election.detect_unheard_acceptance(turn, &self.member, &self.withheld, from, view, index);
+        self.election.detect_unheard_acceptance(context, &self.member, &self.withheld, from, view, index);
         match self.member.log().find(index, digest) {
-            Some(batch) => self.store(turn, view, index, batch.clone(), from),
+            Some(batch) => self.store(context, view, index, batch.clone(), from),
             None => {
                 // The answer is queued behind the earlier acceptances, which wait for the disk. So the answer also
                 // tells the sender how far this node's disk has progressed.
                 let message = Box::new(PeerMessage::Missing { view, index, attempt });
-                self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message }));
+                self.withheld.push(context.journal, AfterSync::new(Effect::Send { to: from, message }));
             }
         }
-        self.learn_commit_index(turn, view, commit_index);
+        self.learn_commit_index(context, view, commit_index);
     }
 
     /// Whether a proposal of `view`, sent by `from`, may be accepted now.
     #[inline]
     pub(super) fn admit_proposal(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         from: NodeId,
         view: View,
         index: Index,
@@ -61,65 +61,65 @@ impl Replica {
         let is_within_gap = self.member.log().is_within_gap(index, self.catch_up.gap_max(&self.member));
         let is_in_range = is_within_gap
             && index > self.member.log().base()
-            && !self.catch_up.is_too_far_behind(turn, &self.member, index);
+            && !self.catch_up.is_too_far_behind(context, &self.member, index);
         if self.member.paxos.check_view(view).is_err()
             || !is_in_range
-            || is_disk_behind(turn, &self.member, &self.withheld, view, index, commit_index)
+            || is_disk_behind(context, &self.member, &self.withheld, view, index, commit_index)
         {
-            self.decline_proposal(turn, from, view, index, commit_index);
+            self.decline_proposal(context, from, view, index, commit_index);
             return false;
         }
-        self.observe_view(turn, from, view);
-        self.election.start_stall_timer(&self.member, turn.now, view, index);
+        self.observe_view(context, from, view);
+        self.election.start_stall_timer(&self.member, context.now, view, index);
         true
     }
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
-    fn decline_proposal(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, commit_index: Index) {
+    fn decline_proposal(&mut self, context: &mut StepContext, from: NodeId, view: View, index: Index, commit_index: Index) {
         if view < self.member.promised() {
-            return turn.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
+            return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
         if let Err(why) = self.member.paxos.check_view(view) {
-            return turn.ignore(why);
+            return context.ignore(why);
         }
         let gap = self.catch_up.gap_max(&self.member);
         let is_too_far_behind =
-            index > self.member.log().base() && self.catch_up.is_too_far_behind(turn, &self.member, index);
-        if turn.at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap)) || is_too_far_behind {
-            self.observe_view(turn, from, view);
-            self.learn_commit_index(turn, view, commit_index);
+            index > self.member.log().base() && self.catch_up.is_too_far_behind(context, &self.member, index);
+        if context.at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap)) || is_too_far_behind {
+            self.observe_view(context, from, view);
+            self.learn_commit_index(context, view, commit_index);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
             // is wider than `gap`, so every index up to `index - gap` is chosen.
             let window = if is_too_far_behind { self.member.paxos.configuration().window() } else { gap as u64 };
             self.member.paxos.record_chosen(index.minus(window));
             let needed = if is_gap_too_large(&self.member, index) { index.minus(1) } else { Index::ZERO };
-            self.catch_up.fetch_up_to(turn, &self.member, view.node, needed.max(self.member.paxos.highest_chosen()));
-            return turn.ignore(Ignored::OutOfRange);
+            self.catch_up.fetch_up_to(context, &self.member, view.node, needed.max(self.member.paxos.highest_chosen()));
+            return context.ignore(Ignored::OutOfRange);
         }
         if index <= self.member.log().base() {
             // The index is already committed. This replica may be the only one from which the leader can still learn
             // that, so offer the leader a snapshot.
-            self.observe_view(turn, from, view);
-            offer_snapshot(turn, &self.member, view.node);
-            return turn.ignore(Ignored::Duplicate);
+            self.observe_view(context, from, view);
+            offer_snapshot(context, &self.member, view.node);
+            return context.ignore(Ignored::Duplicate);
         }
-        turn.ignore(Ignored::NotRunning);
+        context.ignore(Ignored::NotRunning);
     }
 
     /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
     /// alive; messages from its delegates do not.
-    pub(super) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
-        if from == view.node && !self.election.ignores_leader(&self.member, view, turn.now)
+    pub(super) fn observe_view(&mut self, context: &mut StepContext, from: NodeId, view: View) {
+        if from == view.node && !self.election.ignores_leader(&self.member, view, context.now)
             || view > self.member.promised()
         {
-            self.adopt_view(turn, view, Some(view.node));
+            self.adopt_view(context, view, Some(view.node));
         }
     }
 
     /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
-    pub(super) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
-        let acceptance = match self.member.paxos.accept(turn, view, index, batch) {
+    pub(super) fn store(&mut self, context: &mut StepContext, view: View, index: Index, batch: Batch, coordinator: NodeId) {
+        let acceptance = match self.member.paxos.accept(context, view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
             Err(Diverged) if coordinator == self.member.id && view.node == self.member.id => {
@@ -128,13 +128,13 @@ impl Replica {
             // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
             // fetched the batch that a later view has committed. That is no divergence, because a proposal is not a
             // commit. The same holds if this replica is the peer's delegate.
-            Err(_) => return turn.ignore(Ignored::OldView),
+            Err(_) => return context.ignore(Ignored::OldView),
         };
         // Even a repeated proposal may bring back a spilled batch.
-        self.commit_if_covered(turn, index);
-        self.retire_proposals(turn.now);
-        self.member.paxos.finish_repair(turn);
-        self.withheld.push(turn.journal, acceptance.map(|proposal| Effect::Accepted { proposal, coordinator }));
+        self.commit_if_covered(context, index);
+        self.retire_proposals(context.now);
+        self.member.paxos.finish_repair(context);
+        self.withheld.push(context.journal, acceptance.map(|proposal| Effect::Accepted { proposal, coordinator }));
     }
 }
 
@@ -146,7 +146,7 @@ impl Replica {
 /// because one leader has at most a window of uncommitted proposals.
 #[inline]
 fn is_disk_behind(
-    turn: &mut Turn,
+    context: &mut StepContext,
     member: &Member,
     withheld: &WithheldEffects,
     view: View,
@@ -157,5 +157,5 @@ fn is_disk_behind(
         let committed = commit_index.max(member.commit_index()).max(index.minus(member.paxos.configuration().window()));
         withheld.holds_outdated_acceptance(view, committed)
     };
-    withheld.is_full(turn, member) || is_backlogged(turn, member) && is_left_behind()
+    withheld.is_full(context, member) || is_backlogged(context, member) && is_left_behind()
 }

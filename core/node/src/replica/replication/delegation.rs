@@ -32,7 +32,7 @@ use crate::{
         flow::request_queue::RequestQueue,
         leader::Leader,
         member::{Member, Role},
-        turn::Turn,
+        step_context::StepContext,
     },
     time::Time,
 };
@@ -76,15 +76,15 @@ impl Replication {
     }
 
     /// If the late proposal at `index` is with a delegate, gives it to another one or to the leader, and returns whom.
-    pub(super) fn reassign(&mut self, turn: &mut Turn, member: &Member, index: Index, batch: &Batch) -> Option<NodeId> {
+    pub(super) fn reassign(&mut self, context: &mut StepContext, member: &Member, index: Index, batch: &Batch) -> Option<NodeId> {
         let flight = self.proposals.get_mut(index).filter(|flight| flight.coordinator != member.id)?;
         let (late, tried) = (flight.coordinator, flight.late_delegates.with(flight.coordinator));
-        self.latency.batch_took(flight.sent, turn.now, &member.options);
-        self.latency.suspect(late, turn.now, &member.options);
-        (flight.late_delegates, flight.sent) = (tried, turn.now);
+        self.latency.batch_took(flight.sent, context.now, &member.options);
+        self.latency.suspect(late, context.now, &member.options);
+        (flight.late_delegates, flight.sent) = (tried, context.now);
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
-        let next = if batch.is_large() { member.id } else { self.replacement_coordinator(member, turn.now, tried) };
-        turn.emit_event(NodeEvent::Reassigned { index, from: late, to: next });
+        let next = if batch.is_large() { member.id } else { self.replacement_coordinator(member, context.now, tried) };
+        context.emit_event(NodeEvent::Reassigned { index, from: late, to: next });
         self.proposals.get_mut(index)?.coordinator = next;
         Some(next)
     }
@@ -167,84 +167,84 @@ impl Replication {
     }
 
     /// Retransmits each late proposal to every member that has not accepted it.
-    fn retry_delegations(&mut self, turn: &mut Turn, member: &Member) {
+    fn retry_delegations(&mut self, context: &mut StepContext, member: &Member) {
         // Drop finished proposals. The leader already knows every batch up to its own commit index. If a batch is
         // committed here, the leader can learn that without this delegate's help.
         let finished = member.paxos.commit_index_of(member.promised()).max(member.commit_index());
         self.delegations.retain(|index, running| {
             *index > finished && member.log().find(*index, running.flight.tally.proposal().digest).is_some()
         });
-        let (now, retry_timeout) = (turn.now, self.latency.retry_timeout(&member.options));
+        let (now, retry_timeout) = (context.now, self.latency.retry_timeout(&member.options));
         let late = self.delegations.values_mut().filter(|running| running.flight.is_late(member, now, retry_timeout));
         for Delegation { flight, commit_index } in late.take(member.options.limits.resend_proposals) {
-            flight.retransmit(turn, member, &mut self.latency, *commit_index);
+            flight.retransmit(context, member, &mut self.latency, *commit_index);
         }
     }
 }
 
 impl Replica {
     /// Retransmits late proposals, and schedules the next check.
-    pub(crate) fn retry_late(&mut self, turn: &mut Turn) {
-        self.retry_proposals(turn);
-        self.replication.retry_delegations(turn, &self.member);
+    pub(crate) fn retry_late(&mut self, context: &mut StepContext) {
+        self.retry_proposals(context);
+        self.replication.retry_delegations(context, &self.member);
         let Replication { delegations, proposals, .. } = &self.replication;
         let flights = delegations.values().map(|running| &running.flight).chain(proposals.unchosen());
         let send_times = flights.filter(|flight| flight.can_widen(self.member.id)).map(|flight| flight.sent);
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
         let retry_timeout = self.replication.latency.retry_timeout(&self.member.options);
-        self.replication.overdue_at = send_times.map(|sent| sent + retry_timeout).filter(|due| *due > turn.now).min();
+        self.replication.overdue_at = send_times.map(|sent| sent + retry_timeout).filter(|due| *due > context.now).min();
     }
 
-    pub(crate) fn delegation_received(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
+    pub(crate) fn delegation_received(&mut self, context: &mut StepContext, from: NodeId, accept: Accept) {
         let Accept { view, index, batch, commit_index, .. } = accept;
         if view.node != from {
-            return turn.ignore(Ignored::Impostor);
+            return context.ignore(Ignored::Impostor);
         }
-        if !self.admit_proposal(turn, from, view, index, commit_index) {
+        if !self.admit_proposal(context, from, view, index, commit_index) {
             return;
         }
         let (me, proposal, running) =
             (self.member.id, Proposal { view, index, digest: batch.digest() }, &self.replication.delegations);
         if running.len() as u64 >= WINDOW_MAX && !running.contains_key(&index) {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         // If the leader has sent this proposal before, some acceptances may have been counted already.
         let earlier =
             running.get(&index).map(|running| &running.flight.tally).filter(|tally| tally.proposal() == proposal);
         let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.count_as_delegate(proposal));
         let holders = tally.accepted().with(me).with(from);
-        let targets = self.replication.initial_acceptors(&self.member, &self.requests, turn.now, holders);
-        let flight = Flight::new(tally, turn.now, me, targets);
+        let targets = self.replication.initial_acceptors(&self.member, &self.requests, context.now, holders);
+        let flight = Flight::new(tally, context.now, me, targets);
         self.replication.delegations.insert(index, Delegation { flight, commit_index });
         if targets.is_some() {
-            self.replication.arm_overdue_timer(&self.member, turn.now);
+            self.replication.arm_overdue_timer(&self.member, context.now);
         }
         let acceptors = targets.unwrap_or(self.member.others().difference(holders));
-        turn.send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
-        self.store(turn, view, index, batch, me);
-        self.learn_commit_index(turn, view, commit_index);
+        context.send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
+        self.store(context, view, index, batch, me);
+        self.learn_commit_index(context, view, commit_index);
     }
 
     /// Counts an acceptance of a proposal that this replica runs as a delegate.
-    pub(super) fn delegated_accepted(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
+    pub(super) fn delegated_accepted(&mut self, context: &mut StepContext, from: NodeId, proposal: Proposal) {
         let Proposal { view, index, digest } = proposal;
         if view != self.member.promised() {
-            return turn.ignore(Ignored::OldView);
+            return context.ignore(Ignored::OldView);
         }
         let flight = self.replication.delegations.get_mut(&index).map(|running| &mut running.flight);
         let Some(flight) = flight.filter(|flight| flight.tally.proposal().digest == digest) else {
-            return turn.ignore(Ignored::NotProposed);
+            return context.ignore(Ignored::NotProposed);
         };
-        if !self.member.paxos.count(turn, &mut flight.tally, from, proposal) {
+        if !self.member.paxos.count(context, &mut flight.tally, from, proposal) {
             return;
         }
-        flight.measure(turn.now, &mut self.replication.latency, &self.member.options);
+        flight.measure(context.now, &mut self.replication.latency, &self.member.options);
         self.replication.delegations.remove(&index);
         let recipients =
             if self.member.options.explicit_commit { self.member.others() } else { NodeSet::only(view.node) };
-        turn.send(recipients.without(self.member.id), PeerMessage::Chosen { view, index, digest });
-        self.commit_chosen(turn, proposal, Learned::Counted);
+        context.send(recipients.without(self.member.id), PeerMessage::Chosen { view, index, digest });
+        self.commit_chosen(context, proposal, Learned::Counted);
     }
 }
 
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_member_is_unhealthy_after_a_few_silent_heartbeats() {
-        cluster().take(0).in_turn(|replica, _| {
+        cluster().take(0).with_context(|replica, _| {
             let (member, leader) = (&replica.member, replica.member.role.leader());
             let end = leader.acks[&NodeId(1)].heard_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
             assert_eq!([Time(end.0 - 1), end].map(|now| acked_recently(member, leader, now, NodeId(1))), [true, false]);

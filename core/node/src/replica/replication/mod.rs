@@ -32,7 +32,7 @@ mod latency;
 mod proposals;
 
 use super::{
-    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, member::Member, turn::Turn,
+    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, member::Member, step_context::StepContext,
 };
 use crate::{
     audit::AuditResult,
@@ -179,8 +179,8 @@ impl Replication {
     }
 
     /// The oldest late proposals, as many as one retransmission takes.
-    fn select_late(&mut self, turn: &mut Turn, member: &Member) -> Vec<Proposal> {
-        let (now, timeout) = (turn.now, self.latency.retry_timeout(&member.options));
+    fn select_late(&mut self, context: &mut StepContext, member: &Member) -> Vec<Proposal> {
+        let (now, timeout) = (context.now, self.latency.retry_timeout(&member.options));
         let late = self.proposals.unchosen().filter(|flight| flight.is_late(member, now, timeout));
         let mut late = late.map(|flight| flight.tally.proposal());
         let count_max = match self.left_out.zip(self.proposals.unchosen().next().map(Flight::index)) {
@@ -191,7 +191,7 @@ impl Replication {
             _ => member.options.limits.resend_proposals,
         };
         let selected: Vec<Proposal> = late.by_ref().take(count_max).collect();
-        turn.at_limit(Limit::ResendProposals, selected.len() == count_max);
+        context.at_limit(Limit::ResendProposals, selected.len() == count_max);
         self.left_out = late.next().map(|proposal| (proposal.index, count_max));
         selected
     }
@@ -199,7 +199,7 @@ impl Replication {
     /// Handles the answer of a member that lacks the batch of a proposal.
     pub(super) fn missing_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         from: NodeId,
         view: View,
@@ -207,30 +207,30 @@ impl Replication {
         attempt: u32,
     ) {
         let (flight, commit_index) = if member.leads(view) {
-            self.acknowledge(turn.now, from, index);
+            self.acknowledge(context.now, from, index);
             let needs_vote = |it: &&mut Flight| !it.tally.is_chosen() && !it.tally.accepted().contains(from);
             (self.proposals.get_mut(index).filter(needs_vote), member.paxos.advertised_commit_index())
         } else if let Some(running) = self.delegations.get_mut(&index).filter(|_| view == member.promised()) {
             (Some(&mut running.flight), running.commit_index)
         } else {
-            return turn.ignore(Ignored::NotProposed);
+            return context.ignore(Ignored::NotProposed);
         };
         if let Some(flight) = flight
             && let Some(batch) = member.log().find(index, flight.tally.proposal().digest).cloned()
             && flight.grant_copy(from, attempt)
         {
-            return turn
+            return context
                 .send_to(from, PeerMessage::Accept { view, index, batch, commit_index, coordinator: member.id });
         }
-        turn.ignore(Ignored::Duplicate);
+        context.ignore(Ignored::Duplicate);
     }
 
     /// Tells the others what was chosen in this turn. A chosen batch stays chosen in every later view, so the
     /// message is safe however late or often it arrives. If it is lost, the next heartbeat has the commit index.
-    pub(super) fn announce_chosen(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn announce_chosen(&mut self, context: &mut StepContext, member: &Member) {
         let others = member.others().union(member.links.learner_ids());
         for (index, digest) in self.unannounced.drain(..) {
-            turn.send_with(others, || PeerMessage::Chosen { view: member.promised(), index, digest });
+            context.send_with(others, || PeerMessage::Chosen { view: member.promised(), index, digest });
         }
     }
 }
@@ -238,12 +238,12 @@ impl Replication {
 impl Replica {
     /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
     /// the follower that forwarded the batch's commands.
-    pub(super) fn propose(&mut self, turn: &mut Turn, batch: Batch, origin: Option<NodeId>) {
+    pub(super) fn propose(&mut self, context: &mut StepContext, batch: Batch, origin: Option<NodeId>) {
         let Self { member, replication, requests, .. } = self;
-        let (me, now, recovered) = (member.id, turn.now, member.paxos.next_recovered().is_some());
+        let (me, now, recovered) = (member.id, context.now, member.paxos.next_recovered().is_some());
         let commit_index = member.paxos.advertised_commit_index();
         let coordinator = if recovered { me } else { replication.next_coordinator(member, requests, now, origin) };
-        let tally = member.paxos.propose(turn, batch.digest());
+        let tally = member.paxos.propose(context, batch.digest());
         let Proposal { view, index, .. } = tally.proposal();
         let mut targets = None;
         if coordinator == me {
@@ -258,78 +258,78 @@ impl Replica {
                 false => replication.reserve_inflight(member, requests, now, acceptors, index, &batch),
             };
             let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
-            turn.send_with(with_batch, || accept().message());
-            turn.send_with(with_digest, || accept().retransmission(0));
+            context.send_with(with_batch, || accept().message());
+            context.send_with(with_digest, || accept().retransmission(0));
             if targets.is_none() {
                 replication.unannounced.retain(|(chosen, _)| *chosen > commit_index);
             }
         } else {
             member.paxos.delegate();
-            turn.send_to(coordinator, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
+            context.send_to(coordinator, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
         }
         if targets.is_some() || coordinator != me {
             replication.arm_overdue_timer(member, now);
         }
         replication.proposals.push(Flight::new(tally, now, coordinator, targets));
-        self.store(turn, view, index, batch, coordinator);
+        self.store(context, view, index, batch, coordinator);
     }
 
-    pub(super) fn accepted_received(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
+    pub(super) fn accepted_received(&mut self, context: &mut StepContext, from: NodeId, proposal: Proposal) {
         if !self.member.leads(proposal.view) {
-            return self.delegated_accepted(turn, from, proposal);
+            return self.delegated_accepted(context, from, proposal);
         }
-        self.replication.acknowledge(turn.now, from, proposal.index);
+        self.replication.acknowledge(context.now, from, proposal.index);
         let Some(flight) = self.replication.proposals.get_mut(proposal.index) else {
-            return turn.ignore(Ignored::NotProposed);
+            return context.ignore(Ignored::NotProposed);
         };
-        if !self.member.paxos.count(turn, &mut flight.tally, from, proposal) {
+        if !self.member.paxos.count(context, &mut flight.tally, from, proposal) {
             return;
         }
         if self.member.options.selects_members_by_latency() {
-            flight.measure(turn.now, &mut self.replication.latency, &self.member.options);
+            flight.measure(context.now, &mut self.replication.latency, &self.member.options);
         }
         if self.member.options.explicit_commit {
             self.replication.unannounced.push((proposal.index, proposal.digest));
         }
-        self.commit_chosen(turn, proposal, Learned::Counted);
+        self.commit_chosen(context, proposal, Learned::Counted);
     }
 
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
     /// itself goes to every member that has not answered.
-    fn retry_proposals(&mut self, turn: &mut Turn) {
-        for Proposal { view, index, .. } in self.replication.select_late(turn, &self.member) {
+    fn retry_proposals(&mut self, context: &mut StepContext) {
+        for Proposal { view, index, .. } in self.replication.select_late(context, &self.member) {
             let (batch, commit_index) =
                 (self.member.log().accepted_batch(index).clone(), self.member.paxos.advertised_commit_index());
-            let reassigned = self.replication.reassign(turn, &self.member, index, &batch);
+            let reassigned = self.replication.reassign(context, &self.member, index, &batch);
             if let Some(delegate) = reassigned.filter(|next| *next != self.member.id) {
-                turn.send_to(delegate, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
+                context.send_to(delegate, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
             } else {
                 let flight = self.replication.proposals.get_mut(index).expect("a late batch is in flight");
-                flight.retransmit(turn, &self.member, &mut self.replication.latency, commit_index);
+                flight.retransmit(context, &self.member, &mut self.replication.latency, commit_index);
             }
             if let Some(coordinator) = reassigned {
                 // From now on the leader's own acceptance is counted by the new coordinator.
-                self.store(turn, view, index, batch, coordinator);
+                self.store(context, view, index, batch, coordinator);
             }
         }
     }
 
     /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
     /// every batch up to j - W (H9).
-    pub(super) fn propose_recovered_range(&mut self, turn: &mut Turn) {
+    pub(super) fn propose_recovered_range(&mut self, context: &mut StepContext) {
         while let Some(RecoveredBatch { batch, is_chosen }) = self.member.paxos.next_recovered()
             && self.member.paxos.may_propose()
-            && !awaits_followers(&self.member, turn.now)
+            && !awaits_followers(&self.member, context.now)
         {
             if !is_chosen {
-                self.propose(turn, batch.clone(), None);
+                self.propose(context, batch.clone(), None);
                 continue;
             }
             // Followers that lack the batch fetch it once the commit index has passed its index.
-            match self.member.paxos.commit_recovered(turn) {
-                Ok(tally) => self.replication.proposals.push(Flight::new(tally, turn.now, self.member.id, None)),
+            match self.member.paxos.commit_recovered(context) {
+                Ok(tally) => self.replication.proposals.push(Flight::new(tally, context.now, self.member.id, None)),
                 Err(Diverged) => {
-                    self.become_follower(turn, StepDown::Overtaken);
+                    self.become_follower(context, StepDown::Overtaken);
                     return self.retire(Quarantine::Forked);
                 }
             }

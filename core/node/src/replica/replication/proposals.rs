@@ -6,7 +6,7 @@ use crate::{
     interface::NodeEvent,
     options::Options,
     paxos::{Proposal, Tally},
-    replica::{member::Member, turn::Turn},
+    replica::{member::Member, step_context::StepContext},
     time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
@@ -82,7 +82,7 @@ impl Flight {
     /// Sends the proposal to every member that has not accepted it, and suspects those that were asked first.
     pub(super) fn retransmit(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         member: &Member,
         latency: &mut PeerLatency,
         commit_index: Index,
@@ -90,14 +90,14 @@ impl Flight {
         let (Proposal { view, index, digest }, accepted) = (self.tally.proposal(), self.tally.accepted());
         let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
         if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
-            turn.emit_event(NodeEvent::Widened { index });
-            latency.batch_took(self.sent, turn.now, &member.options);
-            targets.difference(accepted).iter().for_each(|late| latency.suspect(late, turn.now, &member.options));
+            context.emit_event(NodeEvent::Widened { index });
+            latency.batch_took(self.sent, context.now, &member.options);
+            targets.difference(accepted).iter().for_each(|late| latency.suspect(late, context.now, &member.options));
         }
-        (self.sent, self.resent) = (turn.now, self.resent + 1);
-        turn.emit_event(NodeEvent::Retransmitted { index });
+        (self.sent, self.resent) = (context.now, self.resent + 1);
+        context.emit_event(NodeEvent::Retransmitted { index });
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
-        turn.send(member.others().difference(accepted), accept.retransmission(self.resent));
+        context.send(member.others().difference(accepted), accept.retransmission(self.resent));
     }
 }
 

@@ -24,11 +24,11 @@ fn invalid_requests_close_only_their_own_connection() {
     for bad in [&huge[..], &peer_frame, &noise, b" {}\n", b"\x00"] {
         let mut socket = fixture.connect();
         socket.write_all(bad).unwrap();
-        fixture.turn_until(|_| is_closed(&mut socket));
+        fixture.run_until(|_| is_closed(&mut socket));
     }
     assert!(fixture.inputs.is_empty(), "nothing reaches the node: {:?}", fixture.inputs);
     fixture.reply(connection, 10);
-    fixture.turn();
+    fixture.run_iteration();
     let mut reader = FrameReader::<ClientResponse>::default();
     let mut bytes = [0; 256];
     let read = good.read(&mut bytes).unwrap();
@@ -46,11 +46,11 @@ fn only_connections_without_a_request_are_closed_at_the_identify_deadline() {
     let mut silent = fixture.connect();
     let mut slow = fixture.connect();
     slow.write_all(&frame(&ClientRequest::new(1, Body::Hello))[..12]).unwrap();
-    (0..5).for_each(|_| fixture.turn());
+    (0..5).for_each(|_| fixture.run_iteration());
     assert!(!is_closed(&mut silent) && !is_closed(&mut slow));
     fixture.now = fixture.clients.deadline().expect("unidentified connections have a deadline");
     assert!(fixture.now > Time(1));
-    fixture.turn_until(|_| is_closed(&mut silent) && is_closed(&mut slow));
+    fixture.run_until(|_| is_closed(&mut silent) && is_closed(&mut slow));
     assert!(!is_closed(&mut identified));
     assert_eq!((fixture.clients.deadline(), fixture.inputs.len()), (None, 0));
 }
@@ -64,15 +64,15 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
     // This response is larger than the socket buffers and than the backpressure limit.
     let large = 7 << 20;
     fixture.reply(connection, large);
-    fixture.turn();
+    fixture.run_iteration();
     socket.write_all(&frame(&ClientRequest::new(2, Body::Hello))).unwrap();
-    (0..5).for_each(|_| fixture.turn());
+    (0..5).for_each(|_| fixture.run_iteration());
     assert_eq!(fixture.inputs, [flow(connection, false)], "the client's requests are not read");
     fixture.inputs.clear();
     let mut read = 0;
     socket.set_nonblocking(true).unwrap();
     let mut buffer = vec![0; 1 << 20];
-    fixture.turn_until(|fixture| {
+    fixture.run_until(|fixture| {
         read += socket.read(&mut buffer).unwrap_or(0);
         fixture.inputs.len() == 2
     });
@@ -107,20 +107,20 @@ fn surplus_connections_are_refused_until_there_is_room() {
         },
     );
     third.write_all(&[frame(&read), frame(&write)].concat()).unwrap();
-    fixture.turns(3);
+    fixture.run_iterations(3);
     let refused = |request| ClientResponse::Rejected { request, rejection: Rejection::OVERLOADED };
     assert_eq!(responses(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
     assert!(fixture.inputs.is_empty(), "nothing reaches the node: {:?}", fixture.inputs);
 
     // Requests for the member's status are answered even on a surplus connection.
     third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
-    fixture.turn_until(|fixture| !fixture.inputs.is_empty());
+    fixture.run_until(|fixture| !fixture.inputs.is_empty());
     drop(first);
-    fixture.turn_until(|fixture| fixture.inputs.contains(&Input::ClientClosed { connection }));
+    fixture.run_until(|fixture| fixture.inputs.contains(&Input::ClientClosed { connection }));
     fixture.inputs.clear();
     fixture.identify(&mut third);
     fixture.now = fixture.now + Nanos::secs(60);
-    fixture.turns(3);
+    fixture.run_iterations(3);
     assert!(!is_closed(&mut third), "there is room for the third connection now");
     assert_eq!((fixture.connection_count(), fixture.clients.usage().rejections.connections), (1, 1));
 }
@@ -131,18 +131,18 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
     let mut first = fixture.connect();
     fixture.identify(&mut first);
     let mut surplus: Vec<TcpStream> = (0..SURPLUS_MAX).map(|_| fixture.connect()).collect();
-    fixture.turn_until(|fixture| fixture.connection_count() == 1 + SURPLUS_MAX);
+    fixture.run_until(|fixture| fixture.connection_count() == 1 + SURPLUS_MAX);
     surplus.push(fixture.connect());
     let mut oldest = surplus.remove(0);
-    fixture.turn_until(|_| is_closed(&mut oldest));
+    fixture.run_until(|_| is_closed(&mut oldest));
     surplus[0].write_all(b"\xb5 is followed by rubbish").unwrap();
-    fixture.turn_until(|_| is_closed(&mut surplus[0]));
+    fixture.run_until(|_| is_closed(&mut surplus[0]));
     surplus[1].write_all(&frame(&ClientRequest::new(1, Body::Register))).unwrap();
-    fixture.turn_until(|_| responses(&mut surplus[1]).len() == 1);
+    fixture.run_until(|_| responses(&mut surplus[1]).len() == 1);
     assert!(!is_closed(&mut surplus[1]) && !is_closed(&mut surplus[2]));
     let known_to_node = fixture.identify(&mut surplus[2]);
     fixture.now = fixture.clients.deadline().unwrap();
-    fixture.turn_until(|fixture| fixture.connection_count() == 1);
+    fixture.run_until(|fixture| fixture.connection_count() == 1);
     assert!(surplus.iter_mut().all(is_closed) && !is_closed(&mut first));
     assert_eq!(
         fixture.inputs,
@@ -159,17 +159,17 @@ fn only_idle_connections_are_closed() {
     fixture.identify(&mut asking);
     let answered_id = fixture.identify(&mut answered);
     fixture.now = Time(1) + Nanos::secs(9);
-    fixture.turn();
+    fixture.run_iteration();
     fixture.identify(&mut asking);
     fixture.reply(answered_id, 10);
-    fixture.turn();
+    fixture.run_iteration();
     fixture.now = Time(1) + Nanos::secs(10);
-    fixture.turn_until(|_| is_closed(&mut silent));
+    fixture.run_until(|_| is_closed(&mut silent));
     assert_eq!(fixture.inputs, [Input::ClientClosed { connection: silent_id }]);
-    fixture.turns(3);
+    fixture.run_iterations(3);
     assert!(!is_closed(&mut asking) && !is_closed(&mut answered));
     fixture.now = Time(1) + Nanos::secs(19);
-    fixture.turn_until(|_| is_closed(&mut asking) && is_closed(&mut answered));
+    fixture.run_until(|_| is_closed(&mut asking) && is_closed(&mut answered));
 }
 
 #[test]
@@ -187,27 +187,27 @@ fn unidentified_connections_take_no_memory_from_identified_ones() {
             // The write fails if the member has already closed this connection.
             let _ = socket.write_all(piece);
         }
-        fixture.turn();
+        fixture.run_iteration();
         peak = peak.max(fixture.clients.usage().memory.used);
     }
     let closed = unidentified.iter_mut().map(is_closed).filter(|closed| *closed).count();
     assert!((1 << 19..3 << 19).contains(&peak), "the peak is about a sixteenth of the budget: {peak}");
     assert!(closed > 0 && fixture.inputs.is_empty(), "{closed} closed");
     fixture.reply(connection, 1 << 20);
-    fixture.turn();
+    fixture.run_iteration();
     assert!(!is_closed(&mut identified));
 
     // When the memory budget for all clients is exceeded, the connection that holds the most memory is closed.
     let mut others: Vec<TcpStream> = (0..3).map(|_| fixture.connect()).collect();
     let ids: Vec<ConnectionId> = others.iter_mut().map(|other| fixture.identify(other)).collect();
     ids.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(id, length)| fixture.reply(*id, length));
-    fixture.turn();
+    fixture.run_iteration();
     fixture.inputs.retain(|input| !matches!(input, Input::FlowControl { .. }));
     assert_eq!(fixture.inputs, [Input::ClientClosed { connection: ids[1] }]);
 }
 
 #[test]
-fn one_turn_reads_a_limited_number_of_bytes() {
+fn one_iteration_reads_a_limited_number_of_bytes() {
     let mut fixture = Fixture::new(100);
     let mut sockets: Vec<TcpStream> = (0..64).map(|_| fixture.connect()).collect();
     for socket in &mut sockets {
@@ -219,12 +219,12 @@ fn one_turn_reads_a_limited_number_of_bytes() {
     for socket in &mut sockets {
         socket.write_all(&request).unwrap();
     }
-    let mut per_turn = Vec::new();
-    fixture.turn_until(|fixture| {
-        per_turn.push(std::mem::take(&mut fixture.inputs).len());
-        per_turn.iter().sum::<usize>() == 64
+    let mut per_iteration = Vec::new();
+    fixture.run_until(|fixture| {
+        per_iteration.push(std::mem::take(&mut fixture.inputs).len());
+        per_iteration.iter().sum::<usize>() == 64
     });
-    assert!(per_turn.iter().all(|requests| *requests <= 33), "no turn reads all requests: {per_turn:?}");
+    assert!(per_iteration.iter().all(|requests| *requests <= 33), "no turn reads all requests: {per_iteration:?}");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn busy_clients_do_not_starve_others() {
                 *written = (*written + more) % requests.len();
             }
         }
-        fixture.turn();
+        fixture.run_iteration();
         for input in fixture.inputs.drain(..) {
             let Input::Client {
                 connection,
@@ -273,9 +273,9 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
     for tag in 0..150 {
         let bytes = frame(&request(tag));
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[..bytes.len() / 2]).unwrap());
-        fixture.turn();
+        fixture.run_iteration();
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[bytes.len() / 2..]).unwrap());
-        fixture.turn_until(|fixture| fixture.inputs.len() == ids.len());
+        fixture.run_until(|fixture| fixture.inputs.len() == ids.len());
         for input in fixture.inputs.drain(..) {
             assert!(
                 matches!(&input, Input::Client { request: received, .. } if received.body == request(tag).body),
@@ -284,7 +284,7 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
         }
         ids.iter().for_each(|id| fixture.reply(*id, tag as usize * 2));
     }
-    fixture.turn();
+    fixture.run_iteration();
     for socket in &mut sockets {
         let received = responses(socket);
         assert_eq!(received.len(), 150);

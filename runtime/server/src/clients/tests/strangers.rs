@@ -1,7 +1,7 @@
 //! The limits for connections without a user, while authentication is on.
 
 use super::*;
-use crate::clients::strangers::{BYTES_PER_TURN, READ_BYTES};
+use crate::clients::strangers::{BYTES_PER_ITERATION, READ_BYTES};
 use iosdb_core::{
     message::{ReadMode, Rejection, RequestKey},
     rights::Denial,
@@ -14,13 +14,13 @@ fn fixture() -> Fixture {
 }
 
 #[test]
-fn one_turn_reads_little_from_all_strangers_together() {
+fn one_iteration_reads_little_from_all_strangers_together() {
     let (mut fixture, request, mut total) = (fixture(), frame(&ClientRequest::new(1, Body::Members)), 0);
     let mut sockets = [(); 8].map(|()| fixture.connect());
     sockets.iter_mut().for_each(|socket| socket.write_all(&request.repeat(1000)).unwrap());
-    fixture.turn_until(|fixture| {
+    fixture.run_until(|fixture| {
         let count = std::mem::take(&mut fixture.inputs).len();
-        assert!(count * request.len() <= BYTES_PER_TURN + READ_BYTES, "{count}");
+        assert!(count * request.len() <= BYTES_PER_ITERATION + READ_BYTES, "{count}");
         total += count;
         total == 8000
     });
@@ -32,7 +32,7 @@ fn a_long_native_request_is_denied_and_skipped() {
     let mut socket = fixture.connect();
     let read = Body::Read { mode: ReadMode::Leader, payload: vec![0; 40_000].into() };
     socket.write_all(&[read, Body::Hello].map(|body| frame(&ClientRequest::new(1, body))).concat()).unwrap();
-    fixture.turn_until(|fixture| {
+    fixture.run_until(|fixture| {
         assert!(fixture.clients.usage().memory.used < 1000);
         !fixture.inputs.is_empty()
     });

@@ -102,7 +102,7 @@ impl PeerSide {
     }
 
     /// One loop iteration. Sends a Hello on every new link, as the core does.
-    fn turn(&mut self, now: Time) {
+    fn run_iteration(&mut self, now: Time) {
         let mut events = Events::with_capacity(64);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         for event in &events {
@@ -179,7 +179,7 @@ fn run(sides: &mut [&mut PeerSide], now: &mut Time, mut done: impl FnMut(&[&mut 
             return;
         }
         *now = *now + Nanos::millis(10);
-        sides.iter_mut().for_each(|side| side.turn(*now));
+        sides.iter_mut().for_each(|side| side.run_iteration(*now));
     }
     panic!("the condition was never met: {:?}", sides.iter().map(|side| &side.inputs).collect::<Vec<_>>());
 }
@@ -282,10 +282,10 @@ fn connect_times_out_and_is_retried() {
     rustix::net::listen(low.peers.listener(), 0).unwrap();
     let _waiting = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     let start = Time(1);
-    (0..3).for_each(|_| high.turn(start));
+    (0..3).for_each(|_| high.run_iteration(start));
     let mut now = high.peers.deadline().unwrap();
     assert_eq!(now, start + Nanos::secs(3));
-    high.turn(now);
+    high.run_iteration(now);
     assert_eq!(high.peers.deadline(), Some(now), "the connection attempt is retried at once");
     run(&mut [&mut low, &mut high], &mut now, |sides| {
         sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
@@ -329,7 +329,7 @@ fn invalid_connections_to_the_peer_port_are_closed() {
         run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut socket));
     }
     let mut silent = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
-    (0..5).for_each(|_| low.turn(now));
+    (0..5).for_each(|_| low.run_iteration(now));
     now = low.peers.deadline().expect("a silent connection has a handshake deadline");
     run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut silent));
     assert_eq!((low.link_events(1, true), low.link_events(1, false)), (1, 0));
@@ -383,7 +383,7 @@ fn unidentified_connections_cannot_keep_a_member_out() {
     let mut now = Time(1);
     let mut unidentified: Vec<TcpStream> =
         (0..UNIDENTIFIED_MAX + 5).map(|_| TcpStream::connect(address).unwrap()).collect();
-    (0..10).for_each(|_| low.turn(now));
+    (0..10).for_each(|_| low.run_iteration(now));
     let closed = unidentified.iter_mut().map(is_closed).collect::<Vec<_>>();
     assert!(
         closed[..5].iter().all(|closed| *closed) && closed[5..].iter().all(|closed| !closed),
@@ -402,7 +402,7 @@ fn a_long_frame_before_the_hello_is_not_collected() {
     socket.write_all(&frame(&PeerMessage::Survey(message.into()))[..32_000]).unwrap();
     // Time stands still, so no timeout closes the connection.
     assert!((0..POLLS_MAX).any(|_| {
-        low.turn(Time(1));
+        low.run_iteration(Time(1));
         is_closed(&mut socket)
     }));
 }

@@ -40,7 +40,7 @@ fn run_for(side: &mut PeerSide, now: &mut Time, length: Nanos) {
     let until = *now + length;
     while *now < until {
         *now = *now + Nanos::millis(500);
-        side.turn(*now);
+        side.run_iteration(*now);
     }
 }
 
@@ -82,7 +82,7 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     let mut now = Time(1);
     while now < Time(1) + Nanos::secs(15) {
         now = now + Nanos::millis(300);
-        [&mut high, &mut misconfigured].into_iter().for_each(|side| side.turn(now));
+        [&mut high, &mut misconfigured].into_iter().for_each(|side| side.run_iteration(now));
     }
     let lines = log.take();
     assert!(lines.contains("n1 answers at the address of n0"), "{lines}");

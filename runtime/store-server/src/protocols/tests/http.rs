@@ -28,7 +28,7 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
     for byte in b"GET /livez HTTP/1.1" {
         slow.write_all(&[*byte]).unwrap();
-        fixture.turn();
+        fixture.run_iteration();
     }
     fixture.now = fixture.now + Nanos::secs(10);
     assert_eq!((fixture.read_to_end(&mut slow), fixture.read_to_end(&mut silent)), (String::new(), String::new()));
@@ -46,14 +46,14 @@ fn a_rejected_client_that_stays_connected_causes_no_work() {
     socket.set_nonblocking(true).unwrap();
     socket.write_all(&[0xff; 100]).unwrap();
     fixture.read_to_end(&mut socket);
-    (0..3).for_each(|_| fixture.turn());
+    (0..3).for_each(|_| fixture.run_iteration());
     assert_eq!(fixture.connection_count(), 1, "the client gets time to close the connection");
     assert!(fixture.deadline().is_some_and(|at| at > fixture.now));
     let mut events = Events::with_capacity(16);
     fixture.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
     assert!(events.is_empty(), "{events:?}");
     drop(socket);
-    (0..3).for_each(|_| fixture.turn());
+    (0..3).for_each(|_| fixture.run_iteration());
     assert!(fixture.connection_count() == 0, "the disconnect is noticed");
 }
 
@@ -69,10 +69,10 @@ fn fill_connections(fixture: &mut Fixture, first_bytes: &[u8]) -> Vec<TcpStream>
             if fixture.connection_count() == count {
                 break;
             }
-            fixture.turn();
+            fixture.run_iteration();
         }
     }
-    fixture.turn();
+    fixture.run_iteration();
     sockets
 }
 
@@ -112,7 +112,7 @@ fn clients_that_expect_100_continue_get_it_at_once() {
     let mut response = [0; 25];
     for _ in 0..POLLS_MAX {
         match socket.read(&mut response) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => fixture.turn(),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => fixture.run_iteration(),
             read => {
                 assert_eq!(read.unwrap(), response.len());
                 break;
@@ -151,13 +151,13 @@ fn a_client_that_sends_but_does_not_read_is_cut_off() {
             break;
         }
         socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
-        fixture.turn();
+        fixture.run_iteration();
     }
     assert!(is_stuck(&fixture), "the socket buffers never filled up");
     for _ in 0..4 {
         fixture.now = fixture.now + Nanos::secs(10);
         let _ = socket.write_all(b"G");
-        (0..3).for_each(|_| fixture.turn());
+        (0..3).for_each(|_| fixture.run_iteration());
     }
     assert!(fixture.connection_count() == 0);
 }
@@ -174,7 +174,7 @@ fn disconnect_is_detected_under_backpressure() {
         }
         // Errors are ignored, because the socket buffer may be full for a while.
         let _ = socket.write(&[b'G'; 16 << 10]);
-        fixture.turn();
+        fixture.run_iteration();
     }
     assert_eq!(fixture.backpressured_count(), fixture.connection_count());
     drop(socket);
@@ -182,7 +182,7 @@ fn disconnect_is_detected_under_backpressure() {
         if fixture.connection_count() == 0 {
             return;
         }
-        fixture.turn();
+        fixture.run_iteration();
     }
     panic!("the connection is still there");
 }
@@ -271,7 +271,7 @@ fn a_follower_passes_a_leader_read_to_its_node() {
         if fixture.inputs.iter().any(is_leader_read) {
             return;
         }
-        fixture.turn();
+        fixture.run_iteration();
     }
     panic!("no read reached the node: {:?}", fixture.inputs);
 }

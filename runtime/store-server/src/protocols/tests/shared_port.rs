@@ -28,11 +28,11 @@ fn exchange(fixture: &mut Fixture, request: &[u8], chunk_size: usize) -> (TcpStr
     let mut socket = fixture.connect();
     for chunk in request.chunks(chunk_size) {
         socket.write_all(chunk).unwrap();
-        fixture.turn();
+        fixture.run_iteration();
     }
     socket.set_nonblocking(true).unwrap();
     let mut response = [0; 9];
-    fixture.turn_until(|_| socket.peek(&mut response).is_ok_and(|length| length == response.len()));
+    fixture.run_until(|_| socket.peek(&mut response).is_ok_and(|length| length == response.len()));
     (socket, response)
 }
 
@@ -46,9 +46,9 @@ fn protocol_is_detected_when_bytes_arrive_one_at_a_time() {
     let body = Body::Read { mode: iosdb_core::message::ReadMode::Leader, payload };
     for byte in frame(&ClientRequest::new(1, body.clone())) {
         native.write_all(&[byte]).unwrap();
-        fixture.turn();
+        fixture.run_iteration();
     }
-    fixture.turn_until(|fixture| !fixture.inputs.is_empty());
+    fixture.run_until(|fixture| !fixture.inputs.is_empty());
     let Some(Input::Client { request, .. }) = fixture.inputs.pop_front() else { panic!() };
     assert_eq!((request.body, request.caller.borrowed().address()), (body, native.local_addr().ok()));
 }
@@ -58,7 +58,7 @@ fn frame_in_an_http_body_is_not_a_native_request() {
     let mut fixture = fixture_with_connections(10);
     let (mut socket, hello) = (fixture.connect(), frame(&ClientRequest::new(1, Body::Hello)));
     write!(socket, "POST /nothing HTTP/1.0\r\nContent-Length: {}\r\n\r\n", hello.len()).unwrap();
-    fixture.turns(2);
+    fixture.run_iterations(2);
     socket.write_all(&hello).unwrap();
     assert!(fixture.read_to_end(&mut socket).contains(" 404 ") && fixture.inputs.is_empty());
 }
@@ -76,7 +76,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     let mut fourth = fixture.connect();
     fourth.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
     let refused = [ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED }];
-    fixture.turn_until(|_| responses(&mut fourth) == refused);
+    fixture.run_until(|_| responses(&mut fourth) == refused);
     assert_eq!((fixture.get("/keys/a").0, &fixture.send_request(RANGE)[9..12]), (503, "429"));
     assert_eq!(
         (fixture.get("/readyz").0, fixture.get("/metrics").0),
@@ -89,7 +89,7 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
     // watch event.
     fixture.now = fixture.now + Nanos::secs(2);
     let mut fifth = fixture.connect();
-    fixture.turn_until(|_| is_closed(&mut http1));
+    fixture.run_until(|_| is_closed(&mut http1));
     fixture.identify(&mut fifth);
     assert!(!is_closed(&mut native) && !is_closed(&mut http2));
     assert_eq!(fixture.rejections().connections, 5);
@@ -101,7 +101,7 @@ fn one_memory_budget_covers_all_protocols() {
     let upload = |fixture: &mut Fixture, socket: &mut TcpStream, bytes: &[u8]| {
         for piece in bytes.chunks(32 * KIB) {
             socket.write_all(piece).unwrap();
-            fixture.turn();
+            fixture.run_iteration();
         }
     };
     // Either connection alone fits into the budget, but both together do not. The connection that holds more memory is
@@ -119,9 +119,9 @@ fn one_memory_budget_covers_all_protocols() {
         both.sort_by_key(|(_, bytes)| bytes.len());
         let [(small, small_data), (large, large_data)] = both;
         upload(&mut fixture, large, large_data);
-        fixture.turn_until(|fixture| fixture.memory().used as usize >= large_data.len() - KIB);
+        fixture.run_until(|fixture| fixture.memory().used as usize >= large_data.len() - KIB);
         upload(&mut fixture, small, small_data);
-        fixture.turn_until(|_| is_closed(large));
+        fixture.run_until(|_| is_closed(large));
         assert!(!is_closed(small));
         assert!(!fixture.memory().exceeds(100), "{:?}", fixture.memory());
         assert_eq!(fixture.rejections().out_of_memory, 1);
@@ -185,7 +185,7 @@ fn metrics_connections_are_closed_first_when_memory_is_short() {
     fixture.listen(Scope::Monitoring);
     let mut metrics_client = fixture.connect();
     write!(metrics_client, "POST /metrics HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<9000}\r\n\r\n", "").unwrap();
-    fixture.turn_until(|_| is_closed(&mut metrics_client));
+    fixture.run_until(|_| is_closed(&mut metrics_client));
     assert!(!is_closed(&mut client));
 }
 
@@ -200,9 +200,9 @@ fn complete_http_head_or_http2_preface_identifies_a_connection() {
             socket.write_all(first).unwrap();
             socket
         });
-    fixture.turn_until(|fixture| fixture.http_connection_count() == 3);
+    fixture.run_until(|fixture| fixture.http_connection_count() == 3);
     fixture.now = fixture.now + Nanos::secs(6);
-    fixture.turn_until(|_| is_closed(&mut sockets[0]));
+    fixture.run_until(|_| is_closed(&mut sockets[0]));
     assert!(!is_closed(&mut sockets[1]) && !is_closed(&mut sockets[2]));
 }
 
@@ -211,10 +211,10 @@ fn connection_above_the_limit_evicts_an_idle_connection() {
     let mut fixture = fixture_with_connections(1);
     let (mut idle, _) = exchange(&mut fixture, KEEP_ALIVE, 99);
     let mut surplus = fixture.connect();
-    fixture.turn_until(|fixture| fixture.connection_count() == 2);
+    fixture.run_until(|fixture| fixture.connection_count() == 2);
     fixture.now = fixture.now + Nanos::secs(2);
     surplus.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
-    fixture.turn_until(|fixture| !fixture.inputs.is_empty() && is_closed(&mut idle));
+    fixture.run_until(|fixture| !fixture.inputs.is_empty() && is_closed(&mut idle));
 }
 
 #[test]
@@ -231,12 +231,12 @@ fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
     socket.write_all(&frame(0, 0, 1, &[0, 0, 16, 0, 0])).unwrap();
     for _ in 0..3 {
         socket.write_all(&frame(0, 0, 1, &[0; 16_000])).unwrap();
-        fixture.turn();
+        fixture.run_iteration();
     }
-    fixture.turn_until(|fixture| {
+    fixture.run_until(|fixture| {
         fixture.get("/metrics").1.contains("ios_limit_refusals_total{limit=\"clients_memory\"} 1\n")
     });
-    fixture.turn();
+    fixture.run_iteration();
     assert!(!is_closed(&mut socket));
     assert!(!fixture.memory().exceeds(100), "{:?}", fixture.memory());
     assert_eq!(fixture.rejections().out_of_memory, 0);
@@ -253,6 +253,6 @@ fn strangers_share_a_sixteenth_of_the_memory_and_the_largest_gives_way() {
         write!(socket, "PUT /keys/a HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<length$}\r\n\r\n", "").unwrap();
         socket
     });
-    fixture.turn_until(|_| is_closed(&mut sockets[1]));
+    fixture.run_until(|_| is_closed(&mut sockets[1]));
     assert_eq!(fixture.connection_count(), 6);
 }

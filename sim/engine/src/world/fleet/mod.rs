@@ -149,7 +149,7 @@ impl World {
             Scheduled::Line { line, it } => self.run_plan_line(line, it),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Start { node, incarnation } if self.incarnation_of(node) == incarnation => _ = self.launch(node),
-            Scheduled::Turn { node } | Scheduled::Timer { node } => self.feed(node, Input::Wake),
+            Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => self.feed(node, Input::Wake),
             Scheduled::DiskDone { node, op } => self.complete_disk_operation(node.0, op),
             Scheduled::Fleet { node: (at, incarnation), step } => match step {
                 FleetStep::Arrive { socket, message_id, frame } => self.arrive(socket, message_id, *frame),

@@ -37,7 +37,7 @@ use crate::{
     limits::Limit,
     message::{ClientResponse, Rejection, RequestKey},
     options::Options,
-    replica::turn::Turn,
+    replica::step_context::StepContext,
     time::{Nanos, Time},
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -362,7 +362,7 @@ impl Backlog {
     /// Queues a request, or refuses it. `other_commands` is the number of commands outside this queue that also count
     /// against [`Options::queue_max`].
     #[inline]
-    pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
+    pub(super) fn admit(&mut self, context: &mut StepContext, options: &Options, other_commands: usize, mut request: Request) {
         let (size, connection, tenant) =
             (request.size(), request.waiter.connection(), request.caller.borrowed().tenant());
         if !request.is_urgent
@@ -370,18 +370,18 @@ impl Backlog {
             && request.caller.borrowed().user().is_some()
             && self.last_user.replace(tenant).is_some()
         {
-            self.send_window.shorten(turn.now);
+            self.send_window.shorten(context.now);
         }
-        request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
+        request.is_urgent = (request.is_urgent || self.may_bypass(context.now, size))
             && connection
                 .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
-                .is_none_or(|used| !turn.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
-        if let Some(retry_after) = self.retry_after_if_overloaded(turn.now, options, other_commands, tenant, &request) {
-            turn.at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
-            return shed(turn, request.waiter, retry_after);
+                .is_none_or(|used| !context.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
+        if let Some(retry_after) = self.retry_after_if_overloaded(context.now, options, other_commands, tenant, &request) {
+            context.at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
+            return shed(context, request.waiter, retry_after);
         }
         if let Command::Request { payload, .. } = &mut request.command
-            && self.is_congested(turn.now)
+            && self.is_congested(context.now)
             && size < SEND_WINDOW_MIN as usize
         {
             // The command will wait, so copy its payload; otherwise it keeps the whole receive buffer allocated.
@@ -389,7 +389,7 @@ impl Backlog {
         }
         self.last_number += 1;
         if let Some(write) = request.waiter.write() {
-            self.writes.insert(turn.now, write, self.last_number);
+            self.writes.insert(context.now, write, self.last_number);
         } else if let Waiter::Client { connection, request, .. } = request.waiter {
             self.session_requests.insert((connection, request));
         }
@@ -401,8 +401,8 @@ impl Backlog {
             true => (&mut self.urgent, &mut self.urgent_since),
             false => (&mut self.ordinary, &mut self.ordinary_since),
         };
-        since.get_or_insert(turn.now);
-        queue.push_back(tenant, size, Queued { request, arrived: turn.now, number: self.last_number, quota_owner });
+        since.get_or_insert(context.now);
+        queue.push_back(tenant, size, Queued { request, arrived: context.now, number: self.last_number, quota_owner });
     }
 
     /// Whether a command of `size` bytes may bypass the ordinary queue, as if it were urgent. The command must be so
@@ -523,21 +523,21 @@ impl Backlog {
     /// under the send number `number`. Returns their total size in bytes.
     pub(super) fn take_ordinary(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         options: &Options,
         number: u64,
         room: &mut BatchCapacity,
         execution_time: ExecutionTime,
         mut take: impl FnMut(Queued),
     ) -> u64 {
-        if !self.may_send_ordinary(turn.now) {
+        if !self.may_send_ordinary(context.now) {
             return 0;
         }
-        let free = self.send_window.limit(turn.now).saturating_sub(self.send_window.in_flight());
+        let free = self.send_window.limit(context.now).saturating_sub(self.send_window.in_flight());
         let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
         let mut batch_time = Nanos::ZERO;
         while self.costly_send.is_none() {
-            self.expire_front(turn);
+            self.expire_front(context);
             let fits = |queued: &Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
             let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
             let Some(queued) = next else { break };
@@ -553,7 +553,7 @@ impl Backlog {
         }
         if bytes > 0 {
             self.ordinary_since = oldest_arrival(&self.ordinary);
-            self.send_window.send(turn.now, number, bytes as u64);
+            self.send_window.send(context.now, number, bytes as u64);
         }
         bytes as u64
     }
@@ -588,11 +588,11 @@ impl Backlog {
 
     /// Refuses the expired commands at the front of the ordinary queue.
     #[inline]
-    pub(super) fn expire_front(&mut self, turn: &mut Turn) {
+    pub(super) fn expire_front(&mut self, context: &mut StepContext) {
         let before = self.ordinary.len();
-        while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
+        while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(context.now)) {
             self.finish(&queued.request.waiter);
-            shed(turn, queued.request.waiter, self.send_window.target());
+            shed(context, queued.request.waiter, self.send_window.target());
         }
         if self.ordinary.len() < before {
             self.ordinary_since = oldest_arrival(&self.ordinary);
@@ -600,9 +600,9 @@ impl Backlog {
     }
 
     /// Refuses all expired commands, including those that are queued behind a command that has not expired.
-    pub(crate) fn expire(&mut self, turn: &mut Turn) {
-        let (now, retry_after) = (turn.now, self.send_window.target());
-        self.remove(|queued| queued.is_expired(now), |queued| shed(turn, queued.request.waiter, retry_after));
+    pub(crate) fn expire(&mut self, context: &mut StepContext) {
+        let (now, retry_after) = (context.now, self.send_window.target());
+        self.remove(|queued| queued.is_expired(now), |queued| shed(context, queued.request.waiter, retry_after));
     }
 
     /// Drops the commands of a closed connection.
@@ -616,15 +616,15 @@ impl Backlog {
     }
 
     /// Refuses all commands, because this node does not lead or forward any more.
-    pub(crate) fn reject_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
-        self.redirect(turn, leader, |_| true);
+    pub(crate) fn reject_all(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
+        self.redirect(context, leader, |_| true);
     }
 
     /// Rejects the commands that `is_selected`, and names the leader to their clients.
-    pub(super) fn redirect(&mut self, turn: &mut Turn, leader: Option<NodeId>, is_selected: impl Fn(&Request) -> bool) {
+    pub(super) fn redirect(&mut self, context: &mut StepContext, leader: Option<NodeId>, is_selected: impl Fn(&Request) -> bool) {
         self.remove(
             |queued| is_selected(&queued.request),
-            |queued| reject(turn, queued.request.waiter, Rejection::NotLeader { leader }),
+            |queued| reject(context, queued.request.waiter, Rejection::NotLeader { leader }),
         );
     }
 
@@ -633,13 +633,13 @@ impl Backlog {
     }
 
     /// Refuses the commands that have arrived since the last call, and fail `check`.
-    pub(crate) fn check_new(&mut self, turn: &mut Turn, check: impl Fn(&Request) -> Result<(), Rejection>) {
+    pub(crate) fn check_new(&mut self, context: &mut StepContext, check: impl Fn(&Request) -> Result<(), Rejection>) {
         let checked = core::mem::replace(&mut self.last_checked, self.last_number);
         let new = self.urgent.iter().chain(self.ordinary.iter()).filter(|queued| queued.number > checked);
         let rejections: BTreeMap<_, _> = new.filter_map(|it| Some((it.number, check(&it.request).err()?))).collect();
         self.remove(
             |queued| rejections.contains_key(&queued.number),
-            |queued| reject(turn, queued.request.waiter, rejections[&queued.number].clone()),
+            |queued| reject(context, queued.request.waiter, rejections[&queued.number].clone()),
         );
     }
 
@@ -721,19 +721,19 @@ fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
 
 /// Refuses a command because this node is overloaded.
 #[cold]
-pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Nanos) {
-    reject(turn, waiter, Rejection::Overloaded { retry_after });
-    turn.emit_event(NodeEvent::Shed);
+pub(super) fn shed(context: &mut StepContext, waiter: Waiter, retry_after: Nanos) {
+    reject(context, waiter, Rejection::Overloaded { retry_after });
+    context.emit_event(NodeEvent::Shed);
 }
 
 /// Sends a refusal to the command's client, or to the follower that forwarded the command.
-pub(super) fn reject(turn: &mut Turn, waiter: Waiter, rejection: Rejection) {
+pub(super) fn reject(context: &mut StepContext, waiter: Waiter, rejection: Rejection) {
     match waiter {
         Waiter::Client { connection, request, .. } => {
-            turn.out.push(Output::Reply { connection, response: ClientResponse::Rejected { request, rejection } });
+            context.out.push(Output::Reply { connection, response: ClientResponse::Rejected { request, rejection } });
         }
         Waiter::Forwarder { node, nonce, position, .. } => {
-            forwarding::report_rejection(turn, node, nonce, position, &rejection)
+            forwarding::report_rejection(context, node, nonce, position, &rejection)
         }
     }
 }

@@ -63,10 +63,10 @@ impl Fixture {
     }
 
     /// Runs `act` at the time `millis`. Returns the `retry_after` of each command that is refused for overload.
-    fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut Turn, &Options)) -> Vec<Nanos> {
+    fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut StepContext, &Options)) -> Vec<Nanos> {
         let (mut rng, mut out) = (ChaCha8Rng::seed_from_u64(0), Vec::new());
-        let mut turn = Turn { now: at(millis), rng: &mut rng, journal: &mut self.journal, out: &mut out };
-        act(&mut self.backlog, &mut turn, &self.options);
+        let mut context = StepContext { now: at(millis), rng: &mut rng, journal: &mut self.journal, out: &mut out };
+        act(&mut self.backlog, &mut context, &self.options);
         let retry_after = |output| match output {
             Output::Reply {
                 response: ClientResponse::Rejected { rejection: Rejection::Overloaded { retry_after }, .. },
@@ -79,14 +79,14 @@ impl Fixture {
 
     /// Offers a request to the backlog. Returns its `retry_after` if it is refused, and `None` if it is queued.
     fn admit(&mut self, millis: u64, request: Request) -> Option<Nanos> {
-        self.run(millis, |backlog, turn, options| backlog.admit(turn, options, 0, request)).pop()
+        self.run(millis, |backlog, context, options| backlog.admit(context, options, 0, request)).pop()
     }
 
     /// Takes one batch of ordinary commands. `number` identifies the batch. Returns how many commands it has.
     fn send(&mut self, millis: u64, number: u64) -> usize {
         let (mut room, mut count) = (BatchCapacity::new(usize::MAX, usize::MAX), 0);
-        self.run(millis, |backlog, turn, options| {
-            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Nanos::ZERO, |_| count += 1);
+        self.run(millis, |backlog, context, options| {
+            backlog.take_ordinary(context, options, number, &mut room, &|_, _| Nanos::ZERO, |_| count += 1);
         });
         count
     }
@@ -202,9 +202,9 @@ fn queue_of_one_command_has_a_reserve_for_one_other_user() {
 fn command_expires_after_three_quarters_of_its_timeout() {
     let requests = [with_deadline(400, write(1, KIB)), write(2, KIB), with_deadline(400, write(3, KIB))];
     let mut test = Fixture::new(requests);
-    assert_eq!(test.run(300, |backlog, turn, _| backlog.expire(turn)), []);
-    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire_front(turn)), [Nanos::millis(125)]);
-    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire(turn)), [Nanos::millis(125)]);
+    assert_eq!(test.run(300, |backlog, context, _| backlog.expire(context)), []);
+    assert_eq!(test.run(301, |backlog, context, _| backlog.expire_front(context)), [Nanos::millis(125)]);
+    assert_eq!(test.run(301, |backlog, context, _| backlog.expire(context)), [Nanos::millis(125)]);
     assert_eq!([1, 2, 3].map(|sequence| test.backlog.has(key(sequence))), [false, true, false]);
     assert_eq!(test.backlog.bytes(), KIB);
 }
@@ -244,9 +244,9 @@ fn flood_of_writes_does_not_starve_another_user() {
     assert!(test.admit(5000, write(1001, KIB)).is_some());
     assert_eq!(test.admit(5000, of_ada(write(2000, KIB))), None);
     let mut taken = Vec::new();
-    test.run(5000, |backlog, turn, options| {
+    test.run(5000, |backlog, context, options| {
         let take = |queued: Queued| taken.extend(queued.request.waiter.write());
-        backlog.take_ordinary(turn, options, 1, &mut BatchCapacity::new(5, usize::MAX), &|_, _| Nanos::ZERO, take);
+        backlog.take_ordinary(context, options, 1, &mut BatchCapacity::new(5, usize::MAX), &|_, _| Nanos::ZERO, take);
     });
     assert_eq!(taken, [1, 2, 3, 4, 2000].map(key));
 }
@@ -272,9 +272,9 @@ fn a_costly_command_ends_its_batch_and_the_turn_of_its_tenant() {
     let cost = |_: CallerRef<'_>, payload: &[u8]| if payload.is_empty() { Nanos::ZERO } else { COSTLY_BATCH_TIME };
     for (number, expected) in [(1, vec![key(1)]), (2, vec![key(99), key(2)])] {
         let mut taken = Vec::new();
-        test.run(0, |backlog, turn, options| {
+        test.run(0, |backlog, context, options| {
             let take = |queued: Queued| taken.extend(queued.request.waiter.write());
-            backlog.take_ordinary(turn, options, number, &mut BatchCapacity::new(99, usize::MAX), &cost, take);
+            backlog.take_ordinary(context, options, number, &mut BatchCapacity::new(99, usize::MAX), &cost, take);
         });
         assert_eq!((taken, test.backlog.may_send_ordinary(at(0))), (expected, false));
         test.backlog.acknowledge(at(0), number);

@@ -52,7 +52,7 @@ use crate::{
         Replica,
         election::timer::Evidence,
         member::Member,
-        turn::{Effect, Turn},
+        step_context::{Effect, StepContext},
     },
     time::Time,
 };
@@ -439,11 +439,11 @@ impl Links {
     }
 }
 
-pub(super) fn reason_to_reject(turn: &Turn, member: &Member, from: NodeId, hello: &Hello) -> Option<LinkRejection> {
+pub(super) fn reason_to_reject(context: &StepContext, member: &Member, from: NodeId, hello: &Hello) -> Option<LinkRejection> {
     // The journal has the level of a change as soon as this member accepts that change.
-    let level_min = turn.journal.level().max(member.log().history().level());
-    let requirements = (level_min, member.paxos.epoch(), turn.now - member.options.heartbeat);
-    member.links.link_rejection(from, hello, requirements).or_else(|| judge_sender(turn, hello))
+    let level_min = context.journal.level().max(member.log().history().level());
+    let requirements = (level_min, member.paxos.epoch(), context.now - member.options.heartbeat);
+    member.links.link_rejection(from, hello, requirements).or_else(|| judge_sender(context, hello))
 }
 
 impl Member {
@@ -462,22 +462,22 @@ impl Member {
 
 impl Witness {
     /// Repeats `Hello` on links whose peer has not answered.
-    pub(crate) fn retry_hello(&mut self, turn: &mut Turn, member: &Member) {
+    pub(crate) fn retry_hello(&mut self, context: &mut StepContext, member: &Member) {
         let silent = member.links.connected.difference(member.links.known());
         // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
         // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
         let targets = if member.is_running() && member.votes() { silent } else { member.links.connected };
         if !targets.is_empty() {
-            self.send_hello(turn, member, targets, true);
+            self.send_hello(context, member, targets, true);
         }
     }
 
-    fn send_hello(&mut self, turn: &mut Turn, member: &Member, to: NodeSet, wants_response: bool) {
-        let hello = self.hello(turn, member, wants_response);
-        turn.send(to, PeerMessage::Hello(hello));
+    fn send_hello(&mut self, context: &mut StepContext, member: &Member, to: NodeSet, wants_response: bool) {
+        let hello = self.hello(context, member, wants_response);
+        context.send(to, PeerMessage::Hello(hello));
     }
 
-    pub(super) fn hello(&self, turn: &Turn, member: &Member, wants_response: bool) -> Box<Hello> {
+    pub(super) fn hello(&self, context: &StepContext, member: &Member, wants_response: bool) -> Box<Hello> {
         Box::new(Hello {
             levels: (level::FIRST_LEVEL, member.links.level),
             node: member.id,
@@ -488,7 +488,7 @@ impl Witness {
             genesis: member.links.genesis,
             answer: wants_response,
             capacity: member.options.capacity,
-            lineage: turn.journal.identity().lineage.clone(),
+            lineage: context.journal.identity().lineage.clone(),
             recovered: self.copies.recovered,
             has_syncs: member.options.has_syncs,
             prefix: member.log().prefix(),
@@ -500,69 +500,69 @@ impl Witness {
 
 impl Replica {
     /// Starts the protocol. Called once the journal has made this incarnation durable.
-    pub fn start(&mut self, turn: &mut Turn) {
-        self.bootstrap(turn, None);
-        self.complete_bootstrap(turn, false);
-        self.witness.send_hello(turn, &self.member, self.member.links.connected, true);
-        self.await_leader(turn);
+    pub fn start(&mut self, context: &mut StepContext) {
+        self.bootstrap(context, None);
+        self.complete_bootstrap(context, false);
+        self.witness.send_hello(context, &self.member, self.member.links.connected, true);
+        self.await_leader(context);
     }
 
     /// Sets the election timer, so that an existing leader or candidate has time to make contact. The only voter
     /// campaigns at once. So does the first member with the best role in a new cluster. If there is a leader after all,
     /// the pre-vote fails.
-    fn await_leader(&mut self, turn: &mut Turn) {
-        self.election.observe(turn, Evidence::WaitBegan);
+    fn await_leader(&mut self, context: &mut StepContext) {
+        self.election.observe(context, Evidence::WaitBegan);
         let first = self.member.members().iter().min_by_key(|id| self.member.role_of(*id));
         let is_first = self.member.promised() == View::ZERO && first == Some(self.member.id);
         if self.member.voters().without(self.member.id).is_empty() || is_first && self.member.options.elect_at_bootstrap
         {
-            self.election.observe(turn, Evidence::NoLeader);
+            self.election.observe(context, Evidence::NoLeader);
         }
     }
 
     /// Records that a link came up or went down. `sends_hello` is false until [`Replica::start`], which sends `Hello`
     /// itself.
-    pub fn link(&mut self, turn: &mut Turn, peer: NodeId, up: bool, sends_hello: bool) {
+    pub fn link(&mut self, context: &mut StepContext, peer: NodeId, up: bool, sends_hello: bool) {
         if !self.member.is_peer(peer) {
-            return turn.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::Stranger);
         }
         // The peer may have restarted.
-        self.witness.link_reset(turn, &self.member, peer);
-        self.member.links.unlink(peer, turn.now);
+        self.witness.link_reset(context, &self.member, peer);
+        self.member.links.unlink(peer, context.now);
         self.member.paces.forget(peer);
         self.catch_up.link_reset(peer);
 
         if up {
             self.member.links.connected.insert(peer);
             if sends_hello {
-                self.witness.send_hello(turn, &self.member, NodeSet::only(peer), true);
+                self.witness.send_hello(context, &self.member, NodeSet::only(peer), true);
             }
         } else {
             self.member.links.connected.remove(peer);
             if self.member.followed_leader == Some(peer) {
-                self.election.observe(turn, Evidence::LinkBroke);
+                self.election.observe(context, Evidence::LinkBroke);
             }
         }
     }
 
-    pub(crate) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        if let Some(why) = reason_to_reject(turn, &self.member, from, &hello) {
+    pub(crate) fn hello_received(&mut self, context: &mut StepContext, from: NodeId, hello: Hello) {
+        if let Some(why) = reason_to_reject(context, &self.member, from, &hello) {
             if why == LinkRejection::Disk {
                 self.member.links.emptied_members.insert(from);
-                self.complete_bootstrap(turn, false);
+                self.complete_bootstrap(context, false);
             }
             if matches!(why, LinkRejection::OldCopy | LinkRejection::Incarnation)
                 && self.member.links.voter(from) == Some(hello.nonce)
             {
                 self.witness.rejected_copies.insert(from);
             }
-            turn.emit_event(NodeEvent::LinkRejected { peer: from, why });
+            context.emit_event(NodeEvent::LinkRejected { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
-            return turn.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
+            return context.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
         }
         if self.member.links.bootstrap.is_none() && !self.member.members().contains(from) {
             // Only the first members take part in the bootstrap. The sender is a learner, and will repeat its `Hello`.
-            return turn.ignore(Ignored::NotRunning);
+            return context.ignore(Ignored::NotRunning);
         }
         if let Some((_, nonces)) = &hello.bootstrapped
             && self.member.links.bootstrap.is_none()
@@ -570,84 +570,84 @@ impl Replica {
         {
             // The cluster was bootstrapped with another disk under this node's id.
             self.member.links.unverify(from);
-            return self.member.links.rejection = Some((from, LinkRejection::Disk, turn.now));
+            return self.member.links.rejection = Some((from, LinkRejection::Disk, context.now));
         }
-        if self.detect_fork(turn, from, Some(hello.nonce), hello.prefix) {
+        if self.detect_fork(context, from, Some(hello.nonce), hello.prefix) {
             return;
         }
-        if let Some(why) = self.witness.judge_self(turn, &self.member, &hello) {
-            return self.accused(turn, &hello, why);
+        if let Some(why) = self.witness.judge_self(context, &self.member, &hello) {
+            return self.accused(context, &hello, why);
         }
         self.witness.known_forks.remove(from);
         let is_learner = self.member.links.is_learner(from, &hello);
-        let is_newly_bound = self.member.links.record_hello(from, &hello, turn.now);
+        let is_newly_bound = self.member.links.record_hello(from, &hello, context.now);
         if is_newly_bound {
-            turn.emit_event(NodeEvent::Verified { peer: from, incarnation: hello.incarnation });
+            context.emit_event(NodeEvent::Verified { peer: from, incarnation: hello.incarnation });
         }
         if is_learner {
             // Nothing to record: a learner's `Hello` does not count towards the bootstrap.
         } else if hello.bootstrapped.is_some() {
-            self.bootstrap(turn, hello.bootstrapped.clone());
+            self.bootstrap(context, hello.bootstrapped.clone());
             self.member.links.bootstrapped_members.insert(from);
         } else {
-            self.bootstrap(turn, None);
+            self.bootstrap(context, None);
         }
-        self.witness.observe_hello(turn, &self.member, &hello);
-        self.complete_bootstrap(turn, hello.complete);
+        self.witness.observe_hello(context, &self.member, &hello);
+        self.complete_bootstrap(context, hello.complete);
         if self.member.paxos.has_recovered() {
             self.update_capacities();
         }
         if hello.answer {
-            self.witness.send_hello(turn, &self.member, NodeSet::only(from), false);
+            self.witness.send_hello(context, &self.member, NodeSet::only(from), false);
         }
         // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
         // peer's `Hello` arrived, or just now in reply.
         if is_newly_bound && let Some(launch) = &self.member.options.launch {
-            turn.send_to(from, PeerMessage::Launched(launch.clone()));
+            context.send_to(from, PeerMessage::Launched(launch.clone()));
         }
     }
 
     /// Stores a peer's start-up settings. The protocol does not depend on them, so a lost message only means that
     /// operators miss some advice.
-    pub(crate) fn launch_received(&mut self, turn: &mut Turn, from: NodeId, launch: Box<Launch>) {
+    pub(crate) fn launch_received(&mut self, context: &mut StepContext, from: NodeId, launch: Box<Launch>) {
         if !launch.is_printable() {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         self.member.links.peer_mut(from).launch = Some(launch);
     }
 
     /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless all are connected,
     /// or a bootstrapped member has sent the list (`received`).
-    fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
+    fn bootstrap(&mut self, context: &mut StepContext, received: Option<(ClusterId, Vec<DiskNonce>)>) {
         if self.member.links.bootstrap.is_some() {
             return;
         }
         let seen_disks = Some(self.member.links.disks()).filter(|_| self.member.reachable() == self.member.members());
         let Some(nonces) = received.as_ref().map(|(_, nonces)| nonces.clone()).or(seen_disks) else { return };
         if nonces.len() != self.member.members().len() {
-            return turn.ignore(Ignored::OutOfRange);
+            return context.ignore(Ignored::OutOfRange);
         }
         let cluster = self.member.paxos.configuration().cluster_id(&nonces);
         if let Some((claimed, _)) = received
             && claimed != cluster
         {
-            return turn.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::Stranger);
         }
         self.member.links.enter(self.member.members(), &nonces);
         self.member.links.bootstrap = Some((cluster, nonces.clone()));
-        turn.journal.record_bootstrap(cluster, nonces);
-        self.withheld.push(turn.journal, AfterSync::new(Effect::Bootstrapped));
+        context.journal.record_bootstrap(cluster, nonces);
+        self.withheld.push(context.journal, AfterSync::new(Effect::Bootstrapped));
     }
 
-    pub(crate) fn bootstrap_durable(&mut self, turn: &mut Turn) {
+    pub(crate) fn bootstrap_durable(&mut self, context: &mut StepContext) {
         self.member.links.is_bootstrap_durable = true;
         self.member.links.bootstrapped_members.insert(self.member.id);
-        self.complete_bootstrap(turn, false);
-        self.witness.send_hello(turn, &self.member, self.member.links.connected, true);
+        self.complete_bootstrap(context, false);
+        self.witness.send_hello(context, &self.member, self.member.links.connected, true);
     }
 
     /// Step 2 of the bootstrap.
-    fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
+    fn complete_bootstrap(&mut self, context: &mut StepContext, peer_is_complete: bool) {
         if self.member.links.is_bootstrap_complete || !self.member.links.is_bootstrap_durable {
             return;
         }
@@ -657,27 +657,27 @@ impl Replica {
         if peer_is_complete || votes && are_all_known && self.member.quorums().has_both_quorums(stored) {
             self.member.links.is_bootstrap_complete = true;
             let cluster = self.member.links.cluster().expect("the bootstrap is durable here");
-            turn.emit_event(NodeEvent::Bootstrapped { cluster });
-            self.await_leader(turn);
-            self.witness.send_hello(turn, &self.member, self.member.links.connected, false);
+            context.emit_event(NodeEvent::Bootstrapped { cluster });
+            self.await_leader(context);
+            self.witness.send_hello(context, &self.member, self.member.links.connected, false);
         }
     }
 
     pub(crate) fn link_rejection_received(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         by: NodeId,
         nonce: DiskNonce,
         incarnation: Incarnation,
         why: LinkRejection,
     ) {
         if (nonce, incarnation) != (self.member.links.nonce, self.member.incarnation) {
-            return turn.ignore(Ignored::OtherIncarnation);
+            return context.ignore(Ignored::OtherIncarnation);
         }
         // Operators act on a reported rejection. Only a learner expects one from an id that it does not know, because
         // its list of members may be outdated.
         if self.member.votes() && !self.member.members().contains(by) && !self.member.links.is_known(by) {
-            return turn.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::Stranger);
         }
         let is_from_voter = self.member.is_accepted_voter(by);
         let lacks_version = |version| self.member.links.program.as_ref().is_some_and(|own| own.version < version);
@@ -689,8 +689,8 @@ impl Replica {
             LinkRejection::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { by }),
             // A refusal proves nothing, and the peer counts no vote of this process. `Hello` is repeated.
             _ => {
-                self.member.links.rejection = Some((by, why, turn.now));
-                turn.emit_event(NodeEvent::LinkRejected { peer: by, why });
+                self.member.links.rejection = Some((by, why, context.now));
+                context.emit_event(NodeEvent::LinkRejected { peer: by, why });
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The context of one step of the node (a [`Turn`]), and the actions that wait until the disk has synced.
+//! The context of one step of the node (a [`StepContext`]), and the actions that wait until the disk has synced.
 
 use super::member::Member;
 use crate::{
@@ -14,7 +14,7 @@ use alloc::{boxed::Box, vec::Vec};
 use rand_chacha::ChaCha8Rng;
 
 /// Time, random numbers, the journal and the outputs of one step.
-pub struct Turn<'a> {
+pub struct StepContext<'a> {
     /// The time of this step.
     pub now: Time,
     /// The node's own random number generator, seeded by the driver.
@@ -24,7 +24,7 @@ pub struct Turn<'a> {
     pub out: &'a mut Vec<Output>,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Reports a trace event.
     #[inline(always)]
     pub fn emit_event(&mut self, node_event: NodeEvent) {
@@ -54,7 +54,7 @@ impl Turn<'_> {
         self.send(NodeSet::only(to), message);
     }
 
-    /// Like [`Turn::send`], for frequent messages: `message` is built directly in the output.
+    /// Like [`StepContext::send`], for frequent messages: `message` is built directly in the output.
     #[inline(always)]
     pub fn send_with(&mut self, to: NodeSet, message: impl FnOnce() -> PeerMessage) {
         if !to.is_empty() {
@@ -68,14 +68,14 @@ impl Turn<'_> {
     }
 }
 
-impl Recorder for Turn<'_> {
+impl Recorder for StepContext<'_> {
     fn journal(&mut self) -> &mut Journal {
         self.journal
     }
 
     #[inline(always)]
     fn emit_event(&mut self, node_event: NodeEvent) {
-        Turn::emit_event(self, node_event);
+        StepContext::emit_event(self, node_event);
     }
 }
 
@@ -122,13 +122,13 @@ impl WithheldEffects {
     }
 
     #[inline]
-    pub(super) fn is_full(&self, turn: &mut Turn, member: &Member) -> bool {
-        turn.at_limit(Limit::WithheldEffects, self.len() >= member.options.limits.withheld_effects)
+    pub(super) fn is_full(&self, context: &mut StepContext, member: &Member) -> bool {
+        context.at_limit(Limit::WithheldEffects, self.len() >= member.options.limits.withheld_effects)
     }
 }
 
 /// Whether too many bytes are waiting for the disk.
 #[inline]
-pub(super) fn is_backlogged(turn: &mut Turn, member: &Member) -> bool {
-    turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > member.options.limits.disk_backlog_bytes)
+pub(super) fn is_backlogged(context: &mut StepContext, member: &Member) -> bool {
+    context.at_limit(Limit::DiskBacklogBytes, context.journal.backlog() > member.options.limits.disk_backlog_bytes)
 }
