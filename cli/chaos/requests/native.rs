@@ -5,7 +5,7 @@ use crate::{
     scene::{HASH, LEASE, PREFIX, RANGE, Scene, key},
 };
 use iosdb_core::{
-    Change, ClusterId, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Nanos,
+    Change, ClusterId, ConfigurationSpec, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Nanos,
     UnixTime,
     message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotMeta, Topic},
     rights::{Right, UserLimits},
@@ -137,7 +137,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
     let watch = |from, watch: Watch<'_>| Body::Watch { from, credit: u32::MAX, payload: watch.to_bytes() };
     let read = |mode| Body::Read { mode, payload: encode_list(&[Operation::count(RANGE)]).into() };
     let all = Watch { previous: true, ..Watch::new(RANGE) };
-    let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationDraft::default()));
+    let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationSpec::default()));
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
     let (payload, timeout) = (encode_list(&[Operation::AllowLarge]).into(), Nanos::secs(30));
     vec![

@@ -557,7 +557,7 @@ fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
 mod tests {
     use super::*;
     use crate::{
-        configuration::ConfigurationDraft,
+        configuration::ConfigurationSpec,
         ids::{DiskNonce, Epoch},
     };
     use alloc::{string::ToString, vec};
@@ -613,7 +613,7 @@ mod tests {
 
     /// Two changes: one at the first level, and one at a higher level.
     fn changes() -> [Change; 2] {
-        let draft = ConfigurationDraft { window: 7, ..Default::default() };
+        let draft = ConfigurationSpec { window: 7, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
         let first = Change::of_settings(Epoch(3), draft);
         [first.clone(), Change { level: level::SYNTHETIC_LEVEL, disks, addresses, ..first }]

@@ -72,7 +72,7 @@ impl EpochConfiguration {
 
     /// Whether this epoch has all the values that `change` sets.
     pub fn is_result_of(&self, change: &Change) -> bool {
-        (self.epoch, self.configuration.draft()) == (change.epoch, &change.draft)
+        (self.epoch, self.configuration.spec()) == (change.epoch, &change.draft)
             && self.level >= change.level
             && (change.disks.is_empty() || self.disks == change.disks)
             && (change.addresses.is_empty() || self.addresses == change.addresses)
@@ -82,7 +82,7 @@ impl EpochConfiguration {
     fn as_change(&self) -> Change {
         let Self { epoch, level, configuration, disks, addresses, reservations, .. } = self.clone();
         let reservations = reservations.into_iter().map(|(id, reservation)| (id, Some(reservation))).collect();
-        Change { epoch, level, draft: configuration.draft().clone(), disks, addresses, reservations }
+        Change { epoch, level, draft: configuration.spec().clone(), disks, addresses, reservations }
     }
 }
 
@@ -179,13 +179,13 @@ impl ConfigurationHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::configuration::{ConfigurationDraft, ConfigurationError};
+    use crate::configuration::{ConfigurationSpec, ConfigurationError};
     use alloc::{string::ToString, vec};
 
     /// The history of a log of `length` batches. `changes` lists the batches that change the window, each as (index,
     /// epoch, window). All other batches are no-ops.
     fn history(changes: &[(u64, u32, u64)], length: u64) -> ConfigurationHistory {
-        let draft = |window| ConfigurationDraft { window, ..Default::default() };
+        let draft = |window| ConfigurationSpec { window, ..Default::default() };
         let mut history = ConfigurationHistory::new(Configuration::new(draft(4)).unwrap());
         for index in 1..=length {
             let change = changes.iter().find(|(at, ..)| *at == index);
@@ -205,7 +205,7 @@ mod tests {
                 history.epoch_after(Index(length));
             assert_eq!((found.0, from.0, configuration.window()), (epoch, first, window), "after {length}");
             assert_eq!(history.end_of(*found), end, "after {length}");
-            let genesis = Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap();
+            let genesis = Configuration::new(ConfigurationSpec { window: 4, ..Default::default() }).unwrap();
             assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
         };
         check(4, (0, 1, 4), None);
@@ -219,20 +219,20 @@ mod tests {
     }
 
     #[test]
-    fn invalid_drafts_and_a_foreign_genesis_are_rejected() {
-        let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
+    fn invalid_specs_and_a_foreign_genesis_are_rejected() {
+        let genesis = Configuration::new(ConfigurationSpec::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();
-            genesis.with_draft(draft, &disks).unwrap_err().to_string()
+            genesis.with_spec(draft, &disks).unwrap_err().to_string()
         };
-        assert!(error(ConfigurationDraft { window: 0, ..Default::default() }, &[1]).contains("window 0"));
-        assert!(error(ConfigurationDraft::default(), &[1, 2]).contains("each member needs a disk"));
+        assert!(error(ConfigurationSpec { window: 0, ..Default::default() }, &[1]).contains("window 0"));
+        assert!(error(ConfigurationSpec::default(), &[1, 2]).contains("each member needs a disk"));
         let parts = |draft| {
             let change = Change::of_settings(Epoch::ZERO, draft);
             ConfigurationHistory::from_parts(&genesis, vec![(Index(1), change)])
         };
-        assert!(parts(ConfigurationDraft::default()).is_some());
-        assert_eq!(parts(ConfigurationDraft { window: 9, ..Default::default() }), None, "foreign genesis");
+        assert!(parts(ConfigurationSpec::default()).is_some());
+        assert_eq!(parts(ConfigurationSpec { window: 9, ..Default::default() }), None, "foreign genesis");
     }
 
     #[test]
@@ -241,7 +241,7 @@ mod tests {
         for (epoch, disks, expected) in [(1, vec![], vec![]), (2, vec![7], vec![7]), (3, vec![], vec![7])] {
             let last = history.epoch_after(Index(u64::MAX - 1)).first.0 + 9 * epoch;
             let disks = disks.into_iter().map(DiskNonce).collect();
-            let draft = ConfigurationDraft { window: 4, ..Default::default() };
+            let draft = ConfigurationSpec { window: 4, ..Default::default() };
             let level = if epoch == 2 { 2 } else { 1 };
             history.observe(
                 Index(last),
@@ -256,14 +256,14 @@ mod tests {
     #[test]
     fn a_membership_change_needs_disks_and_addresses_and_later_changes_keep_them() {
         let mut history = history(&[], 4);
-        let draft = ConfigurationDraft { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
+        let draft = ConfigurationSpec { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);
         let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
         let error = |change: Change| history.latest().with_change(&change).unwrap_err();
         assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::Level(9));
         assert_eq!(error(Change { addresses: vec![], ..change.clone() }), ConfigurationError::Addresses);
         assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Disks);
-        let other = ConfigurationDraft { application: "counter".to_string(), ..draft.clone() };
+        let other = ConfigurationSpec { application: "counter".to_string(), ..draft.clone() };
         assert_eq!(error(Change { draft: other, ..change.clone() }), ConfigurationError::OtherApplication);
         let genesis = history.latest().clone();
         history.observe(Index(5), &Batch::change(&change));

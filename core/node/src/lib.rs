@@ -58,7 +58,7 @@ pub mod wire;
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
 pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair, rights};
 pub use configuration::{
-    Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
+    Change, Configuration, ConfigurationSpec, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     Reservation, WINDOW_MAX,
     address::{ZONE_MAX, check_zone},
     capacity::{Capacities, Capacity},

@@ -490,10 +490,10 @@ impl Storage<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::configuration::{Configuration, ConfigurationDraft};
+    use crate::configuration::{Configuration, ConfigurationSpec};
 
     fn history() -> ConfigurationHistory {
-        ConfigurationHistory::new(Configuration::new(ConfigurationDraft::default()).unwrap())
+        ConfigurationHistory::new(Configuration::new(ConfigurationSpec::default()).unwrap())
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Three nodes agree on a command. This loop is their network, their disks and their clock.
 
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConnectionId, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Output,
+    Configuration, ConfigurationSpec, ConnectionId, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Output,
     RamDisk, Sequence, Nanos, Time, journal,
     message::{Body, ClientRequest, ClientResponse},
 };
@@ -30,7 +30,7 @@ impl StateMachine for Sum {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let ids = [0, 1, 2].map(NodeId);
-    let draft = ConfigurationDraft { members: ids.into(), application: Sum::NAME.into(), ..Default::default() };
+    let draft = ConfigurationSpec { members: ids.into(), application: Sum::NAME.into(), ..Default::default() };
     let configuration = Configuration::new(draft)?;
     let (mut now, mut members, mut inputs) = (Time::ZERO, Vec::new(), VecDeque::new());
     for id in ids {

@@ -2,7 +2,7 @@
 
 use crate::directory::Directory;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, DiskAction, DiskResult, Envelope, InstantDisk, JournalOptions, NodeConfig,
+    Configuration, ConfigurationSpec, DiskAction, DiskResult, Envelope, InstantDisk, JournalOptions, NodeConfig,
     NodeId, NodeSet, NodeStep, Options, Output, RamCluster, Seal, StepObserver,
     wire::{Encoder, Framed, decode_frame},
 };
@@ -14,7 +14,7 @@ pub type Cluster = RamCluster<Store, SentMessages, Directory>;
 /// The configuration of a member. Snapshots are frequent, and journal segments are so small that a few dozen records
 /// fill one.
 pub fn config(node: u8, member_count: u8, seal: Seal) -> NodeConfig {
-    let draft = ConfigurationDraft {
+    let draft = ConfigurationSpec {
         members: (0..member_count).map(NodeId).collect(),
         window: 4,
         history_bytes: 256 << 20,

@@ -63,7 +63,7 @@ impl Situation {
     /// The finding about a layout that survives no failure even if all its members work. Of one member, nobody expects
     /// that.
     pub fn finding(&self) -> Option<Finding> {
-        let (survival, draft) = (self.layout.survival(NodeSet::EMPTY), self.layout.configuration.draft());
+        let (survival, draft) = (self.layout.survival(NodeSet::EMPTY), self.layout.configuration.spec());
         (survival.failures() == 0 && draft.members.len() > 1).then(|| {
             let description = format!("it survives no failure: the loss of {} would stop it", survival.stopping);
             let next_step = format!(

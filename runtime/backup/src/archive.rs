@@ -10,7 +10,7 @@ use crate::{
     timeline::{continues, extent, timelines},
 };
 use iosdb_core::{
-    ClusterId, Configuration, ConfigurationDraft, Nanos, UnixTime,
+    ClusterId, Configuration, ConfigurationSpec, Nanos, UnixTime,
     service::{Costs, Timed},
 };
 use iosdb_net::clock::unix_ns;
@@ -62,7 +62,7 @@ impl Archive {
             let no_timeline = chosen.map(|chosen| Mistake::NoTimeline(location.to_string(), chosen));
             return Err(no_timeline.unwrap_or(Mistake::EmptyFolder(location.to_string())).into());
         }
-        let draft = ConfigurationDraft { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationDraft::default() };
+        let draft = ConfigurationSpec { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationSpec::default() };
         let configuration = Configuration::new(draft).expect("the defaults are valid");
         Ok(Self { location, timelines, chosen, backups, configuration, decryption, notify })
     }

@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_admin::backup::{self, ReadError, Restored, ends_with_checksum};
 use iosdb_core::{
-    ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId, UnixTime,
+    ClusterId, Configuration, ConfigurationSpec, ConfigurationHistory, LeaseId, NodeId, UnixTime,
     service::{Costs, Machine, Service, Snapshotter},
 };
 use iosdb_gateway::database::{MAGIC_END, State, is_database};
@@ -61,7 +61,7 @@ pub struct Backup<S = Store> {
     pub bytes: u64,
     pub state: Machine<S>,
     /// The configuration of the cluster from which the backup was taken.
-    pub configuration: ConfigurationDraft,
+    pub configuration: ConfigurationSpec,
 }
 
 /// The numbers of keys and leases in a backup. Expired leases and their keys are excluded.
@@ -117,7 +117,7 @@ pub(crate) fn read_store(
     let (State { machine: state, origin }, bytes) =
         etcd::read(file, input, Machine::new(store, configuration.session_ttl()))?;
     let head = Head::new(etcd::CLUSTER, NodeId(0), 0, state.revision(), state.applied());
-    let (head, configuration) = origin.unwrap_or((head, configuration.draft().clone()));
+    let (head, configuration) = origin.unwrap_or((head, configuration.spec().clone()));
     Ok(Backup { file: file.clone(), head, bytes, state, configuration })
 }
 

@@ -4,7 +4,7 @@
 
 use super::{
     members::check_member,
-    settings::{Draft, SETTINGS, Setting, in_section, removed, sections, variable},
+    settings::{SettingsBuilder, SETTINGS, Setting, in_section, removed, sections, variable},
 };
 use crate::spelling::closest_name;
 use toml::{
@@ -64,11 +64,11 @@ impl<'t> Document<'t> {
         Self { file, text, variables, resolved_settings: Vec::new() }
     }
 
-    pub fn read(&mut self) -> Result<Draft, ConfigError> {
+    pub fn read(&mut self) -> Result<SettingsBuilder, ConfigError> {
         let root = DeTable::parse(self.text).map_err(|error| {
             self.error_at(error.span().map(|span| self.line_of(span.start)), error.message().trim().replace('\n', ", "))
         })?;
-        let (root, mut draft) = (root.get_ref(), Draft::default());
+        let (root, mut draft) = (root.get_ref(), SettingsBuilder::default());
         self.check_keys(root, &sections(), |key| format!("unknown section or key \"{key}\""))?;
         self.check_variables()?;
         for section in sections() {
@@ -80,7 +80,7 @@ impl<'t> Document<'t> {
         Ok(draft)
     }
 
-    fn read_members(&mut self, list: &Value<'_>, draft: &mut Draft) -> Result<(), ConfigError> {
+    fn read_members(&mut self, list: &Value<'_>, draft: &mut SettingsBuilder) -> Result<(), ConfigError> {
         let tables = list.get_ref().as_array().filter(|items| items.iter().all(|item| item.get_ref().is_table()));
         let line = self.line_of(list.span().start);
         for table in
@@ -94,7 +94,7 @@ impl<'t> Document<'t> {
         Ok(())
     }
 
-    fn read_table(&mut self, section: &str, table: Option<&Value<'_>>, draft: &mut Draft) -> Result<(), ConfigError> {
+    fn read_table(&mut self, section: &str, table: Option<&Value<'_>>, draft: &mut SettingsBuilder) -> Result<(), ConfigError> {
         let (table_line, empty) = (table.map(|table| self.line_of(table.span().start)), DeTable::new());
         let table = table.map_or(Some(&empty), |table| table.get_ref().as_table());
         let table =

@@ -32,10 +32,10 @@ pub use tls::TlsTable;
 pub use values::{parse_zone, to_json};
 
 use document::Document;
-use iosdb_core::{Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, QuorumError, Nanos};
+use iosdb_core::{Configuration, ConfigurationSpec, ConfigurationError, NodeId, Options, QuorumError, Nanos};
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Port, ServerConfig};
 use members::{addresses, check_listen};
-use settings::Draft;
+use settings::SettingsBuilder;
 use std::path::{Path, PathBuf};
 
 /// A configuration file that has been read and validated.
@@ -89,7 +89,7 @@ pub enum Replace {
 /// The default of every setting. The list of members is empty.
 impl Default for ClusterFile {
     fn default() -> Self {
-        let draft = ConfigurationDraft { members: vec![NodeId(0)], ..ConfigurationDraft::default() };
+        let draft = ConfigurationSpec { members: vec![NodeId(0)], ..ConfigurationSpec::default() };
         Self {
             members: Vec::new(),
             configuration: Configuration::new(draft).expect("the default is valid"),
@@ -183,8 +183,8 @@ impl ClusterFile {
     }
 
     /// Checks the rules that involve several settings, and the limits that `iosdb_core` puts on their values.
-    fn validate(draft: Draft, document: &Document<'_>) -> Result<Self, ConfigError> {
-        let Draft { mut file, mut cluster, .. } = draft;
+    fn validate(draft: SettingsBuilder, document: &Document<'_>) -> Result<Self, ConfigError> {
+        let SettingsBuilder { mut file, mut cluster, .. } = draft;
         if file.members.is_empty() {
             let example = "[[member]] with id, peer = \"host:port\" and client = \"host:port\"";
             return Err(document.error_about(&[], format!("no members are listed; each needs a table {example}")));

@@ -373,7 +373,7 @@ PersistenceMode = none
         assert_eq!((options.delegate, options.participant), (Delegate::Rotate(1), Participant::Forward));
         assert_eq!((options.batch_interval, options.max_batch), (Nanos::millis(12), 34));
         assert_eq!((options.length, options.snapshot_interval), (1000, 6));
-        let draft = file.configuration.draft();
+        let draft = file.configuration.spec();
         assert_eq!((draft.quorum.to_string().as_str(), draft.window), ("non-strict-majority", 5));
         assert_eq!(file.persistence, Persistence::None);
         let addresses: Vec<(&str, &str)> = file.members.iter().map(|m| (m.peer.as_str(), m.client.as_str())).collect();

@@ -9,15 +9,15 @@ use super::{
     memory::MEMORY_MIN,
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size},
 };
-use iosdb_core::{ConfigurationDraft, Role, Seal, Setting as Change};
+use iosdb_core::{ConfigurationSpec, Role, Seal, Setting as Change};
 use iosdb_server::{Persistence, THREADS_MAX};
 use toml::de::DeValue;
 
 /// The parsed values of all settings, before they are validated together.
 #[derive(Default)]
-pub(super) struct Draft {
+pub(super) struct SettingsBuilder {
     pub file: ClusterFile,
-    pub cluster: ConfigurationDraft,
+    pub cluster: ConfigurationSpec,
     /// The `[[member]]` that is being read.
     pub member: MemberConfig,
 }
@@ -31,17 +31,17 @@ pub(super) struct Setting {
     #[cfg(test)]
     pub description: &'static str,
     /// The valid values, for the sentence "... must be {expected}".
-    pub expected: fn(&Draft) -> String,
+    pub expected: fn(&SettingsBuilder) -> String,
     /// Stores a value in the draft. The error is a detail to append to the "must be" sentence, and can be empty.
-    pub read: fn(&mut Draft, &DeValue<'_>) -> Result<(), String>,
+    pub read: fn(&mut SettingsBuilder, &DeValue<'_>) -> Result<(), String>,
     /// The value as TOML. `None` if the key must be omitted, as for an optional setting that is not set.
-    pub write: fn(&Draft) -> Option<String>,
+    pub write: fn(&SettingsBuilder) -> Option<String>,
     /// Builds the change that applies the value to a running cluster. `None` if the setting cannot be changed at run
     /// time.
-    pub change: Option<fn(&Draft) -> Change>,
+    pub change: Option<fn(&SettingsBuilder) -> Change>,
 }
 
-/// Each row is a doc comment followed by `promised` or `advanced`, and `key: type => field of Draft;`. If a row ends in
+/// Each row is a doc comment followed by `promised` or `advanced`, and `key: type => field of SettingsBuilder;`. If a row ends in
 /// `, Change::X;`, its setting can also be changed with `ios cluster set`.
 macro_rules! settings {
     ($(
@@ -305,7 +305,7 @@ pub(super) fn in_section(section: &str) -> impl Iterator<Item = &'static Setting
 
 impl Setting {
     /// Sets the value in `draft`. The error is a complete message.
-    pub fn set(&self, draft: &mut Draft, value: &DeValue<'_>) -> Result<(), String> {
+    pub fn set(&self, draft: &mut SettingsBuilder, value: &DeValue<'_>) -> Result<(), String> {
         (self.read)(draft, value).map_err(|why| {
             let colon = if why.is_empty() { "" } else { ": " };
             format!("{} in [{}] must be {}{colon}{why}", self.key, self.section, (self.expected)(draft))
@@ -314,7 +314,7 @@ impl Setting {
 
     /// Like [`Self::set`], for the text of an environment variable or a command-line argument. The text is a TOML
     /// value, or a string without quotes.
-    pub fn set_text(&self, draft: &mut Draft, text: &str) -> Result<(), String> {
+    pub fn set_text(&self, draft: &mut SettingsBuilder, text: &str) -> Result<(), String> {
         let unquoted = DeValue::String(text.into());
         let Ok(value) = DeValue::parse(text) else { return self.set(draft, &unquoted) };
         match (self.read)(draft, value.get_ref()) {
@@ -352,7 +352,7 @@ pub enum InvalidChange {
 /// Parses an argument of `ios cluster set`. The argument may have spaces and quotes, as in `ios.toml`.
 pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
     let (key, value) = text.split_once('=').ok_or(InvalidChange::Syntax)?;
-    let (key, mut draft) = (key.trim(), Draft::default());
+    let (key, mut draft) = (key.trim(), SettingsBuilder::default());
     let Some((setting, change)) = SETTINGS.iter().filter(|it| it.key == key).find_map(|it| Some((it, it.change?)))
     else {
         let message = removed(|section, old_key| section == "cluster" && old_key == key);
@@ -362,7 +362,7 @@ pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
 }
 
 /// The keys of `[cluster]`, with their values in `cluster` as TOML.
-pub fn cluster_values(cluster: &ConfigurationDraft) -> Vec<(&'static str, String)> {
-    let draft = Draft { cluster: cluster.clone(), ..Draft::default() };
+pub fn cluster_values(cluster: &ConfigurationSpec) -> Vec<(&'static str, String)> {
+    let draft = SettingsBuilder { cluster: cluster.clone(), ..SettingsBuilder::default() };
     in_section("cluster").filter_map(|setting| Some((setting.key, (setting.write)(&draft)?))).collect()
 }

@@ -59,8 +59,8 @@ fn missing_settings_have_defaults() {
     let file = ClusterFile::parse("ios.toml", MEMBERS).unwrap();
     assert_eq!(file.options, default_options());
     assert_eq!(file.persistence, Persistence::Dsync);
-    let draft = ConfigurationDraft { members: vec![NodeId(0), NodeId(2)], ..Default::default() };
-    assert_eq!(*file.configuration.draft(), draft);
+    let draft = ConfigurationSpec { members: vec![NodeId(0), NodeId(2)], ..Default::default() };
+    assert_eq!(*file.configuration.spec(), draft);
     assert_eq!(file.member(NodeId(2)).unwrap().client, "127.0.0.3:8080");
     assert_eq!(file.member(NodeId(1)), None);
 }
@@ -152,7 +152,7 @@ fn every_key_sets_its_option() {
         },
         ..default_options()
     };
-    let draft = ConfigurationDraft {
+    let draft = ConfigurationSpec {
         members: vec![NodeId(0), NodeId(2)],
         roles: [].into(),
         quorum: QuorumSpec::Fixed(2),
@@ -163,7 +163,7 @@ fn every_key_sets_its_option() {
         application: "kv-store".to_owned(),
     };
     assert_eq!(file.options, options);
-    assert_eq!(*file.configuration.draft(), draft);
+    assert_eq!(*file.configuration.spec(), draft);
     assert_eq!(file.max_state_bytes, Some(20));
     let clients = file.reservations().unwrap().clients;
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
@@ -463,9 +463,9 @@ fn a_local_cluster_does_not_inherit_automatic_replacement() {
 /// Fails if two rows of the settings table write to the same field, as after a copy-and-paste mistake.
 #[test]
 fn each_setting_has_its_own_field() {
-    let values = |draft: &Draft| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();
+    let values = |draft: &SettingsBuilder| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();
     for setting in settings::SETTINGS {
-        let mut draft = Draft::default();
+        let mut draft = SettingsBuilder::default();
         let before = values(&draft);
         if ["7", "5MB", "7s", "true"].iter().any(|text| setting.set_text(&mut draft, text).is_ok()) {
             let changed = before.iter().zip(values(&draft)).filter(|(before, after)| *before != after).count();
@@ -476,11 +476,11 @@ fn each_setting_has_its_own_field() {
 
 #[test]
 fn cluster_set_accepts_the_same_values_as_the_file() {
-    let mut draft = ConfigurationDraft::default();
+    let mut draft = ConfigurationSpec::default();
     let cluster_lines = EVERY_KEY.lines().skip(2).take_while(|line| !line.starts_with('['));
     cluster_lines.for_each(|line| parse_change(line).unwrap().apply(&mut draft));
     let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
-    assert_eq!(cluster_values(&draft), cluster_values(file.configuration.draft()));
+    assert_eq!(cluster_values(&draft), cluster_values(file.configuration.spec()));
     assert_eq!(parse_change("history_bytes=16MB"), parse_change("history_bytes = 16_000_000"));
     assert!(parse_change("heartbeat=1s").unwrap_err().to_string().contains("only these settings can: quorum, window"));
     assert!(parse_change("session_ttl=60").unwrap_err().to_string().contains("must be a duration"));

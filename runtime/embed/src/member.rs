@@ -9,7 +9,7 @@ use crate::{
 use iosdb_admin::{Cluster, doctor, new_disk};
 use iosdb_config::Replace;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Nanos, Time,
+    Configuration, ConfigurationSpec, Fault, OpenError, Reservation, Nanos, Time,
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
     message::{Role, Status},
@@ -100,7 +100,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
     pub fn start(config: &Config, id: u8, data: impl AsRef<Path>, start: Start) -> Result<Self, Error> {
         let (mut config, id, data) = (config.clone(), NodeId(id), data.as_ref());
         check_settings(&config, id)?;
-        let draft = ConfigurationDraft { application: M::NAME.into(), ..config.file.configuration.draft().clone() };
+        let draft = ConfigurationSpec { application: M::NAME.into(), ..config.file.configuration.spec().clone() };
         config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
         let rejoins = config.file.replace == Replace::Auto && start != Start::Join;
         config.file.options.replace_after = Some(if rejoins { config.file.replace_after } else { Nanos::ZERO });
@@ -318,7 +318,7 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
         }
         let advice = if *self.start == Start::Auto { ". Only a new cluster needs a file `bootstrap` here" } else { "" };
         let place = new_disk::find_place(&mut self.others, self.settings.node, advice)?;
-        let application = &self.settings.configuration.draft().application;
+        let application = &self.settings.configuration.spec().application;
         if let Ok((id, roster)) = &place
             && *self.start == Start::Join
             && !roster.voters.contains_key(id)

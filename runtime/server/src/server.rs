@@ -24,7 +24,7 @@ use crate::{
     usage::Vocabulary,
 };
 use iosdb_core::{
-    Addresses, Configuration, ConfigurationDraft, Node, NodeConfig, NodeId, OpenError, Options, Time, UnixTime,
+    Addresses, Configuration, ConfigurationSpec, Node, NodeConfig, NodeId, OpenError, Options, Time, UnixTime,
     backup::{Origin, clock_number},
     lifecycle::Metadata,
     message::{ListenerKind, ListenerReport},
@@ -306,7 +306,7 @@ fn open<S: Service + Send>(
     doctor: Doctor,
     stop: &Arc<AtomicBool>,
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>, Registry), ServerError> {
-    Configuration::new(config.configuration.draft().clone()).map_err(ServerError::Configuration)?;
+    Configuration::new(config.configuration.spec().clone()).map_err(ServerError::Configuration)?;
     let limits = open_files::fit_client_limits(config.limits);
     let certificates = watch_certificates(&config)?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
@@ -607,9 +607,9 @@ fn open_node<S: Service>(
 
 /// The file may have the first settings of the cluster, or the current ones. Any others were probably meant to apply.
 fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Configuration, node: &Node<S>) {
-    let (file, known) = (config.configuration.draft(), [genesis.draft(), node.configuration().draft()]);
-    let has_settings = |other: &ConfigurationDraft| {
-        *other == ConfigurationDraft { members: other.members.clone(), roles: other.roles.clone(), ..file.clone() }
+    let (file, known) = (config.configuration.spec(), [genesis.spec(), node.configuration().spec()]);
+    let has_settings = |other: &ConfigurationSpec| {
+        *other == ConfigurationSpec { members: other.members.clone(), roles: other.roles.clone(), ..file.clone() }
     };
     if !known.into_iter().any(has_settings) {
         tracing::warn!(

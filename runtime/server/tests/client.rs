@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
-    Addresses, Configuration, ConfigurationDraft, NodeId, Options, Nanos,
+    Addresses, Configuration, ConfigurationSpec, NodeId, Options, Nanos,
     client::{ClientOptions, OperationId, Outcome},
     service::Access,
 };
@@ -35,7 +35,7 @@ impl SingleMember {
         let [a, b, c, ..] = random().unwrap().to_le_bytes().map(|byte| byte.clamp(1, 254));
         let (peers, clients) = (SocketAddr::from(([127, a, b, c], 7100)), SocketAddr::from(([127, a, b, c], 7200)));
         let node = NodeId(0);
-        let configuration = Configuration::new(ConfigurationDraft { members: vec![node], ..Default::default() });
+        let configuration = Configuration::new(ConfigurationSpec { members: vec![node], ..Default::default() });
         let (peers, data) = (BTreeMap::from([(node, peers.to_string())]), root.path().join("n0"));
         let config = ServerConfig {
             options: Options { addresses, ..Options::default() },
@@ -144,7 +144,7 @@ fn an_iteration_does_not_return_before_its_deadline() {
 
 #[test]
 fn a_server_rejects_quorums_that_do_not_intersect() {
-    let safe = Configuration::new(ConfigurationDraft { members: vec![NodeId(0), NodeId(1)], ..Default::default() });
+    let safe = Configuration::new(ConfigurationSpec { members: vec![NodeId(0), NodeId(1)], ..Default::default() });
     let disjoint = safe.unwrap().with_unsafe_quorums("explicit:q2=0/q1=1".parse().unwrap()).unwrap();
     let root = tempfile::tempdir().unwrap();
     let config = ServerConfig::new(NodeId(0), disjoint, BTreeMap::new(), "127.0.0.1:0".into(), root.path().join("n0"));

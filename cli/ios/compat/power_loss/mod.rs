@@ -14,7 +14,7 @@ use crate::fixture::{Cluster, TIMEOUT, eventually};
 use file_system::read_image;
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, DiskAction, NodeId, Options, RamCluster, ReadDisk, Nanos,
+    Configuration, ConfigurationSpec, DiskAction, NodeId, Options, RamCluster, ReadDisk, Nanos,
     client::{ClientOptions, Outcome},
     service::Access,
 };
@@ -102,13 +102,13 @@ fn value_of(key: &str) -> Vec<u8> {
 
 /// The genesis, which is the original configuration of the cluster of a [`Machine`].
 fn genesis() -> Configuration {
-    Configuration::new(ConfigurationDraft { members: vec![N0], ..Default::default() }).unwrap()
+    Configuration::new(ConfigurationSpec { members: vec![N0], ..Default::default() }).unwrap()
 }
 
 /// The configuration after an operator has edited `[cluster]`. A member can start with this configuration only if the
 /// genesis is recorded on the member's disk.
 fn edited_configuration() -> Configuration {
-    Configuration::new(ConfigurationDraft { session_ttl: Nanos::secs(77), ..genesis().draft().clone() }).unwrap()
+    Configuration::new(ConfigurationSpec { session_ttl: Nanos::secs(77), ..genesis().spec().clone() }).unwrap()
 }
 
 fn require(condition: bool, error: &str) -> Result<(), String> {

@@ -188,7 +188,7 @@ fn advanced_keys(settings: &[ResolvedSetting]) -> Vec<&'static str> {
 
 fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> {
     let (name, file, settings) = load(global, path)?;
-    let draft = file.configuration.draft();
+    let draft = file.configuration.spec();
     let members =
         if file.members.len() == 1 { "1 member".to_owned() } else { format!("{} members", file.members.len()) };
     let warnings = file.warnings();
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(example(5, Preset::Delegated).options.delegate, iosdb_core::Delegate::Forwarder);
         let fpaxos = example(5, Preset::Fpaxos);
         assert_eq!((fpaxos.options.thrifty, simple.options.thrifty), (true, false));
-        assert_eq!(fpaxos.configuration.draft().quorum.to_string(), "fixed:2");
+        assert_eq!(fpaxos.configuration.spec().quorum.to_string(), "fixed:2");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::{
 use crate::messages::mvccpb::KeyValue;
 use bytes::Bytes;
 use iosdb_core::{
-    ConfigurationDraft, LeaseId, Revision, Nanos,
+    ConfigurationSpec, LeaseId, Revision, Nanos,
     service::{Machine, Restorer},
 };
 use iosdb_store::{
@@ -25,7 +25,7 @@ pub struct Database<F>(Reader<F>);
 pub struct State {
     pub machine: Machine<Store>,
     /// The cluster of Ios that wrote the file. `None` if etcd has written or changed it.
-    pub origin: Option<(Head, ConfigurationDraft)>,
+    pub origin: Option<(Head, ConfigurationSpec)>,
 }
 
 impl<F: Read + Seek> Database<F> {

@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, Nanos, message::InForce,
+    Addresses, Change, ConfigurationSpec, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, Nanos, message::InForce,
 };
 
 /// A roster (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
@@ -24,7 +24,7 @@ pub(super) fn roster() -> Roster {
         };
         (NodeId(id), RosterDisk { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
     };
-    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     Roster {
         node: NodeId(0),
         leader: Some(NodeId(1)),

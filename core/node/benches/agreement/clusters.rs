@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, DiskResult,
+    Command, Configuration, ConfigurationSpec, ConfigurationHistory, ConnectionId, DiskNonce, DiskResult,
     EpochConfiguration, Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk, Replica,
     Request, Sequence, SessionId, Nanos, StepObserver, Time, StepContext, Waiter,
     journal::{self, Journal},
@@ -19,7 +19,7 @@ const CONNECTION: ConnectionId = ConnectionId(1);
 fn config(node: u8, batch_size: usize) -> NodeConfig {
     let members = (0..NODES).map(NodeId).collect();
     let draft =
-        ConfigurationDraft { members, window: IN_FLIGHT_MAX, session_ttl: Nanos::secs(3600), ..Default::default() };
+        ConfigurationSpec { members, window: IN_FLIGHT_MAX, session_ttl: Nanos::secs(3600), ..Default::default() };
     let options = Options { max_batch: batch_size, ..Options::default() };
     NodeConfig { node: NodeId(node), configuration: Configuration::new(draft).expect("the draft is valid"), options }
 }

@@ -190,18 +190,18 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ConfigurationDraft, Role};
+    use crate::{ConfigurationSpec, Role};
     use alloc::string::ToString;
 
     /// `members` has a word for each member: its zone, and the first letter of its role.
     fn layout(quorum: &str, members: &str) -> Layout {
         let words = || (0..).map(NodeId).zip(members.split(' ').map(|word| word.split_at(1)));
         let role = |letter| Role::ALL.into_iter().find(|role| role.name().starts_with(letter)).unwrap();
-        let draft = ConfigurationDraft {
+        let draft = ConfigurationSpec {
             members: words().map(|(id, _)| id).collect(),
             roles: words().map(|(id, (_, letter))| (id, role(letter))).collect(),
             quorum: quorum.parse().unwrap(),
-            ..ConfigurationDraft::default()
+            ..ConfigurationSpec::default()
         };
         Layout::new(Configuration::new(draft).unwrap(), words().map(|(id, (zone, _))| (id, zone.into())))
     }

@@ -30,7 +30,7 @@ pub const WINDOW_MAX: u64 = 4096;
 
 /// A cluster-wide configuration as written by an operator, not checked yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ConfigurationDraft {
+pub struct ConfigurationSpec {
     pub members: Vec<NodeId>,
     /// The roles of the members. A member without an entry is a voter, and a [`Configuration`] lists no voter.
     pub roles: BTreeMap<NodeId, Role>,
@@ -108,7 +108,7 @@ impl FromStr for Lease {
 /// A valid configuration with its quorum system.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Configuration {
-    draft: ConfigurationDraft,
+    draft: ConfigurationSpec,
     system: QuorumSystem,
 }
 
@@ -163,14 +163,14 @@ pub enum ConfigurationError {
 /// The shortest session lifetime. With a shorter one, a session would expire between two keep-alives.
 pub const SESSION_TTL_MIN: Nanos = Nanos::millis(100);
 
-/// The default of [`ConfigurationDraft::history_bytes`]. Effectively unlimited: servers compact by age and memory use
+/// The default of [`ConfigurationSpec::history_bytes`]. Effectively unlimited: servers compact by age and memory use
 /// instead.
 pub const DEFAULT_HISTORY_BYTES: u64 = 1 << 40;
 
 /// The longest name of an application, in bytes.
 pub const APPLICATION_NAME_MAX: usize = 64;
 
-impl Default for ConfigurationDraft {
+impl Default for ConfigurationSpec {
     /// One member, majority quorums, and the documented defaults for the rest.
     fn default() -> Self {
         Self {
@@ -186,7 +186,7 @@ impl Default for ConfigurationDraft {
     }
 }
 
-impl ConfigurationDraft {
+impl ConfigurationSpec {
     pub fn role(&self, id: NodeId) -> Role {
         self.roles.get(&id).copied().unwrap_or_default()
     }
@@ -205,7 +205,7 @@ impl ConfigurationDraft {
 
 impl Configuration {
     /// Checks a draft, and sorts its members.
-    pub fn new(mut draft: ConfigurationDraft) -> Result<Self, ConfigurationError> {
+    pub fn new(mut draft: ConfigurationSpec) -> Result<Self, ConfigurationError> {
         draft.members.sort_unstable();
         if let Some(pair) = draft.members.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(ConfigurationError::DuplicateMember(pair[0]));
@@ -240,7 +240,7 @@ impl Configuration {
     pub fn with_unsafe_quorums(self, quorum: QuorumSpec) -> Result<Self, ConfigurationError> {
         let system = QuorumSystem::unchecked(&quorum, self.system.members(), self.system.readers())
             .map_err(ConfigurationError::Quorum)?;
-        Ok(Self { draft: ConfigurationDraft { quorum, ..self.draft }, system })
+        Ok(Self { draft: ConfigurationSpec { quorum, ..self.draft }, system })
     }
 
     /// The configuration that results from applying `change` to this one.
@@ -257,7 +257,7 @@ impl Configuration {
         if !(level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(level) {
             return Err(ConfigurationError::Level(*level));
         }
-        let changed = self.with_draft(draft.clone(), disks)?;
+        let changed = self.with_spec(draft.clone(), disks)?;
         let keeps_addresses = addresses.is_empty() && changed.members() == self.members();
         let has_one_per_member = addresses.len() == draft.members.len() && addresses.len() == disks.len();
         if keeps_addresses || has_one_per_member && addresses.iter().all(Addresses::are_valid) {
@@ -269,7 +269,7 @@ impl Configuration {
 
     /// Builds the configuration of `draft`, and checks that one or more changes may lead from `self` to that
     /// configuration. `disks` has the id of each member's disk, or is empty if all members keep their disks.
-    pub fn with_draft(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
+    pub fn with_spec(&self, draft: ConfigurationSpec, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
         let keeps_disks = disks.is_empty() && changed.members() == self.members();
@@ -285,7 +285,7 @@ impl Configuration {
     }
 
     /// The settings, with the members in ascending order.
-    pub fn draft(&self) -> &ConfigurationDraft {
+    pub fn spec(&self) -> &ConfigurationSpec {
         &self.draft
     }
 
@@ -358,7 +358,7 @@ pub struct Change {
     pub epoch: Epoch,
     /// From the new epoch on, the cluster has at least this [level]. The level limits which entries the log may hold.
     pub level: u32,
-    pub draft: ConfigurationDraft,
+    pub draft: ConfigurationSpec,
     /// For each member, the id of the disk with which it votes, in member order. Empty if the disks stay the same.
     pub disks: Vec<DiskNonce>,
     /// The addresses of each member, in member order. Empty if addresses and members are unchanged.
@@ -380,7 +380,7 @@ pub struct Reservation {
 
 impl Change {
     /// A change of settings only. Members, disks and addresses stay as they are.
-    pub fn of_settings(epoch: Epoch, draft: ConfigurationDraft) -> Self {
+    pub fn of_settings(epoch: Epoch, draft: ConfigurationSpec) -> Self {
         let (disks, addresses, reservations) = Default::default();
         Self { epoch, level: level::FIRST_LEVEL, draft, disks, addresses, reservations }
     }
@@ -396,8 +396,8 @@ mod tests {
     use super::*;
     use alloc::vec;
 
-    fn assert_invalid(edit: impl FnOnce(&mut ConfigurationDraft), message: &str) {
-        let mut draft = ConfigurationDraft { members: vec![NodeId(2), NodeId(0), NodeId(1)], ..Default::default() };
+    fn assert_invalid(edit: impl FnOnce(&mut ConfigurationSpec), message: &str) {
+        let mut draft = ConfigurationSpec { members: vec![NodeId(2), NodeId(0), NodeId(1)], ..Default::default() };
         edit(&mut draft);
         let error = Configuration::new(draft).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
@@ -447,13 +447,13 @@ mod tests {
 
     #[test]
     fn the_cluster_id_depends_on_every_disk_and_the_genesis_hash_on_the_application() {
-        let draft = ConfigurationDraft { members: vec![NodeId(1), NodeId(0)], ..Default::default() };
+        let draft = ConfigurationSpec { members: vec![NodeId(1), NodeId(0)], ..Default::default() };
         let configuration = Configuration::new(draft).unwrap();
         assert_eq!(configuration.members(), [NodeId(0), NodeId(1)]);
         let one = configuration.cluster_id(&[DiskNonce(1), DiskNonce(2)]);
         let other = configuration.cluster_id(&[DiskNonce(1), DiskNonce(3)]);
         assert_ne!(one, other);
-        let renamed = ConfigurationDraft { application: "counter".to_string(), ..configuration.draft().clone() };
+        let renamed = ConfigurationSpec { application: "counter".to_string(), ..configuration.spec().clone() };
         assert_ne!(Configuration::new(renamed).unwrap().genesis_hash(), configuration.genesis_hash());
     }
 
@@ -461,7 +461,7 @@ mod tests {
     fn the_window_and_the_name_of_the_application_are_bounded() {
         let application = "a".repeat(APPLICATION_NAME_MAX);
         assert!(
-            Configuration::new(ConfigurationDraft { window: WINDOW_MAX, application, ..Default::default() }).is_ok()
+            Configuration::new(ConfigurationSpec { window: WINDOW_MAX, application, ..Default::default() }).is_ok()
         );
         assert_invalid(|draft| draft.window = WINDOW_MAX + 1, "window 4097");
         assert_invalid(|draft| draft.application = "a".repeat(APPLICATION_NAME_MAX + 1), "bytes, not 65");

@@ -7,7 +7,7 @@
 
 use crate::{
     configuration::{
-        Change, Configuration, ConfigurationDraft, ConfigurationError, Lease, Reservation,
+        Change, Configuration, ConfigurationSpec, ConfigurationError, Lease, Reservation,
         program::Versions,
         role::{Place, Role},
     },
@@ -29,7 +29,7 @@ pub struct InForce {
     pub epoch: Epoch,
     /// The first index that this configuration governs.
     pub first: Index,
-    pub draft: ConfigurationDraft,
+    pub draft: ConfigurationSpec,
 }
 
 /// The values that were fixed when a cluster was bootstrapped. A new disk needs these values in order to join.
@@ -63,7 +63,7 @@ pub struct Roster {
     /// The cluster's bootstrap information, which a new disk needs in order to join.
     pub bootstrapped: Option<BootstrapInfo>,
     /// The cluster's first configuration, which a new disk also needs in order to join.
-    pub genesis: ConfigurationDraft,
+    pub genesis: ConfigurationSpec,
 }
 
 /// One disk of a cluster, as a node sees it.
@@ -91,7 +91,7 @@ pub enum Setting {
 
 impl Setting {
     /// Sets the value in `draft`.
-    pub fn apply(&self, draft: &mut ConfigurationDraft) {
+    pub fn apply(&self, draft: &mut ConfigurationSpec) {
         match *self {
             Setting::Quorum(ref quorum) => draft.quorum = quorum.clone(),
             Setting::Window(window) => draft.window = window,
@@ -268,7 +268,7 @@ impl Roster {
     }
 
     fn change_to(&self, voters: &BTreeMap<NodeId, RosterDisk>) -> Change {
-        let mut draft = ConfigurationDraft { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
+        let mut draft = ConfigurationSpec { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
         draft.roles.retain(|id, _| voters.contains_key(id));
         let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
         Change {
@@ -364,7 +364,7 @@ mod tests {
     /// voter n1, whereas learner n2 has a different address from voter n2.
     fn roster(quorum: &str) -> Roster {
         let members = vec![NodeId(0), NodeId(1), NodeId(2)];
-        let draft = ConfigurationDraft { members, quorum: quorum.parse().unwrap(), ..Default::default() };
+        let draft = ConfigurationSpec { members, quorum: quorum.parse().unwrap(), ..Default::default() };
         Roster {
             node: NodeId(0),
             leader: None,

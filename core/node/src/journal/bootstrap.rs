@@ -6,7 +6,7 @@
 //! hash*, which otherwise covers only the cluster's first configuration. Members with different genesis hashes refuse
 //! each other's links, and without links they cannot bootstrap a cluster.
 
-use super::{Identity, identity, snapshot::Draft};
+use super::{Identity, identity, snapshot::SnapshotBuilder};
 use crate::{
     configuration::Configuration,
     ids::{DiskNonce, Index, NodeId},
@@ -36,7 +36,7 @@ pub(super) fn joining_nonce(initial_nonce: DiskNonce, random: u128) -> DiskNonce
 #[derive(Clone, Debug)]
 pub struct RestoreFormatter {
     identity: Identity,
-    draft: Draft,
+    draft: SnapshotBuilder,
 }
 
 impl RestoreFormatter {
@@ -52,7 +52,7 @@ impl RestoreFormatter {
     ) -> (Self, DiskAction) {
         let nonce = DiskNonce(u128::from(origin) << 64 | u128::from(random));
         let identity = Identity::blank(node, nonce, genesis_hash(configuration.genesis_hash(), nonce));
-        let (draft, create) = Draft::begin(&identity, index, (state_hash, 0), block_bytes, None);
+        let (draft, create) = SnapshotBuilder::begin(&identity, index, (state_hash, 0), block_bytes, None);
         (Self { identity, draft }, create)
     }
 

@@ -89,7 +89,7 @@
 //! The journal does not retry a failed write: the failure stops the node. It knows nothing of quorums.
 
 mod block;
-mod compact_draft;
+mod compact_spec;
 mod error;
 mod facts;
 mod fold;
@@ -127,7 +127,7 @@ pub use snapshot::{BlockRead, checksum};
 use crate::{
     audit::{self, AuditResult},
     batch::Batch,
-    configuration::{Configuration, ConfigurationDraft},
+    configuration::{Configuration, ConfigurationSpec},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, NodeEvent, Output, ReadDisk},
     message::{BootstrapInfo, Unknown, lineage::Lineage},
@@ -209,8 +209,8 @@ pub struct EnteredEpoch {
     /// The first index of the epoch. Everything below it is committed.
     pub first: Index,
     /// The configuration of the epoch.
-    #[serde(with = "compact_draft")]
-    pub draft: ConfigurationDraft,
+    #[serde(with = "compact_spec")]
+    pub draft: ConfigurationSpec,
     /// The disk that votes for each member, in member order. Empty as long as the voters are the disks with which the
     /// cluster was bootstrapped.
     pub disks: Vec<DiskNonce>,

@@ -358,7 +358,7 @@ impl Journal {
             } else {
                 self.record_damage(snapshot::file_of(&meta), out);
                 self.abandon_snapshot(out);
-                self.snapshots.has_abandoned_draft = true;
+                self.snapshots.has_abandoned_snapshot = true;
                 self.scrub.next_snapshot_at = Some(now + SNAPSHOT_RETRY_INTERVAL);
             }
         }

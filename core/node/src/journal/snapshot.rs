@@ -90,7 +90,7 @@ struct Header {
 
 /// A snapshot that is being written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Draft {
+pub(super) struct SnapshotBuilder {
     /// The metadata for the blocks added so far.
     meta: SnapshotMeta,
     /// Number of blocks added.
@@ -108,7 +108,7 @@ pub(super) struct Draft {
     replaced_file: Option<FileId>,
 }
 
-impl Draft {
+impl SnapshotBuilder {
     /// Starts a snapshot of the state after `index`, with `block` bytes of its stream in each block. Returns the draft
     /// and the operation that creates its file.
     pub(super) fn begin(
@@ -164,11 +164,11 @@ impl Draft {
 pub(super) struct Snapshots {
     /// The valid snapshot, unless it is damaged.
     pub(super) current: Option<SnapshotMeta>,
-    pub(super) draft: Option<Draft>,
+    pub(super) draft: Option<SnapshotBuilder>,
     /// Holds a snapshot that has just become valid, until the caller takes it.
     pub(super) finalized: Option<SnapshotMeta>,
     /// Set when a draft is abandoned for a full or faulty disk, and cleared when the caller has seen that.
-    pub(super) has_abandoned_draft: bool,
+    pub(super) has_abandoned_snapshot: bool,
     /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
     /// a file.
     pub(super) are_removals_paused: bool,
@@ -249,7 +249,7 @@ impl Snapshots {
     pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
         if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
             self.to_remove.push_back(file_of(&draft.meta));
-            self.has_abandoned_draft = true;
+            self.has_abandoned_snapshot = true;
             return true;
         }
         let Some(position) = self.obsolete_ops.iter().position(|(obsolete_op, _)| *obsolete_op == op) else {
@@ -307,8 +307,8 @@ impl Journal {
     }
 
     /// Whether a snapshot was abandoned for a full or faulty disk. Each abandoned snapshot is reported once.
-    pub fn take_abandoned_draft(&mut self) -> bool {
-        core::mem::take(&mut self.snapshots.has_abandoned_draft)
+    pub fn take_abandoned_snapshot(&mut self) -> bool {
+        core::mem::take(&mut self.snapshots.has_abandoned_snapshot)
     }
 
     /// The valid snapshot, unless it is damaged.
@@ -317,21 +317,21 @@ impl Journal {
     }
 
     /// The index of the snapshot that is being written.
-    pub fn draft_index(&self) -> Option<Index> {
+    pub fn partial_index(&self) -> Option<Index> {
         self.snapshots.draft.as_ref().map(|draft| draft.meta.index)
     }
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
     /// The file of the snapshot that the identity lists is overwritten only if that snapshot is damaged.
     /// `hashes` are those of the state and of the log.
-    pub fn draft_snapshot(&mut self, index: Index, hashes: (u64, u64), block: u32, out: &mut Vec<Output>) {
+    pub fn build_snapshot(&mut self, index: Index, hashes: (u64, u64), block: u32, out: &mut Vec<Output>) {
         assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
         assert!(self.snapshot().is_none_or(|meta| meta.index < index), "a snapshot is only replaced by a newer one");
         let stored_meta = self.identity.stored.snapshot;
         assert!(stored_meta.is_none_or(|meta| meta.index <= index), "the identity refers to no newer snapshot");
         self.abandon_snapshot(out);
         let op = self.next_op();
-        let (draft, create) = Draft::begin(self.identity(), index, hashes, block, Some(op));
+        let (draft, create) = SnapshotBuilder::begin(self.identity(), index, hashes, block, Some(op));
         self.snapshots.to_remove.extend(self.snapshots.kept.drain(..));
         // The new file replaces a leftover of the same name.
         self.snapshots.to_remove.retain(|to_remove| *to_remove != create.file());

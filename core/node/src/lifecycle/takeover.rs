@@ -5,7 +5,7 @@
 
 use super::Metadata;
 use crate::{
-    configuration::{Configuration, ConfigurationDraft, address::Addresses, role::Role},
+    configuration::{Configuration, ConfigurationSpec, address::Addresses, role::Role},
     ids::{ClusterId, DiskNonce, Index, NodeId, NodeSet, View},
     message::{Ancestry, Introduction, MemberState, Quarantine},
     quorum::{QuorumSpec, QuorumSystem},
@@ -32,7 +32,7 @@ pub struct Survivor<S> {
     quorums: QuorumSystem,
     metadata: Metadata,
     state: Machine<S>,
-    latest: ConfigurationDraft,
+    latest: ConfigurationSpec,
 }
 
 /// Why nothing was taken over.
@@ -60,7 +60,7 @@ pub enum TakeoverRejection {
 /// The role that suits `id` once `survivor` has taken over, or `None` if the old cluster had only voters. Members keep
 /// theirs, unless a reader takes over. Then the sites swap: the readers of its zone vote, and all other members read.
 pub fn role_after_takeover<Z: PartialEq>(
-    old: &ConfigurationDraft,
+    old: &ConfigurationSpec,
     survivor: NodeId,
     id: NodeId,
     zone: impl Fn(NodeId) -> Z,
@@ -115,7 +115,7 @@ impl<S: Service> Survivor<S> {
             last,
             ..Introduction::default()
         };
-        let (disk, latest) = ((cluster, identity.nonce), epoch.configuration.draft().clone());
+        let (disk, latest) = ((cluster, identity.nonce), epoch.configuration.spec().clone());
         Ok(Self {
             introduction,
             missing,
@@ -212,7 +212,7 @@ impl<S: Service> Survivor<S> {
         let Introduction { node, addresses, mut ancestry, .. } = self.introduction;
         let former_members = self.metadata.addresses.into_iter().filter(|(id, _)| *id != node).collect();
         let roles = former_roles.remove_entry(&node).into_iter().collect();
-        let draft = ConfigurationDraft { members: vec![node], roles, quorum: QuorumSpec::Majority, ..self.latest };
+        let draft = ConfigurationSpec { members: vec![node], roles, quorum: QuorumSpec::Majority, ..self.latest };
         let configuration = Configuration::new(draft).expect("valid settings suit a single member");
         ancestry.ancestors.insert(0, self.disk);
         ancestry.ancestors.truncate(Ancestry::ANCESTORS_MAX);

@@ -2,7 +2,7 @@
 
 use super::{Introduction, LinkRejection, Quarantine, Relation, tagged::tagged};
 use crate::{
-    configuration::{Configuration, ConfigurationDraft, address::Addresses, layout::Layout, role::Place},
+    configuration::{Configuration, ConfigurationSpec, address::Addresses, layout::Layout, role::Place},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Nanos, Time, unix_time::UnixTime},
 };
@@ -143,7 +143,7 @@ pub struct Report {
     /// The members of other clusters that the driver has met in the last minute.
     pub foreigners: Vec<(Relation, Introduction)>,
     /// The configuration in force.
-    pub draft: Option<ConfigurationDraft>,
+    pub draft: Option<ConfigurationSpec>,
     /// The zones of the members that have one.
     pub zones: BTreeMap<NodeId, String>,
     /// The members that this one cannot count on: it has no link to them, or it leads and they are silent or far

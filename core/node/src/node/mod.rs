@@ -365,7 +365,7 @@ impl<S: Service> Node<S> {
             // The connection is closed, or has sent no request.
             Input::FlowControl { .. } => {}
             Input::Disk { op, result } => match self.journal.complete(self.now, op, result, out) {
-                Ok(true) if self.journal.take_abandoned_draft() => self.abandon_snapshot(out),
+                Ok(true) if self.journal.take_abandoned_snapshot() => self.abandon_snapshot(out),
                 Ok(true) => self.time_scrub_read(op),
                 Ok(false) => out.push(Output::Event(NodeEvent::Ignored(Ignored::UnknownOp))),
                 Err(fault) => return self.stop(out, Output::Fence(fault)),
@@ -598,7 +598,7 @@ impl<S: Service> Node<S> {
             rejection: self.replica.member.rejection(self.now),
             foreigners: Vec::new(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
-            draft: Some(self.configuration().draft().clone()),
+            draft: Some(self.configuration().spec().clone()),
             zones: self.addresses().into_iter().map(|(id, it)| (id, it.zone)).filter(|it| !it.1.is_empty()).collect(),
             lagging: self.replica.lagging(self.now).iter().collect(),
             heartbeat: options.heartbeat,
@@ -981,7 +981,7 @@ fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u
     let Some(EnteredEpoch { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
         return Some(EpochConfiguration::genesis(genesis.clone()));
     };
-    let configuration = genesis.with_draft(draft.clone(), disks).ok()?;
+    let configuration = genesis.with_spec(draft.clone(), disks).ok()?;
     let epoch = recovered.identity.promised.epoch();
     Some(EpochConfiguration {
         epoch,

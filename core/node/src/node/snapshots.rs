@@ -98,7 +98,7 @@ impl<S: Service> Node<S> {
             snapshotter.state_hash(),
             self.replica.member.log().hash_at(index).expect("the state is in the log's range"),
         );
-        self.journal.draft_snapshot(index, hashes, self.config.options.snapshot_block, out);
+        self.journal.build_snapshot(index, hashes, self.config.options.snapshot_block, out);
         self.snapshotter = Some(snapshotter);
         out.push(Output::Event(NodeEvent::SnapshotBegun { index }));
     }
@@ -203,7 +203,7 @@ impl<S: Service> Node<S> {
     /// Returns whether the blocks make up the state that `meta` describes.
     #[inline(never)]
     fn finish_restore(&mut self, meta: &SnapshotMeta) -> bool {
-        let is_complete = self.journal.draft() == Some(meta);
+        let is_complete = self.journal.spec() == Some(meta);
         let restorer = self.restorer.take().filter(|_| is_complete);
         let restored = restorer.and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
         self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
@@ -299,7 +299,7 @@ impl<S: Service> Node<S> {
     pub(super) fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
         let snapshot = newest.map(Box::new);
         let in_memory = self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::encoded_bytes);
-        ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(in_memory, |meta| meta.length) }
+        ClientResponse::Snapshot { tag, snapshot, written: self.journal.spec().map_or(in_memory, |meta| meta.length) }
     }
 
     /// Passes each block that was read from disk to the client or peer that waits for it.

@@ -205,7 +205,7 @@ impl Paxos {
             self.log.history().epoch_after(self.log.commit_index()).clone();
         assert!(view.epoch() == epoch, "earlier_epochs_over: the view belongs to the next epoch");
         assert!(self.learner.recorded.next() >= first, "a restart in the new epoch must find the old one committed");
-        recorder.journal().enter(view, EnteredEpoch { first, draft: configuration.draft().clone(), disks, is_removed });
+        recorder.journal().enter(view, EnteredEpoch { first, draft: configuration.spec().clone(), disks, is_removed });
         (self.epoch, self.epoch_start, self.configuration) = (epoch, first, configuration);
         self.resign();
     }

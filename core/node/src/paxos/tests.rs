@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     batch::Batch,
-    configuration::ConfigurationDraft,
+    configuration::ConfigurationSpec,
     ids::{DiskNonce, NodeSet},
     interface::{Ignored, Learned, Output},
     journal,
@@ -39,7 +39,7 @@ fn batch(number: u64) -> Batch {
 
 fn configuration() -> Configuration {
     let members = (0..3).map(NodeId).collect();
-    Configuration::new(ConfigurationDraft { members, window: 2, ..ConfigurationDraft::default() }).unwrap()
+    Configuration::new(ConfigurationSpec { members, window: 2, ..ConfigurationSpec::default() }).unwrap()
 }
 
 pub(crate) struct Voter {

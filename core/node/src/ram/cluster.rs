@@ -9,7 +9,7 @@
 
 use crate::{
     Node, NodeConfig, OpenError,
-    configuration::{Configuration, ConfigurationDraft},
+    configuration::{Configuration, ConfigurationSpec},
     ids::{ConnectionId, DiskNonce, NodeId, NodeSet, OpId, Sequence, SessionId},
     interface::{DiskAction, Input, Output, Timer},
     journal,
@@ -105,7 +105,7 @@ pub struct NodeStep<'a> {
 impl<S: Service> RamCluster<S> {
     /// A bootstrapped cluster of `size` nodes with default settings. Node 0 leads.
     pub fn new(size: u8, service: S) -> Self {
-        let draft = ConfigurationDraft { members: (0..size).map(NodeId).collect(), ..Default::default() };
+        let draft = ConfigurationSpec { members: (0..size).map(NodeId).collect(), ..Default::default() };
         let configuration = Configuration::new(draft).expect("a valid number of members");
         let mut cluster = Self::formatted(configuration, Options::default(), service, ());
         cluster.start_all();

@@ -4,7 +4,7 @@ use crate::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     caller::Caller,
     configuration::{
-        Change, ConfigurationDraft,
+        Change, ConfigurationSpec,
         roster::{Addresses, Roster, RosterDisk},
     },
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
@@ -266,7 +266,7 @@ fn change() -> Change {
     Change {
         epoch: Epoch(3),
         level: 2,
-        draft: ConfigurationDraft::default(),
+        draft: ConfigurationSpec::default(),
         disks: vec![DiskNonce(8)],
         addresses: vec![addresses()],
         reservations: [(NodeId(4), None), (NodeId(5), Some(reservation()))].into(),
@@ -311,12 +311,12 @@ fn roster() -> Roster {
         learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
         reservations: [(NodeId(5), reservation())].into(),
         bootstrapped: Some(BootstrapInfo { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
-        genesis: ConfigurationDraft::default(),
+        genesis: ConfigurationSpec::default(),
     }
 }
 
 fn in_force() -> InForce {
-    InForce { epoch: Epoch(2), first: Index(9), draft: ConfigurationDraft::default() }
+    InForce { epoch: Epoch(2), first: Index(9), draft: ConfigurationSpec::default() }
 }
 
 fn rejections() -> [Rejection; 20] {

@@ -1,7 +1,7 @@
 //! What a member can put into a backup, and the syncs that this costs.
 
 use iosdb_core::{
-    Capacity, Configuration, ConfigurationDraft, FileId, NodeId, NodeStep, Options, Output, RamCluster, Revision, Nanos,
+    Capacity, Configuration, ConfigurationSpec, FileId, NodeId, NodeStep, Options, Output, RamCluster, Revision, Nanos,
     StepObserver,
     message::{Admin, ClientRequest, ClientResponse},
 };
@@ -25,7 +25,7 @@ impl StepObserver for Syncs {
 }
 
 fn cluster() -> Cluster {
-    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { capacity: Some(Capacity::UNLIMITED), scrub_pause: Nanos::ZERO, ..Options::default() };
     let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Syncs(0));
     cluster.start_all();

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, CallerRef, Configuration, ConfigurationDraft, ConnectionId, Input, NodeId, Options, Participant,
+    Caller, CallerRef, Configuration, ConfigurationSpec, ConnectionId, Input, NodeId, Options, Participant,
     RamCluster, Revision, Sequence, Nanos,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
     rights::{Action, Denial},
@@ -61,7 +61,7 @@ impl Integrity for Recorder {}
 const FOLLOWER: NodeId = NodeId(1);
 
 fn cluster() -> RamCluster<Recorder> {
-    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster = RamCluster::formatted(Configuration::new(draft).unwrap(), options, Recorder::default(), ());
     cluster.start_all();

@@ -1,7 +1,7 @@
 //! The quota and the history follow the smallest voter. See `core/node/src/configuration/capacity.rs`.
 
 use iosdb_core::{
-    Capacity, Configuration, ConfigurationDraft, Edit, Fault, NodeId, NodeSet, NodeStep, NodeEvent, Options, Output,
+    Capacity, Configuration, ConfigurationSpec, Edit, Fault, NodeId, NodeSet, NodeStep, NodeEvent, Options, Output,
     RamCluster, Nanos, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse},
     service::Costs,
@@ -40,7 +40,7 @@ fn capacity(quota_bytes: u64) -> Option<Capacity> {
 
 /// Three members with a quota of 9000 bytes. `N0` leads.
 fn cluster(snapshot_interval: u64) -> Cluster {
-    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { capacity: capacity(9000), snapshot_interval, ..Options::default() };
     let mut cluster =
         Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Events::default());

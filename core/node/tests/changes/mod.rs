@@ -7,7 +7,7 @@ mod reservations;
 
 use crate::fixture::*;
 use iosdb_core::{
-    ChangeProgress, ConfigurationDraft, ConnectionId, Edit, Epoch, Input, NEWEST_LEVEL, NodeId, NodeSet, QuorumSpec,
+    ChangeProgress, ConfigurationSpec, ConnectionId, Edit, Epoch, Input, NEWEST_LEVEL, NodeId, NodeSet, QuorumSpec,
     SYNTHETIC_LEVEL, Setting,
     message::{Admin, ClientRequest, ClientResponse},
 };
@@ -127,8 +127,8 @@ fn check(case: &Case, is_safe: bool) {
     let Ok(Some(change)) = leader(cluster).roster().edited(&edit) else {
         return assert!(matches!(case.joins, Some((_, Stopped))), "a valid edit yields no change");
     };
-    let (quorum, unchanged) = (case.quorum.clone(), cluster.configuration.draft().clone());
-    let draft = ConfigurationDraft { members: members.iter().collect(), quorum, window: 2, ..unchanged };
+    let (quorum, unchanged) = (case.quorum.clone(), cluster.configuration.spec().clone());
+    let draft = ConfigurationSpec { members: members.iter().collect(), quorum, window: 2, ..unchanged };
     assert_eq!((change.epoch, &change.draft), (Epoch(1), &draft));
 
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: case.force });

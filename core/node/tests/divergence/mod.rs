@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Fault, Index, LeaseId, NodeId, Options, QuorumSpec, Revision, Nanos, Time,
+    Configuration, ConfigurationSpec, Fault, Index, LeaseId, NodeId, Options, QuorumSpec, Revision, Nanos, Time,
     message::{Body, PeerMessage},
     service::{ApplyContext, Service},
 };
@@ -49,7 +49,7 @@ fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
         println!("{case:?}");
         let members = (0..*size).map(NodeId).collect();
         let configuration =
-            Configuration::new(ConfigurationDraft { members, quorum: quorum.clone(), ..Default::default() });
+            Configuration::new(ConfigurationSpec { members, quorum: quorum.clone(), ..Default::default() });
         let options = Options { snapshot_interval: 16, length: 32, ..options() };
         let cluster = &mut Cluster::formatted(configuration.unwrap(), options, Store::default(), Seen::default());
         // The wrong member has room for one session only, so it alone refuses a second one.

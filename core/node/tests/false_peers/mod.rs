@@ -59,7 +59,7 @@ fn start(dice: &mut Dice) -> Cluster {
     let members = (0..pick(dice, &[2, 3, 3, 3, 5])).map(NodeId).collect();
     let quorum = pick(dice, &[QuorumSpec::Majority, QuorumSpec::Majority, QuorumSpec::AllIn, QuorumSpec::OneIn]);
     let (window, lease) = (pick(dice, &[1, 2, 4, 32]), pick(dice, &[None, None, "300ms/500ppm".parse().ok()]));
-    let draft = ConfigurationDraft { members, quorum, window, lease, ..Default::default() };
+    let draft = ConfigurationSpec { members, quorum, window, lease, ..Default::default() };
     let mut options =
         Options { max_batch_bytes: 4 << 10, snapshot_block: 1024, snapshot_growth: 1, ..Options::default() };
     (options.thrifty, options.explicit_commit, options.participant_read) = dice.random();

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, NodeEvent, Options, Output,
+    Configuration, ConfigurationSpec, ConnectionId, Envelope, Input, NodeId, NodeStep, NodeEvent, Options, Output,
     Participant, RamCluster, Sequence, Nanos, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Rejection},
     service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable},
@@ -64,7 +64,7 @@ impl StepObserver for Rejections {
 
 #[test]
 fn duplicate_of_rejected_write_is_not_executed() {
-    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =
         RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Rejections(Vec::new()));
@@ -89,7 +89,7 @@ fn duplicate_of_rejected_write_is_not_executed() {
 
 #[test]
 fn write_at_a_follower_waits_for_no_timer() {
-    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =
         RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Rejections(Vec::new()));

@@ -3,7 +3,7 @@
 use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
+    Configuration, ConfigurationSpec, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
     Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Nanos,
     StepObserver, journal,
     message::{Admin, Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
@@ -80,7 +80,7 @@ impl Cluster {
     /// Opens the nodes, connects them and bootstraps the cluster. With `hello=manual` it only formats the disks.
     pub fn new(words: &[&str]) -> Result<Self, String> {
         let (mut nodes, mut manual_hello, mut client) = (3, false, CLIENT);
-        let mut draft = ConfigurationDraft { members: Vec::new(), ..Default::default() };
+        let mut draft = ConfigurationSpec { members: Vec::new(), ..Default::default() };
         let mut options = default_options();
         for word in words {
             let (key, value) = word.split_once('=').ok_or(format!("`{word}` is not of the form key=value"))?;

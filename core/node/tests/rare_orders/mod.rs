@@ -7,7 +7,7 @@ const IDS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 /// Three members with a window of two. The first one leads.
 fn start(options: Options) -> RamCluster<Store> {
-    let draft = ConfigurationDraft { members: IDS.to_vec(), window: 2, ..Default::default() };
+    let draft = ConfigurationSpec { members: IDS.to_vec(), window: 2, ..Default::default() };
     let mut cluster = RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), ());
     cluster.start_all();
     assert!(cluster.elect(IDS[0]));

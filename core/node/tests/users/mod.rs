@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Configuration, ConfigurationDraft, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, NodeEvent, Options,
+    Caller, Configuration, ConfigurationSpec, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, NodeEvent, Options,
     Output, Participant, RamCluster, Revision, Sequence, SessionId, Nanos, StepObserver, journal,
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Role},
     rights::{Denial, UserLimits},
@@ -46,7 +46,7 @@ impl World {
     }
 
     fn with_participant(participant: Participant) -> Self {
-        let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
+        let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
         // Without announcements followers lag, as some of the tests need.
         let options =
             Options { participant, explicit_commit: false, snapshot_interval: 8, length: 32, ..Options::default() };
@@ -250,7 +250,7 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
 
 #[test]
 fn a_new_disk_serves_stale_reads_in_a_cluster_without_any_write() {
-    let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let (configuration, new) = (Configuration::new(draft).unwrap(), NodeId(2));
     let mut cluster = RamCluster::formatted(configuration, Options::default(), Store::default(), Snapshots::default());
     cluster.start_all();

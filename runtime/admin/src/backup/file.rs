@@ -1,7 +1,7 @@
 //! Reads a backup of any service, while verifying its checksum.
 
 use iosdb_core::{
-    Configuration, ConfigurationDraft,
+    Configuration, ConfigurationSpec,
     service::{
         Machine, Restorer, Service,
         backup_file::{self, FORMAT, HEAD_MAX, Head, other_format},
@@ -55,7 +55,7 @@ pub struct Restored<S> {
     pub bytes: u64,
     pub state: Machine<S>,
     /// The configuration of the cluster from which the backup was taken.
-    pub configuration: ConfigurationDraft,
+    pub configuration: ConfigurationSpec,
 }
 
 /// Whether the last bytes are the checksum of all others, as they are in a backup of any format.
@@ -91,7 +91,7 @@ pub fn read<S: Service>(
     checksum.add(&line);
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
-    let ours = &configuration.draft().application;
+    let ours = &configuration.spec().application;
     // The backup of another service is read to its end, because only the checksum tells it from a damaged one.
     let mut feed = |bytes: &[u8]| match restorer.configuration() {
         Some(source) if source.application != *ours => Ok(()),

@@ -216,7 +216,7 @@ impl Directory {
                 }
                 Err(error) => error.is_identity_lost(),
             };
-            hash_matches && recorded.draft().application == configured.draft().application
+            hash_matches && recorded.spec().application == configured.spec().application
         };
         let copies = [self.recorded_genesis(), Configuration::decode(&metadata.genesis)];
         copies.into_iter().flatten().find(is_usable).unwrap_or_else(|| configured.clone())

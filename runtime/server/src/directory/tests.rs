@@ -1,14 +1,14 @@
 //! Tests of formatting, opening and locking data directories. `cli/ios/compat/power_loss/` interrupts every step.
 
 use super::*;
-use iosdb_core::{ConfigurationDraft, NodeId, backup::RestoredLeases, service::Machine};
+use iosdb_core::{ConfigurationSpec, NodeId, backup::RestoredLeases, service::Machine};
 use iosdb_store::Store;
 use tempfile::TempDir;
 
 const N0: NodeId = NodeId(0);
 
 fn configuration() -> Configuration {
-    Configuration::new(ConfigurationDraft::default()).unwrap()
+    Configuration::new(ConfigurationSpec::default()).unwrap()
 }
 
 fn rejection<T: std::fmt::Debug>(result: Result<T, impl ToString>) -> String {
@@ -67,7 +67,7 @@ fn no_data_is_taken_for_an_empty_directory() {
 
 #[test]
 fn the_first_configuration_survives_the_damage_of_any_file() {
-    let edited = Configuration::new(ConfigurationDraft { window: 7, ..Default::default() }).unwrap();
+    let edited = Configuration::new(ConfigurationSpec { window: 7, ..Default::default() }).unwrap();
     let mut metadata = Metadata::default().of_cluster(&configuration(), [].into());
     metadata.ancestry.ancestors.push((iosdb_core::ClusterId(1), iosdb_core::DiskNonce(1)));
     for name in metadata::COPIES.into_iter().chain([GENESIS]) {

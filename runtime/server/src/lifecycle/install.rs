@@ -77,7 +77,7 @@ pub(super) fn join(
 ) -> Result<(), ServerError> {
     let refused = |why: String| system_error("join the cluster")(io::Error::other(why));
     let genesis = Configuration::new(roster.genesis.clone()).map_err(|error| refused(error.to_string()))?;
-    let (theirs, ours) = (&genesis.draft().application, &config.configuration.draft().application);
+    let (theirs, ours) = (&genesis.spec().application, &config.configuration.spec().application);
     if theirs != ours {
         return Err(refused(format!("it runs the application {theirs}, and not {ours}")));
     }

@@ -20,7 +20,7 @@ pub use table::help;
 use iosdb_config::{
     ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables,
 };
-use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Nanos, message::is_wildcard};
+use iosdb_core::{Addresses, Configuration, ConfigurationSpec, NodeId, Nanos, message::is_wildcard};
 use iosdb_gateway::BCRYPT_COSTS;
 use iosdb_server::ClientLimits;
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ impl Flags {
     pub fn cluster_file(&self, id: NodeId, cluster: &InitialCluster) -> Result<ClusterFile, ConfigError> {
         let mut file = self.settings()?;
         let draft =
-            ConfigurationDraft { members: cluster.0.keys().copied().collect(), ..file.configuration.draft().clone() };
+            ConfigurationSpec { members: cluster.0.keys().copied().collect(), ..file.configuration.spec().clone() };
         file.configuration = Configuration::new(draft).map_err(|why| self.error("initial-cluster", why))?;
         (file.members, file.options.addresses) = Default::default();
         for (member, peer) in &cluster.0 {

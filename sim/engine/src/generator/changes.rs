@@ -11,7 +11,7 @@ use crate::{
     world::fault_budget::has_honest_intersection,
 };
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Epoch, NodeId, NodeSet, Participant, QuorumSpec, Setting, Nanos, Time, View,
+    Configuration, ConfigurationSpec, Epoch, NodeId, NodeSet, Participant, QuorumSpec, Setting, Nanos, Time, View,
 };
 
 /// Adds configuration changes to the plan. A `calm` scenario is one that gets no faults.
@@ -259,7 +259,7 @@ fn quorum(draw: &mut Draw, nodes: u8) -> QuorumSpec {
 /// synced data.
 fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
-    let draft = ConfigurationDraft { members, quorum: quorum.clone(), ..ConfigurationDraft::default() };
+    let draft = ConfigurationSpec { members, quorum: quorum.clone(), ..ConfigurationSpec::default() };
     let configuration = Configuration::new(draft).expect("the quorum system is valid for these members");
     let stable: NodeSet = scenario.stable_members().into_iter().collect();
     let quorums = configuration.quorums();

@@ -32,7 +32,7 @@ impl Divergence {
                 if event.ghost.outcome(checkpoint.0).is_some_and(|it| it.state_hash == checkpoint.1) {
                     reports.agreed = reports.agreed.max(checkpoint.0);
                 } else {
-                    reports.differed_among = event.cluster.node(id).map(|node| node.configuration().draft().voters());
+                    reports.differed_among = event.cluster.node(id).map(|node| node.configuration().spec().voters());
                 }
             }
             Kind::Sent { from, to, message: PeerMessage::Diverged { index, .. }, .. } => {

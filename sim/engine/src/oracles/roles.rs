@@ -39,7 +39,7 @@ impl Roles {
     pub fn new(scenario: &Scenario) -> Self {
         let configurations = scenario.configurations().expect("the scenario has been checked");
         let has_roles =
-            !scenario.cluster.roles.is_empty() || configurations.iter().any(|it| !it.draft().roles.is_empty());
+            !scenario.cluster.roles.is_empty() || configurations.iter().any(|it| !it.spec().roles.is_empty());
         let members = vec![Member::default(); if has_roles { scenario.cluster.nodes.into() } else { 0 }];
         Self { members, ..Self::default() }
     }

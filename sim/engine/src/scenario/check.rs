@@ -5,7 +5,7 @@ use super::{
     Override, QUEUE_MAX, Scenario, Trigger,
 };
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConfigurationError, NodeId, NodeSet, QuorumError, QuorumSpec, Nanos, Time,
+    Configuration, ConfigurationSpec, ConfigurationError, NodeId, NodeSet, QuorumError, QuorumSpec, Nanos, Time,
 };
 
 /// The location of a validation error.
@@ -52,7 +52,7 @@ impl Cluster {
     /// The configuration that the cluster is bootstrapped with, or the reason why it is invalid.
     pub fn configuration(&self) -> Result<Configuration, String> {
         let members = self.initial_members();
-        let draft = ConfigurationDraft {
+        let draft = ConfigurationSpec {
             roles: self.roles.clone().into_iter().filter(|(id, _)| members.contains(id)).collect(),
             members,
             quorum: self.quorum.clone(),
@@ -60,7 +60,7 @@ impl Cluster {
             lease: self.lease,
             session_ttl: self.session_ttl,
             history_bytes: self.history_bytes,
-            ..ConfigurationDraft::default()
+            ..ConfigurationSpec::default()
         };
         match Configuration::new(draft.clone()) {
             Err(ConfigurationError::Quorum(QuorumError::Disjoint { phase1, phase2, .. }))
@@ -71,7 +71,7 @@ impl Cluster {
                         "the phase 1 quorum {phase1} and the phase 2 quorum {phase2} do not intersect; {ADD_UNSAFE}"
                     )
                 })?;
-                Configuration::new(ConfigurationDraft { quorum: QuorumSpec::Majority, ..draft })
+                Configuration::new(ConfigurationSpec { quorum: QuorumSpec::Majority, ..draft })
                     .and_then(|safe| safe.with_unsafe_quorums(self.quorum.clone()))
             }
             checked => checked,

@@ -1,12 +1,12 @@
 //! The settings of a scenario that sets nothing: those of a real member and a real client.
 
 use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention};
-use iosdb_core::{ConfigurationDraft, JournalOptions, Options, Participant, Role, Nanos, client::ClientOptions};
+use iosdb_core::{ConfigurationSpec, JournalOptions, Options, Participant, Role, Nanos, client::ClientOptions};
 use iosdb_store::WorkLimits;
 
 impl Default for Cluster {
     fn default() -> Self {
-        let ConfigurationDraft { roles, quorum, window, lease, session_ttl, history_bytes, .. } = Default::default();
+        let ConfigurationSpec { roles, quorum, window, lease, session_ttl, history_bytes, .. } = Default::default();
         let client = ClientOptions::default();
         // Simulated disks are in memory, and segments are small so that a run fills several of them.
         let journal = JournalOptions { segment_bytes: 64 << 10, segment_records: 128, ..JournalOptions::default() };

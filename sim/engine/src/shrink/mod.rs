@@ -9,12 +9,12 @@
 //! The quantity to minimize is the length of the text ([`Size`]). The budget is counted in simulated events, so a
 //! scenario shrinks to the same result on any machine.
 
-mod draft;
+mod candidate;
 mod moments;
 mod passes;
 
-pub(crate) use draft::Draft;
-pub use draft::Size;
+pub(crate) use candidate::Candidate;
+pub use candidate::Size;
 
 use crate::{
     guard::run_catching_panics,
@@ -84,12 +84,12 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     let violation = outcome.violation.clone()?;
     // The result is to become a regression test, in which every line must act.
     let scenario = Scenario { expect: Expect::Violation(violation.oracle), is_generated: false, ..scenario.clone() };
-    let draft = Draft::of(&scenario);
+    let draft = Candidate::of(&scenario);
     let original_size = draft.size();
     let mut shrinker = Shrinker {
         runner,
         target_violation: (violation.oracle, violation.property()),
-        best: FailingDraft { draft, scenario, outcome, violation },
+        best: FailingCandidate { draft, scenario, outcome, violation },
         remaining_budget: budget,
         runs: 1,
         is_budget_exhausted: false,
@@ -98,7 +98,7 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     if lacks_disruption(&shrinker.best.scenario, &shrinker.best.violation) {
         let (mut shorter, mut fired) = (shrinker.best.scenario.clone(), shrinker.best.outcome.fired.iter());
         shorter.plan.retain(|_| fired.next() == Some(&true));
-        shrinker.attempt(&Draft::of(&shorter));
+        shrinker.attempt(&Candidate::of(&shorter));
     } else {
         shrinker.all_passes();
     }
@@ -124,8 +124,8 @@ fn lacks_disruption(scenario: &Scenario, violation: &Violation) -> bool {
 
 /// A draft (the text of a candidate scenario) that fails in the same way as the original, with the outcome of its run.
 #[derive(Clone)]
-struct FailingDraft {
-    draft: Draft,
+struct FailingCandidate {
+    draft: Candidate,
     scenario: Scenario,
     outcome: Outcome,
     violation: Violation,
@@ -136,7 +136,7 @@ struct Shrinker<'r> {
     /// The oracle and property that must be violated.
     target_violation: (Oracle, String),
     /// The smallest failing draft so far.
-    best: FailingDraft,
+    best: FailingCandidate,
     /// The remaining budget in events.
     remaining_budget: u64,
     runs: u64,
@@ -146,7 +146,7 @@ struct Shrinker<'r> {
 
 impl Shrinker<'_> {
     /// Runs a draft, and makes it `best` if it fails in the same way as the original. Returns true in that case.
-    fn attempt(&mut self, draft: &Draft) -> bool {
+    fn attempt(&mut self, draft: &Candidate) -> bool {
         let found = self.reproduce(draft);
         let still_fails = found.is_some();
         if let Some(found) = found {
@@ -156,7 +156,7 @@ impl Shrinker<'_> {
     }
 
     /// Runs a draft, and returns it if it fails in the same way as the original.
-    fn reproduce(&mut self, draft: &Draft) -> Option<FailingDraft> {
+    fn reproduce(&mut self, draft: &Candidate) -> Option<FailingCandidate> {
         if *draft == self.best.draft {
             return None;
         }
@@ -171,7 +171,7 @@ impl Shrinker<'_> {
         let violation = outcome.violation.clone()?;
         if (violation.oracle, violation.property()) == self.target_violation {
             // Formatting the parsed scenario removes settings that now have their default value.
-            return Some(FailingDraft { draft: Draft::of(&scenario), scenario, outcome, violation });
+            return Some(FailingCandidate { draft: Candidate::of(&scenario), scenario, outcome, violation });
         }
         if violation.oracle != self.target_violation.0 {
             let expect = Expect::Violation(violation.oracle);

@@ -7,7 +7,7 @@
 //!    defaults.
 //! 4. Make numbers rounder, and replace each fixed time by a protocol event that happens just before it.
 
-use super::{Draft, FailingDraft, RUN_COST_EVENTS, Shrinker, draft::simpler_values, moments};
+use super::{Candidate, FailingCandidate, RUN_COST_EVENTS, Shrinker, candidate::simpler_values, moments};
 use crate::{
     generator::{Profile, dry_run::without_unregistered, generate},
     oracle::Oracle,
@@ -60,7 +60,7 @@ impl Shrinker<'_> {
 
     /// Ends the run at the failure.
     fn end_at_the_failure(&mut self) {
-        let FailingDraft { scenario, violation, .. } = &self.best;
+        let FailingCandidate { scenario, violation, .. } = &self.best;
         if scenario.is_script() {
             return;
         }
@@ -68,7 +68,7 @@ impl Shrinker<'_> {
             let mut scenario = scenario.clone();
             end_at(&mut scenario, Nanos(round_up(violation.time.0)));
             scenario.liveness = Liveness::Off;
-            self.attempt(&Draft::of(&scenario));
+            self.attempt(&Candidate::of(&scenario));
             return;
         }
         // This oracle decides only at the end of a run, but a shorter run may violate it too. The time limit of the
@@ -77,7 +77,7 @@ impl Shrinker<'_> {
             let mut scenario = self.best.scenario.clone();
             let run = Nanos(round_up(scenario.run.0 * eighths / 8));
             end_at(&mut scenario, run);
-            if scenario.run < self.best.scenario.run && self.attempt(&Draft::of(&scenario)) {
+            if scenario.run < self.best.scenario.run && self.attempt(&Candidate::of(&scenario)) {
                 break;
             }
         }
@@ -88,7 +88,7 @@ impl Shrinker<'_> {
 
     /// Removes scenario lines that never took effect, because they explain nothing.
     fn drop_unused_lines(&mut self) {
-        let FailingDraft { scenario, outcome, .. } = &self.best;
+        let FailingCandidate { scenario, outcome, .. } = &self.best;
         let unused = |fired: &[bool]| {
             fired.iter().enumerate().filter(|(_, fired)| !**fired).map(|(position, _)| position).collect()
         };
@@ -96,14 +96,14 @@ impl Shrinker<'_> {
         let mut reduced = scenario.clone();
         remove(&mut reduced.plan, &lines);
         remove(&mut reduced.overrides, &overrides);
-        self.attempt(&Draft::of(&reduced));
+        self.attempt(&Candidate::of(&reduced));
     }
 
     /// Tries other seeds, with scenarios so small that most of them fit on a screen.
     fn try_tiny_runs(&mut self) {
-        let mut found: Vec<FailingDraft> = Vec::new();
+        let mut found: Vec<FailingCandidate> = Vec::new();
         for number in 0..TINY_RUNS_MAX {
-            let draft = tiny_draft(&self.runner.registry(), &self.best.scenario, number)
+            let draft = tiny_candidate(&self.runner.registry(), &self.best.scenario, number)
                 .filter(|draft| draft.size() < self.best.draft.size());
             found.extend(draft.and_then(|draft| self.reproduce(&draft)));
             if found.len() >= TINY_FAILURES_MAX || self.remaining_budget == 0 {
@@ -253,7 +253,7 @@ impl Shrinker<'_> {
             for line in moments::event_triggered_lines(&self.best.scenario, position, &moments) {
                 let mut scenario = self.best.scenario.clone();
                 scenario.plan[position] = line;
-                if self.attempt(&Draft::of(&scenario)) {
+                if self.attempt(&Candidate::of(&scenario)) {
                     break;
                 }
             }
@@ -262,7 +262,7 @@ impl Shrinker<'_> {
 
     fn try_small_seeds(&mut self) {
         for seed in 0..self.best.scenario.seed.min(10) {
-            if self.attempt(&Draft::of(&Scenario { seed, ..self.best.scenario.clone() })) {
+            if self.attempt(&Candidate::of(&Scenario { seed, ..self.best.scenario.clone() })) {
                 break;
             }
         }
@@ -294,11 +294,11 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
 /// A new scenario, generated from the seed `number`, with at most three members, two clients and ten operations. If
 /// `number` is odd and the failure is not one of liveness, the scenario keeps the other cluster settings of `original`,
 /// in case one of them causes the failure.
-pub(super) fn tiny_draft(registry: &Registry, original: &Scenario, number: u64) -> Option<Draft> {
+pub(super) fn tiny_candidate(registry: &Registry, original: &Scenario, number: u64) -> Option<Candidate> {
     let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
     let generated = without_unregistered(registry, generate(registry, Profile::Service, number));
     let fresh = Scenario { is_generated: false, ..generated };
-    let mut draft = Draft::of(&fresh);
+    let mut draft = Candidate::of(&fresh);
     for member in (3..fresh.cluster.nodes).rev() {
         draft = draft.without_endpoint('n', member);
     }
@@ -324,5 +324,5 @@ pub(super) fn tiny_draft(registry: &Registry, original: &Scenario, number: u64) 
     if !checks_liveness {
         scenario.liveness = Liveness::Off;
     }
-    (first_error(&scenario).is_none()).then(|| Draft::of(&scenario))
+    (first_error(&scenario).is_none()).then(|| Candidate::of(&scenario))
 }

@@ -171,11 +171,11 @@ fn the_time_of_a_line_is_replaced_by_a_trigger_on_the_preceding_event() {
 
 #[test]
 #[ignore = "nightly"]
-fn tiny_drafts_are_tiny_and_valid() {
+fn tiny_candidates_are_tiny_and_valid() {
     let original =
         Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(&Default::default(), Profile::Service, 3) };
-    let drafts: Vec<Draft> =
-        (0..100).filter_map(|number| passes::tiny_draft(&Default::default(), &original, number)).collect();
+    let drafts: Vec<Candidate> =
+        (0..100).filter_map(|number| passes::tiny_candidate(&Default::default(), &original, number)).collect();
     assert!(drafts.len() > 70, "{} of 100", drafts.len());
     for scenario in drafts.iter().map(|draft| draft.read().expect("tiny drafts are valid")) {
         let Scenario { cluster, workload, run, expect, .. } = &scenario;

@@ -10,7 +10,7 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::Outcome,
     scenario::{Call, Scenario},
-    shrink::{Draft, Runner, Shrunk, shrink},
+    shrink::{Candidate, Runner, Shrunk, shrink},
     subject::{AnyService, Model, Random, Request, ServiceUnderTest},
 };
 use iosdb_core::{
@@ -48,7 +48,7 @@ pub(super) fn find_shortest(subject: &ServiceUnderTest, original: &Scenario, wor
         }
     }
     let (_, shrunk) = best?;
-    Some(Shrunk { sizes: (Draft::of(original).size(), shrunk.sizes.1), is_budget_exhausted: false, ..shrunk })
+    Some(Shrunk { sizes: (Candidate::of(original).size(), shrunk.sizes.1), is_budget_exhausted: false, ..shrunk })
 }
 
 struct Search<'a> {

@@ -4,7 +4,7 @@
 use super::*;
 use crate::{choice::Chooser, subject::Random};
 use iosdb_core::{
-    Caller, Configuration, ConfigurationDraft,
+    Caller, Configuration, ConfigurationSpec,
     message::Rejection,
     service::{Access, ApplyContext, Captured, EventCursor, Integrity, Scrubbed, Service},
 };
@@ -23,8 +23,8 @@ impl Comparison {
         let lowered = WorkLimits { authors: 6, scanned_changes: 1, ..WorkLimits::DEFAULT };
         let work_limits = if seed % 2 == 1 { lowered } else { WorkLimits::DEFAULT };
         let mut store = Store::with_work_limits(Limits { quota_bytes, ..Limits::default() }, work_limits);
-        let draft = crate::scenario::Cluster::default().configuration().unwrap().draft().clone();
-        store.configure(&Configuration::new(ConfigurationDraft { history_bytes, ..draft }).unwrap());
+        let draft = crate::scenario::Cluster::default().configuration().unwrap().spec().clone();
+        store.configure(&Configuration::new(ConfigurationSpec { history_bytes, ..draft }).unwrap());
         Self {
             store,
             model: StoreModel::new(work_limits, quota_bytes),

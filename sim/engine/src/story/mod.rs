@@ -13,7 +13,7 @@ use crate::{
     guard::run_catching_panics,
     outcome::{Outcome, first_ineffective_line},
     scenario::Scenario,
-    shrink::Draft,
+    shrink::Candidate,
     words::{clock, with_short_indexes},
     world::World,
 };
@@ -113,7 +113,7 @@ fn header(name: &str, scenario: &Scenario) -> String {
 fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
     let Some(violation) = &outcome.violation else { return String::new() };
     let mut text = format!("\nWhat went wrong\n  {}\n\nWhat mattered\n", with_short_indexes(&violation.to_string()));
-    let draft = Draft::of(scenario);
+    let draft = Candidate::of(scenario);
     let lines = draft.removable_lines();
     if lines.len() > TRIED_LINES_MAX || lines.len() as u64 * outcome.events > TRIED_EVENTS_MAX {
         return text

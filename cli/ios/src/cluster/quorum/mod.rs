@@ -173,7 +173,7 @@ fn to_json(situation: &Situation) -> Value {
         (!times.is_empty()).then(|| json!({ "leader": leader.0, "takes_ns": times }))
     };
     json!({
-        "quorum": layout.configuration.draft().quorum.to_string(),
+        "quorum": layout.configuration.spec().quorum.to_string(),
         "members": layout.members().len(),
         "down": situation.down.iter().map(|(id, why)| json!({ "node": id.0, "why": why })).collect::<Value>(),
         "failures_survived": survival.failures(),

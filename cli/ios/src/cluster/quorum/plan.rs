@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_admin::survival::Situation;
 use iosdb_config::ClusterFile;
-use iosdb_core::{Configuration, ConfigurationDraft, Delays, Layout, NodeId, Options, QuorumSpec, Nanos};
+use iosdb_core::{Configuration, ConfigurationSpec, Delays, Layout, NodeId, Options, QuorumSpec, Nanos};
 use std::path::Path;
 
 const LOCAL_ROUND_TRIP: Nanos = Nanos::micros(200);
@@ -29,7 +29,7 @@ fn usage(why: impl ToString) -> CommandError {
 pub(super) fn situation(plan: &str, arguments: &Quorum) -> Result<Situation, CommandError> {
     if let Some(nodes) = arguments.nodes {
         let (members, quorum) = ((0..nodes).map(NodeId).collect(), plan.parse().map_err(usage)?);
-        let configuration = Configuration::new(ConfigurationDraft { members, quorum, ..Default::default() });
+        let configuration = Configuration::new(ConfigurationSpec { members, quorum, ..Default::default() });
         return with_delays(Layout::new(configuration.map_err(usage)?, []), &Options::default(), arguments);
     }
     if plan.parse::<QuorumSpec>().is_ok() && !Path::new(plan).exists() {

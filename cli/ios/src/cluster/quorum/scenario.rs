@@ -36,7 +36,7 @@ fn renumbered(situation: &Situation, members: NodeSet) -> NodeSet {
 }
 
 fn cluster(situation: &Situation, clients: usize) -> String {
-    let mut draft = situation.layout.configuration.draft().clone();
+    let mut draft = situation.layout.configuration.spec().clone();
     if let QuorumSpec::Explicit { phase2, phase1 } = &mut draft.quorum {
         phase2.iter_mut().chain(phase1).for_each(|set| *set = renumbered(situation, *set));
     }

@@ -3,7 +3,7 @@
 use super::*;
 use clap::Parser;
 use expect_test::{Expect, expect};
-use iosdb_core::{Configuration, ConfigurationDraft, Options};
+use iosdb_core::{Configuration, ConfigurationSpec, Options};
 
 #[derive(Parser)]
 struct Command {
@@ -14,11 +14,11 @@ struct Command {
 /// `members` has a word for each member, `ZONE:ROLE`. Their ids are 1, 2 and so on.
 fn plan(quorum: &str, members: &str, options: &str) -> Result<Situation, CommandError> {
     let words = || (1..).map(NodeId).zip(members.split(' ').map(|word| word.split_once(':').unwrap()));
-    let draft = ConfigurationDraft {
+    let draft = ConfigurationSpec {
         members: words().map(|(id, _)| id).collect(),
         roles: words().map(|(id, (_, role))| (id, role.parse().unwrap())).collect(),
         quorum: quorum.parse().unwrap(),
-        ..ConfigurationDraft::default()
+        ..ConfigurationSpec::default()
     };
     let layout = Layout::new(Configuration::new(draft).unwrap(), words().map(|(id, (zone, _))| (id, zone.to_owned())));
     let command = Command::parse_from(["quorum", "ios.toml"].into_iter().chain(options.split_whitespace()));

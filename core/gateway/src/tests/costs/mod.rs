@@ -10,7 +10,7 @@ mod native;
 use crate::messages::etcdserverpb as pb;
 use cluster::{Cluster, Delays};
 use etcd::Etcd;
-use iosdb_core::{Configuration, ConfigurationDraft, Lease, NodeId, Options, Nanos, Time, message::ReadMode};
+use iosdb_core::{Configuration, ConfigurationSpec, Lease, NodeId, Options, Nanos, Time, message::ReadMode};
 use native::Native;
 
 /// Added to the pause before each repetition, so that the operation meets the timers at different moments.
@@ -106,7 +106,7 @@ impl Setup {
         options.election_timeout = options.election_timeout.times(self.heartbeat_factor);
         let lease = Lease { duration: options.election_timeout, clock_error_ppm: 1000 };
         let (members, lease) = ((0..self.members).map(NodeId).collect(), (kind == Kind::LeaseRead).then_some(lease));
-        let configuration = Configuration::new(ConfigurationDraft { members, lease, ..Default::default() });
+        let configuration = Configuration::new(ConfigurationSpec { members, lease, ..Default::default() });
         Cluster::start(configuration.expect("the defaults are valid"), options, self.delays)
     }
 

@@ -117,7 +117,7 @@ impl History {
                 self.settle(harness);
             } else if self.random.random_ratio(1, 15) {
                 base += 30;
-                harness.draft_snapshot(base);
+                harness.build_snapshot(base);
                 self.settle(harness);
                 harness.journal.finalize_snapshot();
                 self.settle(harness);

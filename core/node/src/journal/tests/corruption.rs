@@ -46,7 +46,7 @@ impl Run {
             match actions.next() {
                 None => return false,
                 Some(Action::Snapshot(index)) => {
-                    self.journal.draft_snapshot(index, (index.0, log_hash(&self.written, index)), 64, &mut out)
+                    self.journal.build_snapshot(index, (index.0, log_hash(&self.written, index)), 64, &mut out)
                 }
                 Some(Action::Append(records)) => {
                     self.now = self.now + half_seal_interval(&self.journal.options);

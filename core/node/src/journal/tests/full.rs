@@ -22,7 +22,7 @@ impl Harness {
 
     /// Starts snapshot 1 and abandons it at once, so that its file is first created and then removed.
     fn draft_and_abandon(&mut self) {
-        self.draft_snapshot(1);
+        self.build_snapshot(1);
         let mut out = Vec::new();
         self.journal.abandon_snapshot(&mut out);
         self.pending.extend(out);
@@ -101,7 +101,7 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
         harness.append_in_rounds([accepted(1, 1)]);
         harness.run_until_idle();
-        harness.draft_snapshot(1);
+        harness.build_snapshot(1);
         for _ in 0..written_blocks {
             harness.step();
             let mut out = Vec::new();
@@ -117,8 +117,8 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
         );
         harness.pending.extend(out);
         harness.settle();
-        assert!(harness.journal.take_abandoned_draft() && !harness.journal.take_abandoned_draft());
-        assert!(harness.journal.draft_index().is_none() && !harness.journal.can_write_snapshots());
+        assert!(harness.journal.take_abandoned_snapshot() && !harness.journal.take_abandoned_snapshot());
+        assert!(harness.journal.partial_index().is_none() && !harness.journal.can_write_snapshots());
         harness.wake();
         assert!(harness.journal.can_write_snapshots() && harness.journal.deadline().is_none());
     }
@@ -132,7 +132,7 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
     let segment_count =
         |harness: &Harness| harness.disk.files.keys().filter(|file| matches!(file, FileId::Segment(_))).count();
     assert_eq!(segment_count(&harness), 4, "the current segment, the next one, and two spares");
-    harness.draft_snapshot(9);
+    harness.build_snapshot(9);
     let out = harness.fail(DiskError::Full).unwrap();
     harness.pending.extend(out.into_iter().filter(|output| matches!(output, Output::Disk { .. })));
     harness.settle();
@@ -148,7 +148,7 @@ fn a_disk_full_error_for_an_abandoned_snapshot_does_not_stop_the_member() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.draft_and_abandon();
     assert!(harness.fail(DiskError::Full).is_ok());
-    assert!(!harness.journal.take_abandoned_draft());
+    assert!(!harness.journal.take_abandoned_snapshot());
 }
 
 #[test]
@@ -248,6 +248,6 @@ fn a_log_at_its_limit_is_held_only_while_space_is_being_freed() {
         harness.journal.snapshots.is_log_held
     };
     assert!(!is_held(&mut harness, true));
-    harness.draft_snapshot(1);
+    harness.build_snapshot(1);
     assert!(!is_held(&mut harness, false) && is_held(&mut harness, true));
 }

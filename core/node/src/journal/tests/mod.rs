@@ -16,7 +16,7 @@ mod transient;
 use super::{Journal, JournalError, Record, Recovered, format, record::footprint};
 use crate::{
     batch::{Batch, BatchBuilder, Command, Stamp},
-    configuration::{Configuration, ConfigurationDraft},
+    configuration::{Configuration, ConfigurationSpec},
     ids::{DiskNonce, Index, NodeId, Sequence, SessionId, View},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     journal::{JournalOptions, Seal},
@@ -101,7 +101,7 @@ const NONCE: DiskNonce = DiskNonce(0x1234_5678_9abc_def0_0fed_cba9_8765_4321);
 
 fn configuration() -> Configuration {
     let members = vec![NodeId(0), NodeId(1), NodeId(2)];
-    let draft = ConfigurationDraft { members, history_bytes: 256 << 20, ..Default::default() };
+    let draft = ConfigurationSpec { members, history_bytes: 256 << 20, ..Default::default() };
     Configuration::new(draft).unwrap()
 }
 
@@ -229,15 +229,15 @@ impl Harness {
     }
 
     /// Starts a snapshot. The operation that creates its file is then the last in `pending`.
-    fn draft_snapshot(&mut self, index: u64) {
+    fn build_snapshot(&mut self, index: u64) {
         let mut out = Vec::new();
-        self.journal.draft_snapshot(Index(index), (index, log_hash(&self.written, Index(index))), 64, &mut out);
+        self.journal.build_snapshot(Index(index), (index, log_hash(&self.written, Index(index))), 64, &mut out);
         self.pending.extend(out);
     }
 
     /// Takes a snapshot without content.
     fn snapshot(&mut self, index: u64) {
-        self.draft_snapshot(index);
+        self.build_snapshot(index);
         self.settle();
         self.journal.finalize_snapshot();
         self.settle();

@@ -442,7 +442,7 @@ fn a_start_with_an_outdated_identity_keeps_the_only_snapshot() {
     let mut old = Rc::default();
     for index in 1..=2 {
         old = harness.disk.files[&FileId::Identity].clone();
-        harness.draft_snapshot(index);
+        harness.build_snapshot(index);
         harness.settle();
         let mut out = Vec::new();
         harness.journal.add_block(b"state");

@@ -9,7 +9,7 @@ use super::{
 fn a_snapshot_is_recovered_only_if_it_is_intact_and_its_state_is_restored() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.draft_snapshot(1);
+    harness.build_snapshot(1);
     for block in [&[7; 64][..], b"end"] {
         harness.settle();
         let mut out = Vec::new();

@@ -55,7 +55,7 @@ impl CatchUp {
         let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |meta| (meta.index, meta.length));
         journal.can_write_snapshots()
             && !member.paxos.has_lost_state()
-            && journal.draft_index().is_none()
+            && journal.partial_index().is_none()
             && applied > newest
             && (self.wants_snapshot(member, context.now, newest, length, applied, state_bytes)
                 || self.needs_disk_space(context, member, applied))

@@ -210,7 +210,7 @@ impl CatchUp {
             Some(it) if (it.meta, it.from) == (meta, from) => (it.waiting_since, it.is_stalled) = (context.now, false),
             Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, context.now, search),
             _ => {
-                context.journal.draft_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, context.out);
+                context.journal.build_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, context.out);
                 self.begin_snapshot(member);
                 self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
                 self.snapshots.receiving = Some(Receiving::new(meta, from, 0, context.now, search));

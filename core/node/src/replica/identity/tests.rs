@@ -2,7 +2,7 @@
 
 use crate::{
     batch::Batch,
-    configuration::{Configuration, ConfigurationDraft, program::Program, role::Role, roster::Edit},
+    configuration::{Configuration, ConfigurationSpec, program::Program, role::Role, roster::Edit},
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Input, Output},
     journal::{JournalOptions, SnapshotMeta},
@@ -41,7 +41,7 @@ fn hello_of(cluster: &mut Cluster, id: NodeId) -> Box<Hello> {
 
 /// Three voters and a reader, led by [`OTHER_VOTER`], after the removal of a fifth member.
 fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
-    let draft = ConfigurationDraft {
+    let draft = ConfigurationSpec {
         members: (0..5).map(NodeId).collect(),
         roles: [(READER, Role::Reader)].into(),
         ..Default::default()

@@ -266,7 +266,7 @@ mod tests {
                 let change = Change {
                     epoch: epoch.next(),
                     level: member.options.level,
-                    draft: member.paxos.configuration().draft().clone(),
+                    draft: member.paxos.configuration().spec().clone(),
                     disks: Vec::new(),
                     addresses: Vec::new(),
                     reservations: Default::default(),

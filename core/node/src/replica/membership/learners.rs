@@ -142,7 +142,7 @@ impl Member {
             learners: learners.collect(),
             reservations: self.reservations().clone(),
             bootstrapped: self.links.bootstrapped(),
-            genesis: genesis.draft().clone(),
+            genesis: genesis.spec().clone(),
         }
     }
 

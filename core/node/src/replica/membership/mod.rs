@@ -132,7 +132,7 @@ impl Member {
         InForce {
             epoch: self.paxos.epoch(),
             first: self.paxos.epoch_start(),
-            draft: self.paxos.configuration().draft().clone(),
+            draft: self.paxos.configuration().spec().clone(),
         }
     }
 

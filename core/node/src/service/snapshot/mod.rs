@@ -20,7 +20,7 @@
 
 use super::{Captured, Machine, Service, session::StampFilter};
 use crate::{
-    configuration::{Change, Configuration, ConfigurationDraft},
+    configuration::{Change, Configuration, ConfigurationSpec},
     history::ConfigurationHistory,
     ids::Index,
     time::Time,
@@ -171,8 +171,8 @@ impl<S: Service> Restorer<S> {
     }
 
     /// The latest configuration of the cluster that took the snapshot, once the head has been restored.
-    pub fn configuration(&self) -> Option<&ConfigurationDraft> {
-        self.history.as_ref().map(|history| history.latest().draft())
+    pub fn configuration(&self) -> Option<&ConfigurationSpec> {
+        self.history.as_ref().map(|history| history.latest().spec())
     }
 
     /// The part of the service that has been restored so far.

@@ -16,7 +16,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let configuration = Configuration::new(ConfigurationDraft::default()).unwrap();
+        let configuration = Configuration::new(ConfigurationSpec::default()).unwrap();
         let machine = Machine::new(Tape::default(), configuration.session_ttl());
         Self { machine, history: ConfigurationHistory::new(configuration) }
     }
@@ -44,7 +44,7 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
     // `case` selects what a configuration change contains. Case 0 has only settings. Case 1 adds disks. Case 2 adds
     // disks, addresses and a higher feature level.
     for (at, epoch, case) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
-        let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
+        let draft = ConfigurationSpec { window: 60, ..genesis.spec().clone() };
         let (disks, addresses) = (vec![DiskNonce(1); case.min(1)], vec![Default::default(); case / 2]);
         let change = Change { level: case.max(1) as u32, disks, addresses, ..Change::of_settings(Epoch(epoch), draft) };
         fixture.history.observe(Index(at), &Batch::change(&change));
@@ -55,7 +55,7 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
     }
     assert_eq!(fixture.history.parts().len(), 2);
     let blocks = fixture.snapshot();
-    let other = Configuration::new(ConfigurationDraft { application: "counter".into(), ..Default::default() }).unwrap();
+    let other = Configuration::new(ConfigurationSpec { application: "counter".into(), ..Default::default() }).unwrap();
     assert_eq!(Restorer::begin(&fixture.machine, &other).feed(&blocks[0]), Err(SnapshotError), "a foreign snapshot");
 }
 

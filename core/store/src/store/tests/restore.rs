@@ -4,7 +4,7 @@ use crate::{BackupFilter, Keys, Operation, Store, request::encode};
 use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, LeaseId, Node,
+    Batch, BatchBuilder, Command, Configuration, ConfigurationSpec, ConfigurationHistory, Index, LeaseId, Node,
     NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Nanos, Stamp, Time,
     backup::*,
     service::{CommandResult, Machine, Restorer, Snapshotter, Timed, Watchable},
@@ -15,7 +15,7 @@ const NOON_MICROS: u64 = 1_797_940_800_000_000;
 const TTL: Nanos = Nanos::secs(9);
 
 fn configuration() -> Configuration {
-    Configuration::new(ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() }).unwrap()
+    Configuration::new(ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() }).unwrap()
 }
 
 fn apply(machine: &mut Machine<Store>, batch: &Batch) -> Vec<CommandResult> {

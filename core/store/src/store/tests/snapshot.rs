@@ -3,7 +3,7 @@
 use crate::{Operation, Store, request::encode};
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, NodeId, Sequence,
+    Batch, BatchBuilder, Command, Configuration, ConfigurationSpec, ConfigurationHistory, Index, NodeId, Sequence,
     SessionId, Nanos, Stamp, Time, View,
     service::{CommandResult, Machine, Service, *},
 };
@@ -33,7 +33,7 @@ struct Workload<S> {
 
 impl<S: Service> Workload<S> {
     fn new(service: S, seed: u64) -> Self {
-        let draft = ConfigurationDraft { session_ttl: Nanos::millis(500), ..ConfigurationDraft::default() };
+        let draft = ConfigurationSpec { session_ttl: Nanos::millis(500), ..ConfigurationSpec::default() };
         let configuration = Configuration::new(draft).unwrap();
         Self {
             machine: Machine::new(service, configuration.session_ttl()),

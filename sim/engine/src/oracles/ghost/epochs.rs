@@ -4,7 +4,7 @@
 
 use super::{Finding, quorum::Quorums};
 use crate::oracle::Oracle;
-use iosdb_core::{Batch, Change, Configuration, ConfigurationDraft, Digest, DiskNonce, Epoch, Index, Lease};
+use iosdb_core::{Batch, Change, Configuration, ConfigurationSpec, Digest, DiskNonce, Epoch, Index, Lease};
 use std::collections::BTreeMap;
 
 /// Epoch 0, and every later epoch that a chosen change begins, even if no member has entered that epoch yet.
@@ -22,7 +22,7 @@ pub struct EpochRange {
     pub first: Index,
     /// The last index; `None` until the next change is chosen.
     pub last: Option<Index>,
-    pub draft: ConfigurationDraft,
+    pub draft: ConfigurationSpec,
     /// For each member, in member order, the id of the disk with which it votes. Empty as long as all members vote with
     /// the disks with which the cluster was bootstrapped.
     pub disks: Vec<DiskNonce>,
@@ -33,7 +33,7 @@ pub struct EpochRange {
 
 impl EpochRange {
     fn new(first: Index, configuration: &Configuration, disks: Vec<DiskNonce>) -> Self {
-        let draft = configuration.draft().clone();
+        let draft = configuration.spec().clone();
         Self { first, last: None, draft, disks, quorums: Quorums::new(configuration), change_digest: None }
     }
 

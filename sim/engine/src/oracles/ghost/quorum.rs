@@ -30,11 +30,11 @@ enum Rule {
 impl Quorums {
     /// The quorums of a configuration.
     pub fn new(configuration: &Configuration) -> Self {
-        let is_reader = |id: &NodeId| configuration.draft().roles.get(id) == Some(&Role::Reader);
+        let is_reader = |id: &NodeId| configuration.spec().roles.get(id) == Some(&Role::Reader);
         let voters: NodeSet = configuration.members().iter().copied().filter(|id| !is_reader(id)).collect();
         let n = voters.len();
         let more_than_half = n / 2 + 1;
-        let (phase2, phase1) = match &configuration.draft().quorum {
+        let (phase2, phase1) = match &configuration.spec().quorum {
             QuorumSpec::Majority => (Rule::AtLeast(more_than_half), Rule::AtLeast(more_than_half)),
             QuorumSpec::NonStrictMajority => (Rule::AtLeast(n.div_ceil(2)), Rule::AtLeast(more_than_half)),
             QuorumSpec::AllIn => (Rule::AtLeast(n), Rule::AtLeast(1)),
@@ -93,11 +93,11 @@ impl Rule {
 mod tests {
     use super::*;
     use crate::generator::{Profile, generate};
-    use iosdb_core::ConfigurationDraft;
+    use iosdb_core::ConfigurationSpec;
 
     fn assert_matches_core(configuration: &Configuration) {
         let (independent, from_core) = (Quorums::new(configuration), configuration.quorums());
-        let (members, quorum) = (configuration.members(), &configuration.draft().quorum);
+        let (members, quorum) = (configuration.members(), &configuration.spec().quorum);
         for bits in 0_u32..1 << members.len() {
             let set: NodeSet = members.iter().copied().filter(|id| bits >> id.0 & 1 == 1).collect();
             assert_eq!(independent.phase2(set), from_core.has_phase2_quorum(set), "{quorum} of {members:?}: {set}");
@@ -112,7 +112,7 @@ mod tests {
             let fixed = (1..=i64::from(n)).map(QuorumSpec::Fixed);
             let named = [QuorumSpec::Majority, QuorumSpec::NonStrictMajority, QuorumSpec::AllIn, QuorumSpec::OneIn];
             for quorum in fixed.chain(named) {
-                let draft = ConfigurationDraft { members: members.clone(), quorum, ..Default::default() };
+                let draft = ConfigurationSpec { members: members.clone(), quorum, ..Default::default() };
                 assert_matches_core(&Configuration::new(draft).unwrap());
             }
         }

@@ -8,7 +8,7 @@ use crate::scenario::{
     fields::Value,
     parse::{Words, unknown_word},
 };
-use iosdb_core::{Configuration, ConfigurationDraft, Epoch, Setting, Nanos};
+use iosdb_core::{Configuration, ConfigurationSpec, Epoch, Setting, Nanos};
 use std::fmt;
 
 /// `KEY=VALUE ...`: the settings that a change modifies, and the compatibility level to which it raises the cluster.
@@ -25,7 +25,7 @@ impl Settings {
     /// The keys, spelled as in the `cluster` line of a scenario.
     const KEYS: [&'static str; 7] = ["roles", "quorum", "window", "lease", "session_ttl", "history_bytes", "level"];
 
-    pub(crate) fn apply(&self, draft: &mut ConfigurationDraft) {
+    pub(crate) fn apply(&self, draft: &mut ConfigurationSpec) {
         self.values.iter().for_each(|setting| setting.apply(draft));
         if let Some(mut roles) = self.roles.clone() {
             roles.retain(|id, _| draft.members.contains(id));
@@ -36,7 +36,7 @@ impl Settings {
 
     /// The configuration of `cluster` with these settings applied.
     fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
-        let mut draft = cluster.configuration()?.draft().clone();
+        let mut draft = cluster.configuration()?.spec().clone();
         self.apply(&mut draft);
         Configuration::new(draft).map_err(|error| error.to_string())
     }

@@ -12,7 +12,7 @@ use crate::{
     outcome::{expectation_mismatch, first_ineffective_line},
     world::run,
 };
-use iosdb_core::{ConfigurationDraft, Options, client::ClientOptions};
+use iosdb_core::{ConfigurationSpec, Options, client::ClientOptions};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/scenarios.md");
 const MARK: &str = "<!-- The rest is generated: UPDATE_EXPECT=1 cargo test --workspace reference -->\n";
@@ -55,8 +55,8 @@ fn a_scenario_without_settings_is_a_real_cluster_except_for_the_listed_sizes() {
     let Scenario { cluster, .. } = format!("cluster {}", real_sizes().join(" ")).parse().unwrap();
     assert_eq!(cluster.options, Options::default());
     assert_eq!(cluster.client_options(), ClientOptions::default());
-    let draft = ConfigurationDraft { members: cluster.members(), ..ConfigurationDraft::default() };
-    assert_eq!(*cluster.configuration().unwrap().draft(), draft);
+    let draft = ConfigurationSpec { members: cluster.members(), ..ConfigurationSpec::default() };
+    assert_eq!(*cluster.configuration().unwrap().spec(), draft);
 }
 
 #[test]

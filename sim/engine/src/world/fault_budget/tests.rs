@@ -4,7 +4,7 @@
 use super::*;
 use crate::scenario::Liveness;
 use iosdb_core::{
-    Batch, ConfigurationDraft, DiskNonce, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Nanos, Time,
+    Batch, ConfigurationSpec, DiskNonce, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Nanos, Time,
     journal::{self, Journal, Record},
 };
 
@@ -12,7 +12,7 @@ const N0: NodeId = NodeId(0);
 
 fn configuration(quorum: QuorumSpec) -> Configuration {
     let members = (0..3).map(NodeId).collect();
-    Configuration::new(ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() }).unwrap()
+    Configuration::new(ConfigurationSpec { members, quorum, ..ConfigurationSpec::default() }).unwrap()
 }
 
 /// A fault budget in which every disk is formatted and holds one record: a no-op accepted at index 1. The record's id
@@ -200,7 +200,7 @@ fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
 fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
     let is_safe = |nodes: u8, quorum, lying_disks: &[u8]| {
         let members = (0..nodes).map(NodeId).collect();
-        let draft = ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() };
+        let draft = ConfigurationSpec { members, quorum, ..ConfigurationSpec::default() };
         has_honest_intersection(&Configuration::new(draft).unwrap(), lying_disks.iter().copied().map(NodeId).collect())
     };
     for (nodes, quorum, lying_disks, expected) in [

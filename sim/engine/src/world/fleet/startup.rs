@@ -10,7 +10,7 @@ use crate::{
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    Configuration, ConfigurationDraft, DiskAction, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Roster, Nanos,
+    Configuration, ConfigurationSpec, DiskAction, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Roster, Nanos,
     backup::{Restoration, RestoredLeases},
     journal::{self, UnsealedDisk},
     lifecycle::{Contents, Gate, Intent, Joiner, Metadata, Startup, Step, Survivor, WhenEmpty},
@@ -179,8 +179,8 @@ impl World {
         let machines = image.command.members.with(image.address);
         let addresses: BTreeMap<_, _> = (0..).map(NodeId).zip(machines.iter().map(addresses_of)).collect();
         let id = NodeId(machines.rank(image.address) as u8);
-        let settings = self.config.as_ref().expect("set before any node starts").configuration.draft().clone();
-        let draft = ConfigurationDraft { members: addresses.keys().copied().collect(), ..settings };
+        let settings = self.config.as_ref().expect("set before any node starts").configuration.spec().clone();
+        let draft = ConfigurationSpec { members: addresses.keys().copied().collect(), ..settings };
         let genesis = Configuration::new(draft).expect("a majority suits any members");
         let backup = self.directory(at).backup.take();
         let (past, contents) = (self.past_of_state(backup.as_ref()), backup.as_ref().map_or("no data", |_| "a backup"));

@@ -4,7 +4,7 @@
 use super::*;
 use crate::{
     batch::REQUEST_OVERHEAD,
-    configuration::{Configuration, ConfigurationDraft},
+    configuration::{Configuration, ConfigurationSpec},
     ids::{DiskNonce, Index, Sequence, SessionId},
     journal::{self, Journal},
     ram::disk::RamDisk,
@@ -54,7 +54,7 @@ impl Fixture {
     /// A backlog in which these requests have arrived at time zero.
     fn new(requests: impl IntoIterator<Item = Request>) -> Self {
         let (options, mut disk) = (Options::default(), RamDisk::default());
-        let configuration = Configuration::new(ConfigurationDraft::default()).unwrap();
+        let configuration = Configuration::new(ConfigurationSpec::default()).unwrap();
         journal::format(NodeId(0), DiskNonce(1), &configuration).iter().for_each(|action| drop(disk.perform(action)));
         let opened = Journal::open(NodeId(0), configuration.genesis_hash(), options.journal.clone(), &mut disk);
         let mut test = Self { backlog: Backlog::new(&options), options, journal: opened.unwrap().0 };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    configuration::{Configuration, ConfigurationDraft},
+    configuration::{Configuration, ConfigurationSpec},
     options::Options,
 };
 use alloc::vec;
@@ -33,7 +33,7 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
 }
 
 fn links() -> Links {
-    let (node, draft) = (NodeId(0), ConfigurationDraft { members: vec![NodeId(0), N1], ..Default::default() });
+    let (node, draft) = (NodeId(0), ConfigurationSpec { members: vec![NodeId(0), N1], ..Default::default() });
     let configuration = Configuration::new(draft).unwrap();
     let Hello { nonce, incarnation, genesis, bootstrapped, .. } = hello(1, 1);
     let identity = Identity {

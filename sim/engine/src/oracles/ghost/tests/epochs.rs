@@ -8,15 +8,15 @@ fn disks() -> Vec<DiskNonce> {
 }
 
 /// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2, which is also chosen.
-fn after_change() -> (Fixture, ConfigurationDraft) {
+fn after_change() -> (Fixture, ConfigurationSpec) {
     after_edited_change(|_| {})
 }
 
 /// Like [`after_change`], but `edit` modifies the change before it is requested.
-fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationDraft) {
+fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationSpec) {
     let mut test = Fixture::with_leader(N0, N1, 1);
     let genesis = test.ghost.log.epochs().range_of(Epoch::ZERO).unwrap().draft.clone();
-    let draft = ConfigurationDraft { window: 1, ..genesis };
+    let draft = ConfigurationSpec { window: 1, ..genesis };
     let mut change = Change { disks: disks(), ..Change::of_settings(Epoch(1), draft) };
     edit(&mut change);
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
@@ -46,7 +46,7 @@ fn member_leaves_only_after_removal_takes_effect() {
 }
 
 /// Makes it durable that `node` has entered epoch 1 with the configuration `draft`.
-fn enters(test: &mut Fixture, node: NodeId, draft: ConfigurationDraft) {
+fn enters(test: &mut Fixture, node: NodeId, draft: ConfigurationSpec) {
     let entered = Some(Box::new(EnteredEpoch { first: Index(3), draft, disks: disks(), is_removed: false }));
     let promised = View::first_of(Epoch(1));
     test.durable(node, Fact::Identity(Identity { entered, ..identity(node, promised, 1) }));
@@ -68,7 +68,7 @@ fn entering_an_epoch_requires_all_earlier_entries() {
 
     let (mut test, draft) = after_change();
     test.durable(N0, Fact::CommitIndex { index: Index(2) });
-    enters(&mut test, N0, ConfigurationDraft { window: 7, ..draft });
+    enters(&mut test, N0, ConfigurationSpec { window: 7, ..draft });
     test.assert_violation(Oracle::Epoch, "with the wrong configuration");
 }
 

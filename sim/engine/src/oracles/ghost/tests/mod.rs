@@ -9,7 +9,7 @@ mod refinement;
 
 use super::*;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, ConfigurationDraft, ConnectionId, Digest, DiskNonce, Incarnation, Learned,
+    Batch, BatchBuilder, Command, ConfigurationSpec, ConnectionId, Digest, DiskNonce, Incarnation, Learned,
     QuorumSpec, Nanos, Stamp, StepDown,
     journal::{Identity, RecoveredEntry},
     message::{Hello, Promise, PromiseEntry, ReadMode, Rejection, RequestKey, Unknown},
@@ -51,13 +51,13 @@ impl Fixture {
     /// A fixture in which all members have started once.
     fn new(quorum: QuorumSpec) -> Fixture {
         let members = vec![N0, N1, N2];
-        let draft = ConfigurationDraft {
+        let draft = ConfigurationSpec {
             members,
             quorum,
             window: 2,
             session_ttl: Nanos::secs(1),
             lease: Some("100ms/100000ppm".parse().unwrap()),
-            ..ConfigurationDraft::default()
+            ..ConfigurationSpec::default()
         };
         let configuration = Configuration::new(draft).unwrap();
         let options = Options { max_batch: 2, max_batch_bytes: 100, ..Options::default() };

@@ -13,7 +13,7 @@ const HEADER_LINES: usize = 2;
 
 /// The lines of a scenario.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Draft {
+pub(crate) struct Candidate {
     lines: Vec<String>,
 }
 
@@ -26,7 +26,7 @@ pub struct Size {
     pub characters: usize,
 }
 
-impl Draft {
+impl Candidate {
     pub(crate) fn of(scenario: &Scenario) -> Self {
         Self { lines: scenario.to_string().lines().map(str::to_string).collect() }
     }
@@ -229,19 +229,19 @@ fn roundings(number: u64) -> impl Iterator<Item = u64> {
 mod tests {
     use super::*;
 
-    fn draft(text: &str) -> Draft {
-        Draft { lines: text.lines().map(str::to_string).collect() }
+    fn draft(text: &str) -> Candidate {
+        Candidate { lines: text.lines().map(str::to_string).collect() }
     }
 
-    fn text(draft: &Draft) -> String {
+    fn text(draft: &Candidate) -> String {
         draft.lines.join("\n")
     }
 
     #[test]
-    fn draft_round_trips() {
+    fn spec_round_trips() {
         for seed in 0..50 {
             let scenario = crate::generator::generate(&Default::default(), crate::generator::Profile::Service, seed);
-            assert_eq!(Draft::of(&scenario).read(), Some(scenario));
+            assert_eq!(Candidate::of(&scenario).read(), Some(scenario));
         }
     }
 

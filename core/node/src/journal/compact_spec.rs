@@ -2,26 +2,26 @@
 //! instead of by id. With high ids the quorums would take 2.5 KB, and the largest identity would not fit its block.
 
 use crate::{
-    configuration::{ConfigurationDraft, role::Role},
+    configuration::{ConfigurationSpec, role::Role},
     ids::{NodeId, NodeSet},
     quorum::QuorumSpec,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(super) fn serialize<W: Serializer>(draft: &ConfigurationDraft, serializer: W) -> Result<W::Ok, W::Error> {
+pub(super) fn serialize<W: Serializer>(draft: &ConfigurationSpec, serializer: W) -> Result<W::Ok, W::Error> {
     let roles: Vec<Role> = draft.members.iter().map(|id| draft.role(*id)).collect();
-    let rest = ConfigurationDraft { roles: BTreeMap::new(), ..draft.clone() };
+    let rest = ConfigurationSpec { roles: BTreeMap::new(), ..draft.clone() };
     (rename(rest, |members, id| Some(NodeId(members.rank(id) as u8))), roles).serialize(serializer)
 }
 
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ConfigurationDraft, D::Error> {
-    let (mut draft, roles): (ConfigurationDraft, Vec<Role>) = Deserialize::deserialize(deserializer)?;
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ConfigurationSpec, D::Error> {
+    let (mut draft, roles): (ConfigurationSpec, Vec<Role>) = Deserialize::deserialize(deserializer)?;
     draft.roles = draft.members.iter().copied().zip(roles).filter(|(_, role)| *role != Role::Voter).collect();
     Ok(rename(draft, |members, position| members.iter().nth(position.0.into())))
 }
 
-fn rename(mut draft: ConfigurationDraft, name: fn(NodeSet, NodeId) -> Option<NodeId>) -> ConfigurationDraft {
+fn rename(mut draft: ConfigurationSpec, name: fn(NodeSet, NodeId) -> Option<NodeId>) -> ConfigurationSpec {
     let members = draft.members.iter().copied().collect();
     if let QuorumSpec::Explicit { phase2, phase1 } = &mut draft.quorum {
         for set in phase2.iter_mut().chain(phase1) {
@@ -54,7 +54,7 @@ mod tests {
         let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
         let application = "a".repeat(APPLICATION_NAME_MAX);
         let roles = members.iter().map(|id| (*id, Role::Preferred)).collect();
-        let draft = ConfigurationDraft { members, roles, quorum, application, ..Default::default() };
+        let draft = ConfigurationSpec { members, roles, quorum, application, ..Default::default() };
         let (promised, first, disks) = (View { round: u64::MAX, node }, Index(u64::MAX), vec![disk; MEMBERS_MAX]);
         let seen = Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
         let identity = Identity {
