@@ -159,7 +159,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Admin::Status.at(NodeId(0))),
         ("", Admin::Status.into()),
         ("", Admin::Report.into()),
-        ("", Admin::Roster.into()),
+        ("", Admin::Membership.into()),
         ("", Admin::Transfer { to: None }.into()),
         ("", Admin::ChangeMembers { change, force: false }.into()),
         ("", Admin::Snapshot { above: Index(1) }.into()),

@@ -80,8 +80,8 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) 
 
 /// Asks `observer` which disk member `id` votes with; `None` if `observer` does not answer.
 fn disk_of(observer: &MemberProcess, id: u8) -> Option<DiskNonce> {
-    match send_request(observer.target(), &ClientRequest::new(0, Admin::Roster), Nanos::millis(500)).ok()? {
-        ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
+    match send_request(observer.target(), &ClientRequest::new(0, Admin::Membership), Nanos::millis(500)).ok()? {
+        ClientResponse::Membership { membership, .. } => membership.voters.get(&NodeId(id)).map(|disk| disk.nonce),
         _ => None,
     }
 }

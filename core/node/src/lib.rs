@@ -66,7 +66,7 @@ pub use configuration::{
     level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL},
     program::{Program, Programs, Versions},
     role::{Place, Role},
-    roster::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting},
+    membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},
     units,
 };
 pub use history::{ConfigurationHistory, EpochConfiguration};

@@ -362,7 +362,7 @@ impl Display for Admin {
         match self {
             Admin::Status => f.write_str("Status"),
             Admin::Report => f.write_str("Report"),
-            Admin::Roster => f.write_str("Roster"),
+            Admin::Membership => f.write_str("Membership"),
             Admin::Survey(topic) => write!(f, "Survey {topic:?}"),
             Admin::Transfer { to } => {
                 f.write_str("Transfer")?;
@@ -399,7 +399,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             }
             ClientResponse::Done { tag } => write!(f, "Done tag={tag}"),
             ClientResponse::Survey { tag, .. } => write!(f, "Survey tag={tag}"),
-            ClientResponse::Roster { tag, roster } => write!(f, "Roster tag={tag} epoch={}", roster.in_force.epoch),
+            ClientResponse::Membership { tag, membership } => write!(f, "Membership tag={tag} epoch={}", membership.in_force.epoch),
             ClientResponse::Read { tag, revision, payload } => {
                 write!(f, "Read tag={tag} revision={revision} bytes={}", payload.as_ref().len())
             }

@@ -184,7 +184,7 @@ fn client_requests() -> Vec<u8> {
         ClientRequest::new(7, Body::Members),
         ClientRequest::new(11, Admin::Transfer { to: None }),
         ClientRequest::new(12, Admin::Report),
-        ClientRequest::new(18, Admin::Roster),
+        ClientRequest::new(18, Admin::Membership),
         ClientRequest::new(19, Admin::ChangeMembers { change: Box::new(change), force: false }),
     ];
     let mut input = vec![0];

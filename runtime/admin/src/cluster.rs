@@ -70,12 +70,12 @@ impl Cluster {
     pub fn in_force(&self) -> Result<InForce, ClusterError> {
         let (cluster, mut errors, mut answers) = (self.clone(), MemberErrors::default(), Vec::new());
         let ask =
-            move |endpoint: &str| ask(cluster.at(endpoint), &ClientRequest::new(0, Admin::Roster), cluster.timeout);
+            move |endpoint: &str| ask(cluster.at(endpoint), &ClientRequest::new(0, Admin::Membership), cluster.timeout);
         let mut race = Race::new(self.addresses()?, ask);
         while let Some((endpoint, answer)) = race.next() {
             match answer {
-                Ok(ClientResponse::Roster { roster, .. }) => {
-                    answers.push(roster.in_force);
+                Ok(ClientResponse::Membership { membership, .. }) => {
+                    answers.push(membership.in_force);
                     race.finish_within(Self::PROBE_TIMEOUT);
                 }
                 Ok(other) => errors.push(&endpoint, MemberError::from_response(other)),

@@ -1,6 +1,6 @@
 //! Describes what an edit of the configuration has done to the members.
 
-use iosdb_core::{DiskNonce, Edit, NodeId, Place, RosterDisk};
+use iosdb_core::{DiskNonce, Edit, NodeId, Place, MembershipEntry};
 use iosdb_engine_client::EditOutcome;
 
 /// One line of output for each member that `edit` affects.
@@ -31,7 +31,7 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
         (Some(_), Some(_)) if edit.moves.get(&id).is_none_or(|new| new.iter().next().is_none()) => {
             format!("{id} has {}", after.place(id))
         }
-        (Some(_), Some(RosterDisk { addresses, .. })) => {
+        (Some(_), Some(MembershipEntry { addresses, .. })) => {
             format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))
         }
     };

@@ -5,7 +5,7 @@ use crate::{
     members::{PolledMember, leader, member_names},
 };
 use iosdb_core::{
-    Change, Configuration, Delays, Layout, NodeId, NodeSet, Progress, Roster, Nanos,
+    Change, Configuration, Delays, Layout, NodeId, NodeSet, Progress, Membership, Nanos,
     message::{Report, Role, Storage},
 };
 use iosdb_server::conditions::{BEHIND, REPAIRING};
@@ -109,22 +109,22 @@ fn working<'a>(report: Option<&'a Report>, leader: Option<&Report>) -> Result<&'
 }
 
 /// Says in what the cluster would survive less after `change`.
-pub fn shortfall(roster: &Roster, change: &Change) -> Option<String> {
+pub fn shortfall(membership: &Membership, change: &Change) -> Option<String> {
     // Both layouts get the new labels, since a label moves no machine. A change may list no addresses.
-    let old = roster.voters.iter().map(|(id, disk)| (id, &disk.addresses));
+    let old = membership.voters.iter().map(|(id, disk)| (id, &disk.addresses));
     let addresses = old.chain(change.draft.members.iter().zip(&change.addresses));
     let zones: BTreeMap<_, _> = addresses.map(|(id, addresses)| (*id, addresses.zone.clone())).collect();
-    let [before, after] = [&roster.in_force.draft, &change.draft]
+    let [before, after] = [&membership.in_force.draft, &change.draft]
         .map(|draft| Some(Layout::new(Configuration::new(draft.clone()).ok()?, zones.clone())));
     let (before, after) = (before?, after?);
-    let is_down = |id: &NodeId| *id != roster.node && roster.voters[id].silent.is_none_or(|it| it > SILENCE_MAX);
-    let down: NodeSet = roster.voters.keys().copied().filter(is_down).collect();
+    let is_down = |id: &NodeId| *id != membership.node && membership.voters[id].silent.is_none_or(|it| it > SILENCE_MAX);
+    let down: NodeSet = membership.voters.keys().copied().filter(is_down).collect();
     let [old, new] = [&before, &after].map(|layout| layout.survival(down).failures());
     let now = || format!("the cluster would survive fewer failures while {} does not answer", member_names(down));
     after.falls_short_of(&before).or_else(|| (new < old).then(now))
 }
 
 /// Refuses a change after which the cluster would survive less, unless it is forced.
-pub fn check_survival(roster: &Roster, change: &Change, force: bool) -> Result<(), String> {
-    shortfall(roster, change).filter(|_| !force).map_or(Ok(()), |why| Err(format!("{why}; --force accepts that")))
+pub fn check_survival(membership: &Membership, change: &Change, force: bool) -> Result<(), String> {
+    shortfall(membership, change).filter(|_| !force).map_or(Ok(()), |why| Err(format!("{why}; --force accepts that")))
 }

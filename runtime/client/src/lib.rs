@@ -50,7 +50,7 @@ pub use entry::{Change, Entry, LeaseInfo, LeaseState, Page, Value};
 pub use error::{StoreError, WhyNotObtained};
 pub use history::{Author, HistoryPage, PastChange};
 pub use iosdb_core::{
-    Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
+    Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Membership, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},
     message::{ReadMode, Rejection},
     rights::Denial,

@@ -3,7 +3,7 @@
 use crate::{backup, config::Config, error::Error};
 use iosdb_admin::Cluster;
 use iosdb_core::{Configuration, Nanos, service::Access};
-use iosdb_engine_client::{EncodedReply, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
+use iosdb_engine_client::{EncodedReply, Edit, Operator, Membership, ServiceClient, block_on, monitor::Monitor, park_once_for};
 use iosdb_net::clock::Clock;
 use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
 use std::{
@@ -130,20 +130,20 @@ impl<M: StateMachine> Client<M> {
         block_on(self.send(Access::Write, Request::Raise(version)))?;
         // A follower may have answered. The leader refuses new commands until it has executed the request too.
         let mut operator = self.operator()?;
-        while operator.roster()?.versions.is_some_and(|versions| versions.cluster < version) {
+        while operator.membership()?.versions.is_some_and(|versions| versions.cluster < version) {
             pause(RETRY_INTERVAL);
         }
         Ok(())
     }
 
     /// The voters and learners and their versions, as the leader knows them.
-    pub fn members(&self) -> Result<Roster, Error> {
-        Ok(self.operator()?.roster()?)
+    pub fn members(&self) -> Result<Membership, Error> {
+        Ok(self.operator()?.membership()?)
     }
 
     /// Changes the members or the settings of the cluster, and returns when the change is in force. A new member needs
     /// no such call: see [`Start::Join`](crate::Start::Join).
-    pub fn change_members(&self, edit: &Edit) -> Result<Roster, Error> {
+    pub fn change_members(&self, edit: &Edit) -> Result<Membership, Error> {
         Ok(self.operator()?.change(edit, false)?.after)
     }
 

@@ -319,10 +319,10 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
         let advice = if *self.start == Start::Auto { ". Only a new cluster needs a file `bootstrap` here" } else { "" };
         let place = new_disk::find_place(&mut self.others, self.settings.node, advice)?;
         let application = &self.settings.configuration.spec().application;
-        if let Ok((id, roster)) = &place
+        if let Ok((id, membership)) = &place
             && *self.start == Start::Join
-            && !roster.voters.contains_key(id)
-            && roster.genesis.application == *application
+            && !membership.voters.contains_key(id)
+            && membership.genesis.application == *application
         {
             let reservation = Reservation {
                 addresses: self.settings.options.addresses[id].clone(),

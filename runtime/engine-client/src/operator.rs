@@ -1,5 +1,5 @@
-//! Changes the configuration of a running cluster. The client reads the leader's *roster*: the current configuration,
-//! with the disks that the leader knows. Then the client edits the roster, requests the change, and waits until the
+//! Changes the configuration of a running cluster. The client reads the leader's *membership*: the current configuration,
+//! with the disks that the leader knows. Then the client edits the membership, requests the change, and waits until the
 //! change is in force. A leader that is to be removed transfers its leadership first.
 
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
-    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Nanos, Time,
+    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Membership, Nanos, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_net::clock::{Clock, until};
@@ -53,11 +53,11 @@ pub enum ChangeError {
     Unknown(String),
 }
 
-/// The cluster before and after an edit. The two rosters are equal if there was nothing to do.
+/// The cluster before and after an edit. The two memberships are equal if there was nothing to do.
 #[derive(Clone, Debug)]
 pub struct EditOutcome {
-    pub before: Roster,
-    pub after: Roster,
+    pub before: Membership,
+    pub after: Membership,
 }
 
 /// A client that reads and changes the members and settings of one cluster. Its calls block.
@@ -77,9 +77,9 @@ pub struct Operator {
     /// The addresses passed to `connect`, and the client addresses of all known members. The address through which
     /// the leader was last found is first.
     endpoints: VecDeque<String>,
-    /// The errors of the members that did not answer when the roster was last read.
+    /// The errors of the members that did not answer when the membership was last read.
     errors: MemberErrors,
-    /// How long to wait for the leader's roster: twice the duration of the last attempt.
+    /// How long to wait for the leader's membership: twice the duration of the last attempt.
     patience: Nanos,
     clock: Clock,
     timeout: Nanos,
@@ -128,13 +128,13 @@ impl Operator {
         Target { address: endpoint.into(), tls: self.tls.clone() }
     }
 
-    /// Returns the leader's roster. If no leader is found, returns the roster with the highest epoch.
-    pub fn roster(&mut self) -> Result<Roster, ChangeError> {
+    /// Returns the leader's membership. If no leader is found, returns the membership with the highest epoch.
+    pub fn membership(&mut self) -> Result<Membership, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         loop {
-            let result = self.poll_roster();
+            let result = self.poll_membership();
             let may_be_slow = match &result {
-                Ok(roster) => roster.leader.is_some() && !is_from_leader(roster) && self.patience > FIRST_TIMEOUT,
+                Ok(membership) => membership.leader.is_some() && !is_from_leader(membership) && self.patience > FIRST_TIMEOUT,
                 Err(_) => self.has_met_silence(),
             };
             if !may_be_slow || !self.wait_before_retry() {
@@ -147,55 +147,55 @@ impl Operator {
         self.errors.errors().any(|error| matches!(error, MemberError::TimedOut))
     }
 
-    /// The roster in which all new members of `edit` have joined as learners. Waits for that until the timeout.
-    pub fn roster_for(&mut self, edit: &Edit) -> Result<Roster, ChangeError> {
+    /// The membership in which all new members of `edit` have joined as learners. Waits for that until the timeout.
+    pub fn membership_for(&mut self, edit: &Edit) -> Result<Membership, ChangeError> {
         let deadline = self.clock.now() + self.timeout;
         loop {
-            let roster = self.roster()?;
+            let membership = self.membership()?;
             self.deadline = deadline;
-            match roster.edited(edit) {
+            match membership.edited(edit) {
                 Err(EditError::NotJoined(_)) if self.wait_before_retry() => {}
                 Err(error @ EditError::NotJoined(_)) => return Err(ChangeError::Edit(error)),
-                _ => return Ok(roster),
+                _ => return Ok(membership),
             }
         }
     }
 
-    fn poll_roster(&mut self) -> Result<Roster, ChangeError> {
+    fn poll_membership(&mut self) -> Result<Membership, ChangeError> {
         let started = self.clock.now();
-        let result = self.race_for_roster(self.patience.min(self.deadline.since(started)).max(FIRST_TIMEOUT));
+        let result = self.race_for_membership(self.patience.min(self.deadline.since(started)).max(FIRST_TIMEOUT));
         self.patience = self.clock.now().since(started).times(2).max(PATIENCE_MIN);
         result
     }
 
-    fn race_for_roster(&mut self, timeout: Nanos) -> Result<Roster, ChangeError> {
-        let (cluster, tls, mut newest) = (self.cluster, self.tls.clone(), None::<Roster>);
+    fn race_for_membership(&mut self, timeout: Nanos) -> Result<Membership, ChangeError> {
+        let (cluster, tls, mut newest) = (self.cluster, self.tls.clone(), None::<Membership>);
         let ask = move |endpoint: &str| {
-            roster_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() }, timeout)
+            membership_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() }, timeout)
         };
         let mut race = Race::new(self.endpoints.clone(), ask.clone());
         self.errors.0.clear();
         while let Some((endpoint, answer)) = race.next() {
-            let roster = match answer {
-                Ok(roster) => roster,
+            let membership = match answer {
+                Ok(membership) => membership,
                 Err(why) => {
                     self.errors.push(&endpoint, why);
                     continue;
                 }
             };
             let known_count = self.endpoints.len();
-            for address in roster.voters.values().filter_map(|disk| disk.addresses.client.as_ref()) {
+            for address in membership.voters.values().filter_map(|disk| disk.addresses.client.as_ref()) {
                 if !self.endpoints.contains(address) {
                     self.endpoints.push_back(address.clone());
                 }
             }
-            let is_outdated = newest.as_ref().is_some_and(|newest| newest.in_force.epoch > roster.in_force.epoch);
-            if is_from_leader(&roster) && !is_outdated {
+            let is_outdated = newest.as_ref().is_some_and(|newest| newest.in_force.epoch > membership.in_force.epoch);
+            if is_from_leader(&membership) && !is_outdated {
                 self.endpoints.retain(|other| *other != endpoint);
                 self.endpoints.push_front(endpoint);
-                return Ok(roster);
+                return Ok(membership);
             }
-            newest = if is_outdated { newest } else { Some(roster) };
+            newest = if is_outdated { newest } else { Some(membership) };
             self.endpoints.range(known_count..).for_each(|address| race.add(address.clone(), ask.clone()));
             race.finish_within(self.patience);
         }
@@ -215,28 +215,28 @@ impl Operator {
         &mut self,
         edit: &Edit,
         force: bool,
-        mut check: impl FnMut(&Roster, &Change) -> Result<(), String>,
+        mut check: impl FnMut(&Membership, &Change) -> Result<(), String>,
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         let (mut checked_epoch, mut report_at) = (None, Some(self.clock.now() + REPORT_DELAY));
-        // The first roster that was read in the current epoch.
-        let mut initial: Option<Roster> = None;
+        // The first membership that was read in the current epoch.
+        let mut initial: Option<Membership> = None;
         loop {
-            let roster = match self.poll_roster() {
-                Ok(roster) => roster,
+            let membership = match self.poll_membership() {
+                Ok(membership) => membership,
                 Err(_) if self.has_met_silence() && self.wait_before_retry() => continue,
                 Err(error) => return Err(error),
             };
-            let before = initial.take().filter(|initial| initial.in_force.epoch == roster.in_force.epoch);
-            let before = initial.insert(before.unwrap_or_else(|| roster.clone()));
-            let retryable_error = match roster.edited(edit) {
-                _ if !is_from_leader(&roster) => ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone())),
-                Ok(None) => return Ok(EditOutcome { before: roster.clone(), after: roster }),
+            let before = initial.take().filter(|initial| initial.in_force.epoch == membership.in_force.epoch);
+            let before = initial.insert(before.unwrap_or_else(|| membership.clone()));
+            let retryable_error = match membership.edited(edit) {
+                _ if !is_from_leader(&membership) => ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone())),
+                Ok(None) => return Ok(EditOutcome { before: membership.clone(), after: membership }),
                 Ok(Some(change)) => {
                     if checked_epoch.replace(change.epoch) != Some(change.epoch) {
-                        check(&roster, &change).map_err(ChangeError::CheckFailed)?;
+                        check(&membership, &change).map_err(ChangeError::CheckFailed)?;
                     }
-                    match self.propose(&roster, &change, force) {
+                    match self.propose(&membership, &change, force) {
                         Ok(()) => {
                             return Ok(EditOutcome {
                                 before: before.clone(),
@@ -260,15 +260,15 @@ impl Operator {
         }
     }
 
-    /// Asks the leader that reported `roster` to propose the change. Fails only if the change was certainly not
+    /// Asks the leader that reported `membership` to propose the change. Fails only if the change was certainly not
     /// proposed.
-    fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), ChangeError> {
+    fn propose(&mut self, membership: &Membership, change: &Change, force: bool) -> Result<(), ChangeError> {
         let request = Admin::ChangeMembers { change: Box::new(change.clone()), force };
-        match self.ask_leader(&ClientRequest::new(0, request.at(roster.node))) {
+        match self.ask_leader(&ClientRequest::new(0, request.at(membership.node))) {
             Ok(ClientResponse::Rejected { rejection, .. }) if rejection.rules_out_execution() => {
                 Err(ChangeError::Refused(rejection))
             }
-            Err(RequestError::NotDelivered(error)) => Err(ChangeError::NotDelivered { leader: roster.node, error }),
+            Err(RequestError::NotDelivered(error)) => Err(ChangeError::NotDelivered { leader: membership.node, error }),
             Ok(_) | Err(RequestError::NoResponse(_)) => Ok(()),
         }
     }
@@ -283,29 +283,29 @@ impl Operator {
     ///
     /// A failover can lose the change, so this method proposes the change again while it waits. That is safe: a change
     /// names the epoch that it creates, and so takes effect at most once.
-    fn await_epoch(&mut self, change: &Change, force: bool) -> Result<Roster, ChangeError> {
+    fn await_epoch(&mut self, change: &Change, force: bool) -> Result<Membership, ChangeError> {
         // The change might have been accepted just before the timeout, so allow time to read the result.
         self.deadline = self.deadline.max(self.clock.now() + FIRST_TIMEOUT);
         let mut proposed_at = self.clock.now();
         loop {
-            if let Ok(roster) = self.poll_roster() {
-                let epoch = roster.in_force.epoch;
+            if let Ok(membership) = self.poll_membership() {
+                let epoch = membership.in_force.epoch;
                 let should_propose_again = self.clock.now() >= proposed_at + PROPOSAL_INTERVAL;
-                match roster.progress_of(change) {
+                match membership.progress_of(change) {
                     ChangeProgress::Pending
-                        if should_propose_again && epoch < change.epoch && is_from_leader(&roster) =>
+                        if should_propose_again && epoch < change.epoch && is_from_leader(&membership) =>
                     {
-                        // Even if this proposal is refused, an earlier one may take effect. Only the roster shows the
+                        // Even if this proposal is refused, an earlier one may take effect. Only the membership shows the
                         // outcome.
-                        _ = self.propose(&roster, change, force);
+                        _ = self.propose(&membership, change, force);
                         proposed_at = self.clock.now();
                     }
                     ChangeProgress::Pending => {}
                     // A leader that has become a reader hands over at once. Its site is needed until then.
                     ChangeProgress::Done
-                        if roster.leader.is_some_and(|id| !roster.in_force.draft.voters().contains(id))
+                        if membership.leader.is_some_and(|id| !membership.in_force.draft.voters().contains(id))
                             && self.clock.now() + FIRST_TIMEOUT < self.deadline => {}
-                    ChangeProgress::Done => return Ok(roster),
+                    ChangeProgress::Done => return Ok(membership),
                     ChangeProgress::Lost => return Err(ChangeError::Superseded(epoch)),
                     ChangeProgress::Unknown => {
                         return Err(ChangeError::Unknown(format!(
@@ -332,18 +332,18 @@ impl Operator {
     }
 }
 
-/// The leader's roster, if the member at `target` can get it, and otherwise that member's own.
-fn roster_through(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<Roster, MemberError> {
+/// The leader's membership, if the member at `target` can get it, and otherwise that member's own.
+fn membership_through(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<Membership, MemberError> {
     let mut connection = DirectConnection::to_member(cluster, target, timeout)?;
     let mut ask = |body: Body| match connection.send_request(&ClientRequest::new(0, body))? {
-        ClientResponse::Roster { roster, .. } => Ok(*roster),
+        ClientResponse::Membership { membership, .. } => Ok(*membership),
         other => Err(MemberError::from_response(other)),
     };
-    let own = ask(Admin::Roster.into())?;
-    let relayed = own.leader.filter(|leader| *leader != own.node).and_then(|leader| ask(Admin::Roster.at(leader)).ok());
-    Ok(relayed.filter(|roster| roster.in_force.epoch >= own.in_force.epoch).unwrap_or(own))
+    let own = ask(Admin::Membership.into())?;
+    let relayed = own.leader.filter(|leader| *leader != own.node).and_then(|leader| ask(Admin::Membership.at(leader)).ok());
+    Ok(relayed.filter(|membership| membership.in_force.epoch >= own.in_force.epoch).unwrap_or(own))
 }
 
-fn is_from_leader(roster: &Roster) -> bool {
-    roster.leader == Some(roster.node)
+fn is_from_leader(membership: &Membership) -> bool {
+    membership.leader == Some(membership.node)
 }

@@ -61,7 +61,7 @@ pub use iosdb_core::member_id;
 pub use iosdb_net::Port;
 pub use leaders::Leaders;
 pub use lifecycle::install::{format, restore, seal};
-pub use links::joining::request_rosters;
+pub use links::joining::request_memberships;
 pub use local_reads::LocalReads;
 pub use observer::Observer;
 pub use open_files::raise_file_limit;

@@ -7,7 +7,7 @@ use iosdb_client::{
 };
 use iosdb_config::ClusterFile;
 use iosdb_core::{
-    Addresses, Change, NodeId, Roster, Nanos,
+    Addresses, Change, NodeId, Membership, Nanos,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_net::names::{Address, is_loopback};
@@ -81,11 +81,11 @@ impl Port {
 }
 
 /// Probes every address that a change introduces. The error explains why an address is unusable.
-pub fn check_change(roster: &Roster, change: &Change, timeout: Nanos) -> Result<(), String> {
+pub fn check_change(membership: &Membership, change: &Change, timeout: Nanos) -> Result<(), String> {
     const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
-    let can_probe = LazyCell::new(|| is_in_network_of(roster));
+    let can_probe = LazyCell::new(|| is_in_network_of(membership));
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
-        let current = roster.voters.get(id);
+        let current = membership.voters.get(id);
         for port in PORTS {
             let is_new = |address: &&String| current.and_then(|disk| port.address_in(&disk.addresses)) != Some(address);
             let Some(address) = port.address_in(addresses).filter(is_new) else { continue };
@@ -97,13 +97,13 @@ pub fn check_change(roster: &Roster, change: &Change, timeout: Nanos) -> Result<
                 None if !*can_probe => {
                     notice(format_args!("warning: {address} is not probed: the members' addresses do not work here"));
                     if matches!(Address::from(address.as_str()), Address::Fixed(_)) {
-                        check_host(roster, *id, port, address)
+                        check_host(membership, *id, port, address)
                     } else {
                         Ok(())
                     }
                 }
-                None => check_host(roster, *id, port, address)
-                    .and_then(|()| check_port(roster, *id, port, address, timeout)),
+                None => check_host(membership, *id, port, address)
+                    .and_then(|()| check_port(membership, *id, port, address, timeout)),
             };
             checked.map_err(|why| format!("{address} cannot be the `{}` address of {id}: {why}", port.key()))?;
         }
@@ -113,18 +113,18 @@ pub fn check_change(roster: &Roster, change: &Change, timeout: Nanos) -> Result<
 
 /// Whether addresses mean the same here as to the members. Behind a forwarded port or a balancer they do not. One
 /// answer among many is no proof, because a forwarded port may have the address of its member.
-fn is_in_network_of(roster: &Roster) -> bool {
-    let addresses: BTreeSet<String> = roster.voters.values().filter_map(|disk| disk.addresses.client.clone()).collect();
-    let ours = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
+fn is_in_network_of(membership: &Membership) -> bool {
+    let addresses: BTreeSet<String> = membership.voters.values().filter_map(|disk| disk.addresses.client.clone()).collect();
+    let ours = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     let mut race = Race::new(addresses, move |address| {
         let answer = send_request(at(address), &ClientRequest::new(0, Body::Members), NEIGHBOUR_TIMEOUT);
         matches!(answer, Ok(ClientResponse::Members { cluster, .. }) if cluster.map(|it| it.id) == ours)
     });
     race.finish_within(NEIGHBOUR_TIMEOUT);
-    race.filter(|(_, is_member)| *is_member).nth(usize::from(roster.voters.len() > 2)).is_some()
+    race.filter(|(_, is_member)| *is_member).nth(usize::from(membership.voters.len() > 2)).is_some()
 }
 
-fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
+fn check_host(membership: &Membership, id: NodeId, port: Port, address: &str) -> Result<(), String> {
     let ip = resolve(address).map_err(|error| format!("the host name cannot be resolved ({error})"))?;
     if ip.is_unspecified() {
         return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
@@ -135,7 +135,7 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         return Ok(());
     }
     let mut others =
-        roster.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.address_in(&it.1.addresses));
+        membership.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.address_in(&it.1.addresses));
     match others.find(|other| resolve(other).is_ok_and(|ip| !ip.is_loopback())) {
         Some(other) => Err(format!("it is a loopback address, which the member at {other} cannot reach")),
         None => Ok(()),
@@ -144,8 +144,8 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
 
 /// Probes `address`, and fails if it is unreachable or the wrong server answers. A closed port is acceptable for an
 /// existing member, which listens at its new address only after a restart.
-fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: Nanos) -> Result<(), String> {
-    let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
+fn check_port(membership: &Membership, id: NodeId, port: Port, address: &str, timeout: Nanos) -> Result<(), String> {
+    let cluster = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     match send_request(at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
         Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {
             Err("a member of another cluster answers there".to_owned())
@@ -157,7 +157,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: N
         Err(RequestError::NotDelivered(error)) if !is_closed_port(&error) => {
             Err(format!("the host cannot be reached from here ({error})"))
         }
-        Err(RequestError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
+        Err(RequestError::NotDelivered(_)) if membership.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(RequestError::NotDelivered(_)) => Err(format!("nothing listens there, although {id} is running")),
         Err(RequestError::NoResponse(MemberError::WrongPort(found))) => match (found, port) {
             (WrongPort::Peer, Port::Peer) | (WrongPort::Http, Port::Etcd) => Ok(()),

@@ -17,7 +17,7 @@ use iosdb_admin::{
     survival::{check_survival, shortfall},
 };
 use iosdb_core::{
-    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Nanos,
+    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Membership, MembershipEntry, Setting, Nanos,
     message::{Role, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -122,13 +122,13 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     let (mut operator, timeout) = (global.cluster().operator()?, global.cluster().member_timeout());
     operator.on_wait(|why| notice(format_args!("waiting, up to --timeout: {why}")));
     let (edit, force) = match command.clone() {
-        MemberCommand::Ls => return list(global, &operator.roster()?),
-        MemberCommand::Reserve(reserve) => (reserve.edit(global, &operator.roster()?)?, false),
+        MemberCommand::Ls => return list(global, &operator.membership()?),
+        MemberCommand::Reserve(reserve) => (reserve.edit(global, &operator.membership()?)?, false),
         MemberCommand::Add { members, place, force } => {
             let edit = Edit { add: members.ids(), ..members.edit() };
-            (place.apply(global, &operator.roster_for(&edit)?, edit)?, force)
+            (place.apply(global, &operator.membership_for(&edit)?, edit)?, force)
         }
-        MemberCommand::Set(set) => (set.edit(&operator.roster()?)?, false),
+        MemberCommand::Set(set) => (set.edit(&operator.membership()?)?, false),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
         MemberCommand::Replace { id } => (Edit { replace: NodeSet::only(id), ..Edit::default() }, false),
         MemberCommand::Move(Move { id, peer, client, etcd, .. }) => (
@@ -138,7 +138,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     };
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let may_survive_less = !matches!(command, MemberCommand::Set(Set { force: false, .. }));
-    let check_addresses = |roster: &Roster, change: &Change| match check_change(roster, change, timeout) {
+    let check_addresses = |membership: &Membership, change: &Change| match check_change(membership, change, timeout) {
         // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
         // because the cluster needs the new disk to regain its redundancy.
         Err(why) if is_forced || !edit.replace.is_empty() => {
@@ -147,15 +147,15 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         }
         checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
     };
-    let outcome = operator.change_if(&edit, force, |roster, change| {
-        check_survival(roster, change, may_survive_less).and_then(|()| check_addresses(roster, change))
+    let outcome = operator.change_if(&edit, force, |membership, change| {
+        check_survival(membership, change, may_survive_less).and_then(|()| check_addresses(membership, change))
     })?;
     // A removal is often needed although it leaves less, as that of a dead member.
     if let Some(why) = shortfall(&outcome.before, &outcome.after.as_change()) {
         notice(format_args!("warning: {}; see `ios quorum`", why.replace("would", "will")));
     }
     if global.output == Some(Format::Json) {
-        let Roster { in_force, .. } = &outcome.after;
+        let Membership { in_force, .. } = &outcome.after;
         let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());
         let members: Vec<_> = members.collect();
         line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
@@ -172,7 +172,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
 }
 
 impl Reserve {
-    fn edit(&self, global: &Global, roster: &Roster) -> Result<Edit, CommandError> {
+    fn edit(&self, global: &Global, membership: &Membership) -> Result<Edit, CommandError> {
         let mut edit = Edit::default();
         for id in &self.ids {
             let peer = address(&self.peer.replace("{id}", &id.0.to_string()));
@@ -180,7 +180,7 @@ impl Reserve {
             if is_wildcard(&peer) {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
             }
-            let (role, zone) = (self.place.role(global, roster, *id)?, self.place.zone.clone().unwrap_or_default());
+            let (role, zone) = (self.place.role(global, membership, *id)?, self.place.zone.clone().unwrap_or_default());
             let addresses = Addresses { peer: Some(peer), zone, ..Addresses::default() };
             edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote, role });
         }
@@ -203,7 +203,7 @@ impl Members {
 /// One disk in the list, or a reservation for which none is connected.
 struct Row<'a> {
     id: NodeId,
-    disk: Option<&'a RosterDisk>,
+    disk: Option<&'a MembershipEntry>,
     addresses: &'a Addresses,
     /// What the disk does now. For a member that does not lead, that is its configured role.
     role: &'static str,
@@ -212,11 +212,11 @@ struct Row<'a> {
     lag: Option<u64>,
 }
 
-fn list(global: &Global, roster: &Roster) -> Result<Exit, CommandError> {
+fn list(global: &Global, membership: &Membership) -> Result<Exit, CommandError> {
     let members = query_all(&global.cluster())?;
     let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
     let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
-    let rows = rows(roster, &commit_indexes);
+    let rows = rows(membership, &commit_indexes);
     if global.output == Some(Format::Json) {
         line(rows.map(|row| row.json()).collect::<serde_json::Value>())?;
     } else {
@@ -231,25 +231,25 @@ fn list(global: &Global, roster: &Roster) -> Result<Exit, CommandError> {
 
 /// One row per voter and learner, sorted by id. `commit_indexes` holds the commit indexes that the voters have
 /// reported.
-fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> impl Iterator<Item = Row<'a>> + use<'a> {
-    let row = |id: &NodeId, disk: &'a RosterDisk, role, commit_index: Option<Index>| Row {
+fn rows<'a>(membership: &'a Membership, commit_indexes: &BTreeMap<NodeId, Index>) -> impl Iterator<Item = Row<'a>> + use<'a> {
+    let row = |id: &NodeId, disk: &'a MembershipEntry, role, commit_index: Option<Index>| Row {
         id: *id,
         disk: Some(disk),
         addresses: &disk.addresses,
         role,
-        place: roster.place(*id),
-        lag: commit_index.map(|index| roster.commit_index.0.saturating_sub(index.0)),
+        place: membership.place(*id),
+        lag: commit_index.map(|index| membership.commit_index.0.saturating_sub(index.0)),
     };
-    let role = |id: &NodeId| if roster.leader == Some(*id) { "leader" } else { roster.place(*id).role.name() };
-    let voters = roster.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
-    let learners = roster.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
-    let reserved = roster.reservations.iter().filter(|(id, _)| !roster.learners.contains_key(id));
+    let role = |id: &NodeId| if membership.leader == Some(*id) { "leader" } else { membership.place(*id).role.name() };
+    let voters = membership.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
+    let learners = membership.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
+    let reserved = membership.reservations.iter().filter(|(id, _)| !membership.learners.contains_key(id));
     let reserved = reserved.map(|(id, it)| Row {
         id: *id,
         disk: None,
         addresses: &it.addresses,
         role: "reserved",
-        place: roster.place(*id),
+        place: membership.place(*id),
         lag: None,
     });
     let mut all: Vec<Row<'a>> = voters.chain(learners).chain(reserved).collect();

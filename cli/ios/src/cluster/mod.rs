@@ -62,7 +62,7 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
 
 fn disarm(global: &Global) -> Result<Exit, CommandError> {
     // This waits for a leader, and explains a denial.
-    global.cluster().operator()?.roster()?;
+    global.cluster().operator()?.membership()?;
     let members = query_all(&global.cluster())?;
     let report = leader(&members).and_then(|leader| leader.response.as_ref().ok());
     let no_leader = || CommandError::new(Exit::Unreachable, "no leader answers; see `ios doctor`");
@@ -82,7 +82,7 @@ fn disarm(global: &Global) -> Result<Exit, CommandError> {
 
 /// Changes the configuration, and waits until the new one is in force. Only with `force` may the cluster survive less.
 pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
-    Ok(global.cluster().operator()?.change_if(edit, force, |roster, change| check_survival(roster, change, force))?)
+    Ok(global.cluster().operator()?.change_if(edit, force, |membership, change| check_survival(membership, change, force))?)
 }
 
 impl From<ClusterError> for CommandError {

@@ -11,7 +11,7 @@ use crate::{
 };
 use clap::Args;
 use iosdb_client::driver::query_report;
-use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, Role, Roster, Setting};
+use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, Role, Membership, Setting};
 use std::collections::BTreeMap;
 
 /// The role and the zone of new members.
@@ -51,10 +51,10 @@ fn in_zone(zone: &str) -> Addresses {
 }
 
 impl NewPlace {
-    pub fn role(&self, global: &Global, roster: &Roster, id: NodeId) -> Result<Role, CommandError> {
-        let reserved = roster.reservations.get(&id).map(|reservation| reservation.role);
+    pub fn role(&self, global: &Global, membership: &Membership, id: NodeId) -> Result<Role, CommandError> {
+        let reserved = membership.reservations.get(&id).map(|reservation| reservation.role);
         let configured = || {
-            let (cluster, address) = (global.cluster(), roster.learners.get(&id)?.addresses.client.as_ref()?);
+            let (cluster, address) = (global.cluster(), membership.learners.get(&id)?.addresses.client.as_ref()?);
             let report = query_report(cluster.at(address), cluster.member_timeout());
             let report = report.inspect_err(|why| notice(format_args!("warning: {id} does not tell its role: {why}")));
             Some(report.ok()?.host.configured_role).filter(|role| *role != Role::Voter)
@@ -67,9 +67,9 @@ impl NewPlace {
     }
 
     /// Places the members that `edit` adds. Those that are members already stay as they are.
-    pub fn apply(&self, global: &Global, roster: &Roster, mut edit: Edit) -> Result<Edit, CommandError> {
-        for id in edit.add.iter().filter(|id| !roster.voters.contains_key(id)) {
-            edit.roles.insert(id, self.role(global, roster, id)?);
+    pub fn apply(&self, global: &Global, membership: &Membership, mut edit: Edit) -> Result<Edit, CommandError> {
+        for id in edit.add.iter().filter(|id| !membership.voters.contains_key(id)) {
+            edit.roles.insert(id, self.role(global, membership, id)?);
             edit.moves.extend(self.zone.as_deref().map(|zone| (id, in_zone(zone))));
         }
         Ok(edit)
@@ -77,9 +77,9 @@ impl NewPlace {
 }
 
 impl Set {
-    pub fn edit(&self, roster: &Roster) -> Result<Edit, CommandError> {
+    pub fn edit(&self, membership: &Membership) -> Result<Edit, CommandError> {
         let usage = |why| CommandError::new(Exit::Usage, why);
-        let known: BTreeMap<_, _> = roster.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).collect();
+        let known: BTreeMap<_, _> = membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).collect();
         let mut edit = Edit { settings: Vec::from_iter(self.quorum.clone().map(Setting::Quorum)), ..Edit::default() };
         for (who, role) in &self.members {
             let selected = select(who, &known).map_err(usage)?;

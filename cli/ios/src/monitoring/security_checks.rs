@@ -14,18 +14,18 @@ use iosdb_admin::{
 };
 use iosdb_client::Tls;
 use iosdb_config::{ClusterFile, MemberConfig};
-use iosdb_core::{Addresses, NodeId, Roster};
+use iosdb_core::{Addresses, NodeId, Membership};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let file = global.config.as_deref().map(ClusterFile::load).transpose()?;
     let mut polled = query_all(&global.cluster())?;
     super::check_access(&polled)?;
-    let roster = global.cluster().operator().and_then(|mut operator| Ok(operator.roster()?));
-    let reservations = reservations_check(roster.as_ref());
+    let membership = global.cluster().operator().and_then(|mut operator| Ok(operator.membership()?));
+    let reservations = reservations_check(membership.as_ref());
     let mut members = file.as_ref().map_or(Vec::new(), |file| file.members.clone());
-    match roster {
-        Ok(roster) => add_unlisted_members(&mut members, roster),
+    match membership {
+        Ok(membership) => add_unlisted_members(&mut members, membership),
         // The check of reservations reports the error.
         Err(_) if file.is_some() => {}
         Err(error) => return Err(error.into()),
@@ -65,8 +65,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
 
 /// A configuration file may lack the members that have joined later, and a cluster that was started with the flags of
 /// etcd has no such file. Learners count too, because they hold all data.
-fn add_unlisted_members(members: &mut Vec<MemberConfig>, roster: Roster) {
-    for (id, disk) in roster.voters.into_iter().chain(roster.learners) {
+fn add_unlisted_members(members: &mut Vec<MemberConfig>, membership: Membership) {
+    for (id, disk) in membership.voters.into_iter().chain(membership.learners) {
         if members.iter().all(|member| member.id != id) {
             let Addresses { peer, client, etcd, .. } = disk.addresses;
             let peer = peer.unwrap_or_default();
@@ -76,9 +76,9 @@ fn add_unlisted_members(members: &mut Vec<MemberConfig>, roster: Roster) {
     }
 }
 
-fn reservations_check(roster: Result<&Roster, &ClusterError>) -> Check {
-    let verdict = roster.map(|roster| {
-        let ids: Vec<_> = roster.reservations.keys().map(|id| id.0.to_string()).collect();
+fn reservations_check(membership: Result<&Membership, &ClusterError>) -> Check {
+    let verdict = membership.map(|membership| {
+        let ids: Vec<_> = membership.reservations.keys().map(|id| id.0.to_string()).collect();
         let why = format!("a reserved host may get all data; to cancel: ios member remove {}", ids.join(" "));
         Verdict::fail_if(!ids.is_empty(), why)
     });

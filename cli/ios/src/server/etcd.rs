@@ -161,12 +161,12 @@ impl Program for EtcdProgram<'_> {
                 .error("initial-cluster", "lists no other member, so there is no cluster to join")
                 .into());
         }
-        let asked = iosdb_server::request_rosters(&peers, ports.peer_tls.as_ref());
-        let ((rosters, failures), own) =
+        let asked = iosdb_server::request_memberships(&peers, ports.peer_tls.as_ref());
+        let ((memberships, failures), own) =
             (asked.map_err(|error| self.failed(ServerError::Tls(error)))?, &file.options.addresses[&id]);
         let add = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));
-        Ok(match Joiner::Address(own.clone()).find_place(&rosters) {
-            Ok((id, roster)) => Ok((id, roster.clone())),
+        Ok(match Joiner::Address(own.clone()).find_place(&memberships) {
+            Ok((id, membership)) => Ok((id, membership.clone())),
             Err(why @ NoPlace::AlreadyMember(id)) => Err(format!(
                 "{why}. Start this member with its old data directory. Only if that is lost, run \
                  `etcdctl member remove {:x}`, and then `{add}`",

@@ -11,7 +11,7 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Reservation, Roster, Nanos, Time,
+    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Reservation, Membership, Nanos, Time,
     message::{Admin, ClientRequest, ClientResponse, Rejection, check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -28,42 +28,42 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
         true => call.current_revision().await?,
         false => call.with_member(|member| member.status.revision),
     };
-    Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
+    Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &membership(call).await?) })
 }
 
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let addresses = peer_addresses(add.peer_ur_ls)?;
     let id_in =
-        |roster: &Roster| listed(roster).into_iter().find(|(_, it)| it.shares_peer_with(&addresses)).map(|it| it.0);
-    let edit = |roster: &Roster| {
-        check_not_for_clients(roster, &addresses)?;
-        let id = match id_in(roster) {
-            Some(id) if is_in_configuration(roster, id) => return Err(error::PEER_URL_EXISTS),
+        |membership: &Membership| listed(membership).into_iter().find(|(_, it)| it.shares_peer_with(&addresses)).map(|it| it.0);
+    let edit = |membership: &Membership| {
+        check_not_for_clients(membership, &addresses)?;
+        let id = match id_in(membership) {
+            Some(id) if is_in_configuration(membership, id) => return Err(error::PEER_URL_EXISTS),
             Some(id) if !add.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
-            id => id.or(roster.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
+            id => id.or(membership.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
         };
         let reservation =
             Reservation { addresses: addresses.clone(), promotes: !add.is_learner, role: iosdb_core::Role::Voter };
         Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
     };
-    current_roster(call).await?;
-    let roster = change(call, edit).await?;
-    let (members, id) = (member_list(call, &roster), id_in(&roster).map(member_id));
+    current_membership(call).await?;
+    let membership = change(call, edit).await?;
+    let (members, id) = (member_list(call, &membership), id_in(&membership).map(member_id));
     let member = members.iter().find(|member| Some(member.id) == id).cloned();
     Ok(MemberAddResponse { header: call.local_header(), member, members })
 }
 
 pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {
-    let before = current_roster(call).await?;
+    let before = current_membership(call).await?;
     let id = node_id(&before, promote.id)?;
     if !is_learner(&before, id) {
         return Err(error::NOT_LEARNER);
     }
     match change(call, |_| Ok(Edit { add: NodeSet::only(id), ..Edit::default() })).await {
-        Ok(roster) => Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &roster) }),
+        Ok(membership) => Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &membership) }),
         Err(error) if error.code == Code::FailedPrecondition => {
             // Tools wait for a learner by repeating the call while it fails with etcd's text.
-            let after = roster(call).await?;
+            let after = membership(call).await?;
             let lags = after.learners.get(&id).is_some_and(|disk| disk.commit_index < Some(before.commit_index));
             Err(if lags { error::LEARNER_NOT_READY } else { error })
         }
@@ -72,68 +72,68 @@ pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<Membe
 }
 
 pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
-    let id = configured_id(&current_roster(call).await?, remove.id)?;
-    let roster = change(call, |_| Ok(Edit { remove: NodeSet::only(id), ..Edit::default() })).await?;
-    Ok(MemberRemoveResponse { header: call.local_header(), members: member_list(call, &roster) })
+    let id = configured_id(&current_membership(call).await?, remove.id)?;
+    let membership = change(call, |_| Ok(Edit { remove: NodeSet::only(id), ..Edit::default() })).await?;
+    Ok(MemberRemoveResponse { header: call.local_header(), members: member_list(call, &membership) })
 }
 
 pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
     let addresses = peer_addresses(update.peer_ur_ls)?;
-    let edit = |roster: &Roster| {
-        if addresses.is_https() && call.peer_scheme() != "https" && listed(roster).len() > 1 {
+    let edit = |membership: &Membership| {
+        if addresses.is_https() && call.peer_scheme() != "https" && listed(membership).len() > 1 {
             return Err(change_rejected(
                 "the members would still connect without TLS; give all of them certificates first",
             ));
         }
-        let (id, addresses) = (configured_id(roster, update.id)?, addresses.clone());
-        check_not_for_clients(roster, &addresses)?;
-        if listed(roster).iter().any(|(other, theirs)| *other != id && theirs.shares_peer_with(&addresses)) {
+        let (id, addresses) = (configured_id(membership, update.id)?, addresses.clone());
+        check_not_for_clients(membership, &addresses)?;
+        if listed(membership).iter().any(|(other, theirs)| *other != id && theirs.shares_peer_with(&addresses)) {
             return Err(error::PEER_URL_EXISTS);
         }
-        Ok(match roster.reservations.get(&id) {
+        Ok(match membership.reservations.get(&id) {
             Some(old) => {
                 let addresses = Addresses { zone: old.addresses.zone.clone(), ..addresses };
                 Edit { reserve: [(id, Reservation { addresses, ..*old })].into(), ..Edit::default() }
             }
-            None if peer_urls(call, &roster.voters[&id].addresses) == addresses.peer_urls => Edit::default(),
+            None if peer_urls(call, &membership.voters[&id].addresses) == addresses.peer_urls => Edit::default(),
             None => Edit { moves: [(id, addresses)].into(), ..Edit::default() },
         })
     };
-    current_roster(call).await?;
-    let roster = change(call, edit).await?;
-    Ok(MemberUpdateResponse { header: call.local_header(), members: member_list(call, &roster) })
+    current_membership(call).await?;
+    let membership = change(call, edit).await?;
+    Ok(MemberUpdateResponse { header: call.local_header(), members: member_list(call, &membership) })
 }
 
-/// Waits until the roster has all earlier changes, which the client may have made at another member.
-async fn current_roster(call: &Call) -> Result<Roster, Error> {
+/// Waits until the membership has all earlier changes, which the client may have made at another member.
+async fn current_membership(call: &Call) -> Result<Membership, Error> {
     if call.with_member(MemberStatus::is_learner) {
         return Err(error::NOT_SUPPORTED_FOR_LEARNER);
     }
     call.current_revision().await?;
-    roster(call).await
+    membership(call).await
 }
 
-/// The cluster's roster as this member knows it.
-async fn roster(call: &Call) -> Result<Roster, Error> {
-    match call.query_node(|tag| ClientRequest::new(tag, Admin::Roster)).await? {
-        ClientResponse::Roster { roster, .. } => Ok(*roster),
+/// The cluster's membership as this member knows it.
+async fn membership(call: &Call) -> Result<Membership, Error> {
+    match call.query_node(|tag| ClientRequest::new(tag, Admin::Membership)).await? {
+        ClientResponse::Membership { membership, .. } => Ok(*membership),
         ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
         _ => Err(error::UNEXPECTED_REPLY),
     }
 }
 
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
-/// roster. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
+/// membership. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
 /// is still catching up, or a leadership transfer.
-async fn change(call: &Call, edit: impl Fn(&Roster) -> Result<Edit, Error>) -> Result<Roster, Error> {
+async fn change(call: &Call, edit: impl Fn(&Membership) -> Result<Edit, Error>) -> Result<Membership, Error> {
     let deadline = call.now() + CHANGE_TIMEOUT;
     loop {
-        let old_roster = roster(call).await?;
-        let error = match old_roster.edited(&edit(&old_roster)?) {
-            Ok(None) => return Ok(old_roster),
+        let old_membership = membership(call).await?;
+        let error = match old_membership.edited(&edit(&old_membership)?) {
+            Ok(None) => return Ok(old_membership),
             Ok(Some(change)) => {
                 // As in etcd, a cluster of one may get a second member, although both must then be up for a quorum.
-                let force = old_roster.has_one_voter();
+                let force = old_membership.has_one_voter();
                 match propose(call, &change, force).await? {
                     ClientResponse::Rejected { rejection: rejection @ Rejection::NoChange(_), .. } => change_rejected(rejection),
                     ClientResponse::Rejected { rejection, .. } if rejection.rules_out_execution() => {
@@ -159,22 +159,22 @@ async fn propose(call: &Call, change: &Change, force: bool) -> Result<ClientResp
 
 /// Waits until the epoch of `change` is in force at this member. A failover can lose the change, so the change is
 /// proposed repeatedly during the wait. That is safe: a change names its epoch, and so takes effect at most once.
-async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) -> Result<Roster, Error> {
+async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) -> Result<Membership, Error> {
     let mut proposed_at = call.now();
     loop {
-        // If the caller is now denied permission to read the roster, the change may still take effect. So a denial is
+        // If the caller is now denied permission to read the membership, the change may still take effect. So a denial is
         // reported as a timeout, which tells the client that the outcome is unknown.
-        let roster = roster(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
-        match roster.progress_of(change) {
-            ChangeProgress::Done => return Ok(roster),
+        let membership = membership(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
+        match membership.progress_of(change) {
+            ChangeProgress::Done => return Ok(membership),
             ChangeProgress::Lost => {
                 return Err(change_rejected(format!("another change came first; epoch {} is in force", change.epoch)));
             }
             ChangeProgress::Pending if call.now() < deadline => call.sleep(POLL_INTERVAL).await,
             ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Rejection::Deposed { leader: None }.into()),
         }
-        if roster.in_force.epoch < change.epoch && call.now() >= proposed_at + PROPOSAL_INTERVAL {
-            // Even if this proposal is refused, an earlier one may take effect. Only the roster shows the outcome.
+        if membership.in_force.epoch < change.epoch && call.now() >= proposed_at + PROPOSAL_INTERVAL {
+            // Even if this proposal is refused, an earlier one may take effect. Only the membership shows the outcome.
             _ = propose(call, change, force).await;
             proposed_at = call.now();
         }
@@ -186,34 +186,34 @@ fn change_rejected(why: impl ToString) -> Error {
 }
 
 /// The voters, reservations and learners. A learner with a voter's id replaces that voter's lost disk, and is left out.
-fn listed(roster: &Roster) -> BTreeMap<NodeId, Addresses> {
-    let disks = roster.learners.iter().chain(&roster.voters);
+fn listed(membership: &Membership) -> BTreeMap<NodeId, Addresses> {
+    let disks = membership.learners.iter().chain(&membership.voters);
     let mut all: BTreeMap<_, _> = disks.map(|(id, disk)| (*id, disk.addresses.clone())).collect();
-    for (id, reservation) in &roster.reservations {
+    for (id, reservation) in &membership.reservations {
         let addresses = all.entry(*id).or_default();
         *addresses = reservation.addresses.or(addresses);
     }
     all
 }
 
-fn is_in_configuration(roster: &Roster, id: NodeId) -> bool {
-    roster.voters.contains_key(&id) || roster.reservations.contains_key(&id)
+fn is_in_configuration(membership: &Membership, id: NodeId) -> bool {
+    membership.voters.contains_key(&id) || membership.reservations.contains_key(&id)
 }
 
 /// To clients of etcd, a learner is a member that they have to promote.
-fn is_learner(roster: &Roster, id: NodeId) -> bool {
-    !roster.voters.contains_key(&id) && roster.reservations.get(&id).is_none_or(|it| !it.promotes)
+fn is_learner(membership: &Membership, id: NodeId) -> bool {
+    !membership.voters.contains_key(&id) && membership.reservations.get(&id).is_none_or(|it| !it.promotes)
 }
 
 /// The member that clients of etcd know by this id.
-fn node_id(roster: &Roster, id: u64) -> Result<NodeId, Error> {
-    listed(roster).into_keys().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
+fn node_id(membership: &Membership, id: u64) -> Result<NodeId, Error> {
+    listed(membership).into_keys().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
 }
 
 /// Like [`node_id`], for a voter or a reservation.
-fn configured_id(roster: &Roster, id: u64) -> Result<NodeId, Error> {
-    let node = node_id(roster, id)?;
-    if !is_in_configuration(roster, node) {
+fn configured_id(membership: &Membership, id: u64) -> Result<NodeId, Error> {
+    let node = node_id(membership, id)?;
+    if !is_in_configuration(membership, node) {
         return Err(change_rejected(format!(
             "{node} is a learner that is in no configuration yet. To remove it, stop its process. To change its \
              address, edit its ios.toml and restart it"
@@ -222,17 +222,17 @@ fn configured_id(roster: &Roster, id: u64) -> Result<NodeId, Error> {
     Ok(node)
 }
 
-fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
+fn member_list(call: &Call, membership: &Membership) -> Vec<etcdserverpb::Member> {
     // Tools recognize a member that has not started by its empty name.
-    let has_started = |id| roster.voters.contains_key(&id) || roster.learners.contains_key(&id);
+    let has_started = |id| membership.voters.contains_key(&id) || membership.learners.contains_key(&id);
     let to_message = |(id, addresses): (NodeId, Addresses)| etcdserverpb::Member {
         id: member_id(id),
         peer_ur_ls: peer_urls(call, &addresses),
         client_ur_ls: urls(&addresses.client_urls, call.scheme(), addresses.etcd.or(addresses.client).as_ref()),
         name: addresses.name.or(has_started(id).then(|| id.to_string())).unwrap_or_default(),
-        is_learner: is_learner(roster, id),
+        is_learner: is_learner(membership, id),
     };
-    listed(roster).into_iter().map(to_message).collect()
+    listed(membership).into_iter().map(to_message).collect()
 }
 
 fn peer_urls(call: &Call, addresses: &Addresses) -> Vec<String> {
@@ -274,8 +274,8 @@ fn invalid_peer_address(address: &str, why: &str) -> Error {
     Error::with_text(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
 }
 
-fn check_not_for_clients(roster: &Roster, new: &Addresses) -> Result<(), Error> {
-    let for_clients = roster.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
+fn check_not_for_clients(membership: &Membership, new: &Addresses) -> Result<(), Error> {
+    let for_clients = membership.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
     match for_clients.flatten().find(|address| new.peer.as_ref() == Some(address)) {
         Some(address) => Err(invalid_peer_address(address, "a member serves clients there")),
         None => Ok(()),

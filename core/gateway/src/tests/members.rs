@@ -9,11 +9,11 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Addresses, Change, ConfigurationSpec, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, Nanos, message::InForce,
+    Addresses, Change, ConfigurationSpec, DiskNonce, Epoch, Index, NodeId, Membership, MembershipEntry, Nanos, message::InForce,
 };
 
-/// A roster (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
-pub(super) fn roster() -> Roster {
+/// A membership (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
+pub(super) fn membership() -> Membership {
     let disk = |id: u8| {
         let etcd = (id < 2).then(|| format!("h{id}:2379"));
         let addresses = Addresses {
@@ -22,10 +22,10 @@ pub(super) fn roster() -> Roster {
             etcd,
             ..Addresses::default()
         };
-        (NodeId(id), RosterDisk { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
+        (NodeId(id), MembershipEntry { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
     };
     let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
-    Roster {
+    Membership {
         node: NodeId(0),
         leader: Some(NodeId(1)),
         commit_index: Index(0),
@@ -41,15 +41,15 @@ pub(super) fn roster() -> Roster {
 }
 
 /// Applies a membership change immediately.
-pub(super) fn apply(roster: &mut Roster, change: Change) {
+pub(super) fn apply(membership: &mut Membership, change: Change) {
     let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
-    let disk = |nonce, addresses| RosterDisk { nonce, addresses, silent: None, commit_index: None };
+    let disk = |nonce, addresses| MembershipEntry { nonce, addresses, silent: None, commit_index: None };
     if voters.len() > 0 {
-        roster.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
+        membership.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
     }
-    roster.reservations.retain(|id, _| !change.reservations.contains_key(id));
-    roster.reservations.extend(change.reservations.into_iter().filter_map(|(id, new)| Some((id, new?))));
-    roster.in_force = InForce { epoch: change.epoch, first: roster.commit_index, draft: change.draft };
+    membership.reservations.retain(|id, _| !change.reservations.contains_key(id));
+    membership.reservations.extend(change.reservations.into_iter().filter_map(|(id, new)| Some((id, new?))));
+    membership.in_force = InForce { epoch: change.epoch, first: membership.commit_index, draft: change.draft };
 }
 
 /// Concatenates the members' etcd ids (node id plus one). A `?` follows the id of a learner, as in `1234?`.
@@ -88,7 +88,7 @@ fn member_add_reserves_a_limited_number_of_fresh_ids() {
     assert_eq!(add(&mut world, "http://h7:1", false).unwrap_err().0, Code::FailedPrecondition);
     let (_, text) = (1..8).find_map(|port| add(&mut world, &format!("http://h8:{port}"), true).err()).unwrap();
     assert_eq!(text, "etcdserver: too many learner members in cluster");
-    assert_eq!((world.roster.voters.len(), world.roster.reservations.len()), (3, 8));
+    assert_eq!((world.membership.voters.len(), world.membership.reservations.len()), (3, 8));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn an_update_that_changes_nothing_waits_for_a_linearizable_read() {
     assert_eq!(call.next::<MemberUpdateResponse>(&mut world), None);
     world.resume_requests();
     assert_eq!(ids(&call.next::<MemberUpdateResponse>(&mut world).unwrap().members), "1234?");
-    assert_eq!(world.roster.in_force.epoch, Epoch(0));
+    assert_eq!(world.membership.in_force.epoch, Epoch(0));
 }
 
 #[test]

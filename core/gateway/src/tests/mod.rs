@@ -28,7 +28,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Nanos, Time, Unavailability,
+    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Membership, SessionId, Nanos, Time, Unavailability,
     Unavailable, View,
     journal::SnapshotMeta,
     message::{
@@ -68,7 +68,7 @@ struct World {
     /// While this is set, the node rejects the requests that need the leader.
     unavailability: Option<Unavailability>,
     storage: Storage,
-    roster: Roster,
+    membership: Membership,
     /// Whether the node accepts the next membership change and then loses it, as in a failover.
     loses_next_change: bool,
     rejects_changes: bool,
@@ -106,7 +106,7 @@ impl World {
             role: Role::Follower,
             unavailability: None,
             storage: Storage::Writable,
-            roster: members::roster(),
+            membership: members::membership(),
             loses_next_change: false,
             rejects_changes: false,
             stalled_requests: None,
@@ -296,15 +296,15 @@ impl World {
                 }
                 ClientResponse::SnapshotBlock { tag, payload: payload.into() }
             }
-            ClientRequest { tag, body: Body::Admin(Admin::Roster), .. } => {
-                ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) }
+            ClientRequest { tag, body: Body::Admin(Admin::Membership), .. } => {
+                ClientResponse::Membership { tag, membership: Box::new(self.membership.clone()) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { .. }), .. } if self.rejects_changes => {
                 ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::NoChange("not yet".into()) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { change, .. }), .. } => {
                 if !std::mem::take(&mut self.loses_next_change) {
-                    members::apply(&mut self.roster, *change);
+                    members::apply(&mut self.membership, *change);
                 }
                 ClientResponse::Done { tag }
             }

@@ -127,7 +127,7 @@ impl Client {
             | ClientResponse::Report { .. }
             | ClientResponse::Snapshot { .. }
             | ClientResponse::SnapshotBlock { .. }
-            | ClientResponse::Roster { .. }
+            | ClientResponse::Membership { .. }
             | ClientResponse::Survey { .. }
             | ClientResponse::Members { .. } => context.ignore(IgnoredResponse::Unsolicited),
         }

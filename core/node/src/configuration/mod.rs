@@ -7,7 +7,7 @@ pub(crate) mod layout;
 pub(crate) mod level;
 pub(crate) mod program;
 pub(crate) mod role;
-pub(crate) mod roster;
+pub(crate) mod membership;
 pub mod units;
 
 use crate::{

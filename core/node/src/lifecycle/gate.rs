@@ -61,7 +61,7 @@ impl Gate {
     }
 
     fn introduce<S: Service>(&self, node: &Node<S>, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Introduction {
-        let (Report { status, forks, .. }, mut voters) = (node.report(), node.roster().voters);
+        let (Report { status, forks, .. }, mut voters) = (node.report(), node.membership().voters);
         let own = voters.remove(&status.node).filter(|_| node.votes()).map(|disk| disk.addresses);
         let has_begun = node.is_bootstrap_complete();
         let voters = voters.into_iter().map(|(id, disk)| (id, disk.nonce, disk.addresses));
@@ -145,7 +145,7 @@ impl Gate {
     /// Whether the voter at `address` has taken this cluster over. A copy of its disk elsewhere proves nothing.
     fn is_successor<S: Service>(&self, node: &Node<S>, other: &Introduction, address: &str) -> bool {
         let Some(cluster) = node.status().cluster else { return false };
-        let mut there = node.roster().voters.into_values().filter(|it| it.addresses.peer.as_deref() == Some(address));
+        let mut there = node.membership().voters.into_values().filter(|it| it.addresses.peer.as_deref() == Some(address));
         ![None, self.metadata.dismissed].contains(&other.cluster)
             && there.any(|voter| other.ancestry.ancestors.contains(&(cluster, voter.nonce)))
     }

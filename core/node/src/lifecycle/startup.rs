@@ -5,7 +5,7 @@
 
 use super::Metadata;
 use crate::{
-    configuration::roster::{Addresses, Roster},
+    configuration::membership::{Addresses, Membership},
     ids::{NodeId, View},
     journal::Identity,
     message::{Ancestry, Introduction, Quarantine},
@@ -57,7 +57,7 @@ pub enum Step {
     /// Install an empty disk. Like the next two steps, it has the metadata to [complete](Metadata::of_cluster).
     Bootstrap(Metadata),
     Restore(Metadata),
-    /// Ask the cluster for its roster. If the [`Joiner`] finds a place, install a disk, and set any other aside.
+    /// Ask the cluster for its membership. If the [`Joiner`] finds a place, install a disk, and set any other aside.
     Join(Metadata),
     /// Pause before the next attempt.
     Wait,
@@ -198,19 +198,19 @@ pub enum NoPlace {
 }
 
 impl Joiner {
-    /// An outdated roster does no harm: the new disk is a learner, and only a change in the log gives it a vote.
-    pub fn find_place<'r>(&self, rosters: &'r [Roster]) -> Result<(NodeId, &'r Roster), NoPlace> {
-        let running = rosters.iter().filter(|roster| roster.bootstrapped.is_some());
-        let roster = running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(NoPlace::NoCluster)?;
+    /// An outdated membership does no harm: the new disk is a learner, and only a change in the log gives it a vote.
+    pub fn find_place<'r>(&self, memberships: &'r [Membership]) -> Result<(NodeId, &'r Membership), NoPlace> {
+        let running = memberships.iter().filter(|membership| membership.bootstrapped.is_some());
+        let membership = running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(NoPlace::NoCluster)?;
         match self {
-            Self::Id { id, is_linked } if *is_linked || roster.learners.contains_key(id) => {
+            Self::Id { id, is_linked } if *is_linked || membership.learners.contains_key(id) => {
                 Err(NoPlace::StillRuns(*id))
             }
-            Self::Id { id, .. } => Ok((*id, roster)),
+            Self::Id { id, .. } => Ok((*id, membership)),
             Self::Address(own) => {
-                let reserved = roster.reservations.iter().find(|(_, it)| it.addresses.shares_peer_with(own));
-                let voter = roster.voters.iter().find(|(_, disk)| disk.addresses.shares_peer_with(own));
-                let place = reserved.filter(|(id, _)| id.0 < NodeId::LIMIT).map(|(id, _)| (*id, roster));
+                let reserved = membership.reservations.iter().find(|(_, it)| it.addresses.shares_peer_with(own));
+                let voter = membership.voters.iter().find(|(_, disk)| disk.addresses.shares_peer_with(own));
+                let place = reserved.filter(|(id, _)| id.0 < NodeId::LIMIT).map(|(id, _)| (*id, membership));
                 place.ok_or(voter.map_or(NoPlace::NotReserved, |(id, _)| NoPlace::AlreadyMember(*id)))
             }
         }

@@ -6,7 +6,7 @@ use crate::{
         Caller, Credentials,
         rights::{Denial, Need, Right},
     },
-    configuration::{Change, Configuration, roster::Roster},
+    configuration::{Change, Configuration, membership::Membership},
     ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
     time::Nanos,
 };
@@ -132,7 +132,7 @@ pub enum Admin {
     /// Asks for the node's status, and for the state of its process, disk and machine.
     Report,
     /// Asks for the configuration, the members and the learners, with their disks and addresses.
-    Roster,
+    Membership,
     /// Asks a leader to transfer its leadership. The response is [`ClientResponse::Done`] once the node has heard from
     /// another leader.
     Transfer {
@@ -140,7 +140,7 @@ pub enum Admin {
         to: Option<NodeId>,
     },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
-    /// to propose the change. The roster shows whether the change took effect. A follower that forwards writes forwards
+    /// to propose the change. The membership shows whether the change took effect. A follower that forwards writes forwards
     /// this request too. After [`Rejection::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
@@ -177,7 +177,7 @@ impl Body {
 impl Admin {
     pub fn right(&self) -> Right {
         match self {
-            Admin::Status | Admin::Roster | Admin::Survey(Topic::Top | Topic::Clients | Topic::Overview) => Right::User,
+            Admin::Status | Admin::Membership | Admin::Survey(Topic::Top | Topic::Clients | Topic::Overview) => Right::User,
             Admin::Report | Admin::Survey(Topic::Events) => Right::Monitor,
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } => Right::Backup,
             Admin::Transfer { .. } | Admin::ChangeMembers { .. } => Right::Operate,
@@ -337,8 +337,8 @@ pub enum ClientResponse<P = Bytes> {
     },
     /// A block of the node's durable snapshot.
     SnapshotBlock { tag: u64, payload: P },
-    /// The response to `Roster`.
-    Roster { tag: u64, roster: Box<Roster> },
+    /// The response to `Membership`.
+    Membership { tag: u64, membership: Box<Membership> },
     /// The response to `Inquire`. A node also sends it unsolicited, to report that the bytes of a large request are
     /// still arriving. In that case `request` is the tag [`ANNOUNCEMENT`].
     Progress {
@@ -388,7 +388,7 @@ impl<P> ClientResponse<P> {
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
             | ClientResponse::Survey { tag, .. }
-            | ClientResponse::Roster { tag, .. } => RequestKey::Tag(*tag),
+            | ClientResponse::Membership { tag, .. } => RequestKey::Tag(*tag),
         }
     }
 }

@@ -16,7 +16,7 @@ mod tagged;
 pub use crate::{
     configuration::{
         address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
-        roster::{BootstrapInfo, InForce},
+        membership::{BootstrapInfo, InForce},
     },
     ids::RequestKey,
 };

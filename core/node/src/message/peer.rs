@@ -3,7 +3,7 @@
 use crate::{
     batch::Batch,
     caller::Caller,
-    configuration::{Change, capacity::Capacity, level, program::Program, roster::Addresses},
+    configuration::{Change, capacity::Capacity, level, program::Program, membership::Addresses},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     message::{
         Launch, SnapshotMeta,

@@ -4,7 +4,7 @@
 //! exchange these messages, and encode the answers.
 
 use super::{Admin, Introduction};
-use crate::{caller::Caller, configuration::roster::Roster, ids::NodeId, time::Time};
+use crate::{caller::Caller, configuration::membership::Membership, ids::NodeId, time::Time};
 use alloc::{boxed::Box, vec::Vec};
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
@@ -48,9 +48,9 @@ pub enum SurveyMessage {
         response: Vec<u8>,
     },
     /// Sent in place of `Hello` by a new member that does not know its id yet.
-    RosterAsk,
-    /// The answer to `RosterAsk`; `None` if the asker's certificate is not for the host of a member or reservation.
-    Roster(Option<Box<Roster>>),
+    MembershipRequest,
+    /// The answer to `MembershipRequest`; `None` if the asker's certificate is not for the host of a member or reservation.
+    Membership(Option<Box<Membership>>),
     /// The IP addresses on which the sender listens, and at which it reaches its peers.
     Hints(Vec<(NodeId, IpAddr)>),
     Introduction(Box<Introduction>),

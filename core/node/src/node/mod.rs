@@ -39,7 +39,7 @@ use crate::{
     caller::CallerRef,
     configuration::{
         Configuration,
-        roster::{Addresses, Roster},
+        membership::{Addresses, Membership},
     },
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
@@ -534,8 +534,8 @@ impl<S: Service> Node<S> {
     }
 
     /// The members and the learners, as far as this node knows them.
-    pub fn roster(&self) -> Roster {
-        self.replica.member.roster(self.now, &self.config.configuration)
+    pub fn membership(&self) -> Membership {
+        self.replica.member.membership(self.now, &self.config.configuration)
     }
 
     /// The addresses of the members in this node's epoch. The addresses may change with [`NodeEvent::Entered`] and

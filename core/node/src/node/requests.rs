@@ -355,7 +355,7 @@ impl<S: Service> Node<S> {
         match request {
             Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status_for(&caller)) })),
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
-            Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
+            Admin::Membership => Ok(Some(ClientResponse::Membership { tag, membership: Box::new(self.membership()) })),
             Admin::Survey(Topic::Events) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
             _ if self.phase != Phase::Running && !is_rescue => Err(Rejection::NotReady),
             Admin::Survey(_) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),

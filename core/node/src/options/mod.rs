@@ -4,7 +4,7 @@
 pub(crate) mod disk_budget;
 
 use crate::{
-    configuration::{Configuration, capacity::Capacity, level, roster::Addresses},
+    configuration::{Configuration, capacity::Capacity, level, membership::Addresses},
     ids::NodeId,
     limits::{Durations, Limits},
     message::Launch,

@@ -281,7 +281,7 @@ impl<P> ClientResponse<P> {
                 ClientResponse::SnapshotBlock { tag, payload: convert(payload)? }
             }
             ClientResponse::Survey { tag, ref payload } => ClientResponse::Survey { tag, payload: convert(payload)? },
-            ClientResponse::Roster { tag, ref roster } => ClientResponse::Roster { tag, roster: roster.clone() },
+            ClientResponse::Membership { tag, ref membership } => ClientResponse::Membership { tag, membership: membership.clone() },
         })
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     caller::Caller,
     configuration::{
         Change, ConfigurationSpec,
-        roster::{Addresses, Roster, RosterDisk},
+        membership::{Addresses, Membership, MembershipEntry},
     },
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotMeta,
@@ -199,8 +199,8 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
             SurveyMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),
         ),
         PeerMessage::Survey(SurveyMessage::Response { number: 7, response: vec![1, 2] }.into()),
-        PeerMessage::Survey(SurveyMessage::RosterAsk.into()),
-        PeerMessage::Survey(SurveyMessage::Roster(None).into()),
+        PeerMessage::Survey(SurveyMessage::MembershipRequest.into()),
+        PeerMessage::Survey(SurveyMessage::Membership(None).into()),
         PeerMessage::Survey(SurveyMessage::Hints(vec![(NodeId(1), [10, 0, 0, 7].into())]).into()),
         PeerMessage::Progress(Box::new(sighting())),
         PeerMessage::Challenge(sighting().start),
@@ -250,7 +250,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Body::Unwatch),
         ClientRequest::new(tag, Admin::Snapshot { above: Index(5) }),
         ClientRequest::new(tag, Admin::SnapshotBlock { meta: meta(), number: 3 }),
-        ClientRequest::new(tag, Admin::Roster),
+        ClientRequest::new(tag, Admin::Membership),
         ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change()), force: true }),
         ClientRequest::new(0, Body::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) }),
         ClientRequest::new(tag, Admin::Survey(Topic::Clients)),
@@ -293,14 +293,14 @@ fn peer_status() -> PeerStatus {
     }
 }
 
-fn roster() -> Roster {
-    let disk = |nonce, commit_index| RosterDisk {
+fn membership() -> Membership {
+    let disk = |nonce, commit_index| MembershipEntry {
         nonce: DiskNonce(nonce),
         addresses: addresses(),
         silent: Some(Nanos::millis(3)),
         commit_index,
     };
-    Roster {
+    Membership {
         node: NodeId(0),
         leader: Some(NodeId(0)),
         commit_index: Index(12),
@@ -411,7 +411,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     let snapshot = Some(Box::new(DurableSnapshot { meta: meta(), revision: Revision(100) }));
     all.extend([snapshot, None].map(|snapshot| ClientResponse::Snapshot { tag, snapshot, written: 1 << 20 }));
     all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
-    all.push(ClientResponse::Roster { tag, roster: Box::new(roster()) });
+    all.push(ClientResponse::Membership { tag, membership: Box::new(membership()) });
     all.push(ClientResponse::Progress { request: RequestKey::Tag(tag), is_pending: true });
     all.push(ClientResponse::Survey { tag, payload: Bytes::from_static(b"rows") });
     all

@@ -69,7 +69,7 @@ fn put(cluster: &mut Cluster, bytes: usize) {
 /// The error is the text of the leader's refusal.
 fn edit(cluster: &mut Cluster, edit: &Edit) -> Result<(), String> {
     let leader = cluster.node(N0).unwrap().status().leader.unwrap();
-    let change = Box::new(cluster.node(leader).unwrap().roster().edited(edit).unwrap().unwrap());
+    let change = Box::new(cluster.node(leader).unwrap().membership().edited(edit).unwrap().unwrap());
     let response = cluster.request(leader, ClientRequest::new(1, Admin::ChangeMembers { change, force: true }));
     cluster.run_for(Nanos::secs(3));
     if let ClientResponse::Rejected { rejection, .. } = response.unwrap() { Err(rejection.to_string()) } else { Ok(()) }
@@ -120,7 +120,7 @@ fn a_member_does_not_load_more_than_fits_into_its_machine() {
 fn a_full_cluster_promotes_only_a_learner_that_is_large_enough() {
     let cluster = &mut cluster(0);
     put(cluster, 10_000);
-    let bootstrap = cluster.node(N0).unwrap().roster().bootstrapped.unwrap();
+    let bootstrap = cluster.node(N0).unwrap().membership().bootstrapped.unwrap();
     cluster.replace_disk(N3, journal::format_to_join(N3, 100, &cluster.configuration, bootstrap).unwrap());
     cluster.options.memory_bytes_max = 5000;
     restart(cluster, N3, 1000);

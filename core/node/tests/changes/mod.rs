@@ -124,7 +124,7 @@ fn check(case: &Case, is_safe: bool) {
         ..Edit::default()
     };
     let members = old.union(joined).difference(edit.remove);
-    let Ok(Some(change)) = leader(cluster).roster().edited(&edit) else {
+    let Ok(Some(change)) = leader(cluster).membership().edited(&edit) else {
         return assert!(matches!(case.joins, Some((_, Stopped))), "a valid edit yields no change");
     };
     let (quorum, unchanged) = (case.quorum.clone(), cluster.configuration.spec().clone());
@@ -137,7 +137,7 @@ fn check(case: &Case, is_safe: bool) {
     assert_eq!(matches!(response, Some(ClientResponse::Done { .. })), is_safe, "{response:?}");
     if is_safe {
         let deadline = cluster.now + cluster.options.election_timeout.times(40);
-        while cluster.node(N0).unwrap().roster().progress_of(&change) != ChangeProgress::Done {
+        while cluster.node(N0).unwrap().membership().progress_of(&change) != ChangeProgress::Done {
             assert!(cluster.now < deadline, "an accepted change never completes");
             advance(cluster);
         }

@@ -52,7 +52,7 @@ fn reserve_and_join(size: u8, promotes: bool, has_its_address: bool, steps: u8) 
     copy_snapshot(&mut cluster);
     restart(&mut cluster, members);
     check(&mut cluster, members, true);
-    assert!(cluster.nodes().all(|node| node.roster().reservations[&new] == reservation));
+    assert!(cluster.nodes().all(|node| node.membership().reservations[&new] == reservation));
 
     cluster.options.addresses = [(new, addresses_of(new))].into();
     join(&mut cluster, new);
@@ -83,7 +83,7 @@ fn restart(cluster: &mut Cluster, ids: NodeSet) {
 }
 
 fn change(cluster: &mut Cluster, edit: &Edit) {
-    let change = Box::new(leader(cluster).roster().edited(edit).unwrap().unwrap());
+    let change = Box::new(leader(cluster).membership().edited(edit).unwrap().unwrap());
     let response = send_request(cluster, Admin::ChangeMembers { change, force: true });
     assert!(matches!(response, ClientResponse::Done { .. }), "{response}");
     run_timeouts(cluster, 1);
@@ -95,7 +95,7 @@ fn check(cluster: &mut Cluster, voters: NodeSet, has_reservation: bool) {
     run_timeouts(cluster, 1);
     for node in voters.iter().map(|id| cluster.node(id).unwrap()) {
         assert!(node.addresses().into_iter().eq(voters.iter().map(|id| (id, addresses_of(id)))));
-        assert_eq!(node.roster().reservations.len(), usize::from(has_reservation));
+        assert_eq!(node.membership().reservations.len(), usize::from(has_reservation));
     }
     audit(cluster);
 }

@@ -137,10 +137,10 @@ fn run(dice: &mut Dice) {
 fn request(dice: &mut Dice, node: &Node<Store>, session: SessionId, step: u64) -> Body {
     let mode = pick(dice, &[ReadMode::Leader, ReadMode::Participant, ReadMode::Stale]);
     let payload = encode(&[Operation::put(b"k", &vec![0; pick(dice, &[1, 1, 1500])])]).unwrap();
-    let (roster, member) = (node.roster(), NodeSet::only(NodeId(dice.random_range(0..12))));
-    let remove = member.intersection(roster.voters.keys().copied().collect());
+    let (membership, member) = (node.membership(), NodeSet::only(NodeId(dice.random_range(0..12))));
+    let remove = member.intersection(membership.voters.keys().copied().collect());
     let edit = Edit { remove, settings: vec![Setting::Window(dice.random_range(1..6))], ..Edit::default() };
-    match (dice.random_range(0..30), roster.edited(&edit)) {
+    match (dice.random_range(0..30), membership.edited(&edit)) {
         (0, Ok(Some(change))) => Admin::ChangeMembers { change: Box::new(change), force: true }.into(),
         (1..3, _) => Admin::Transfer { to: None }.into(),
         (3..12, _) => Body::Read { mode, payload: encode(&[Operation::get(b"k")]).unwrap() },

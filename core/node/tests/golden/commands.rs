@@ -63,7 +63,7 @@
 use super::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
     Addresses, DiskError, DiskNonce, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
-    RamMember, RosterDisk, Sequence, Setting, Nanos,
+    RamMember, MembershipEntry, Sequence, Setting, Nanos,
     message::{Admin, Body, ClientRequest, ReadMode},
     service::Access,
 };
@@ -236,7 +236,7 @@ fn replace_directory(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<()
     }
     if name != "put-back" {
         let others = cluster.ids().iter().filter_map(|id| cluster.node(id).ok());
-        let bootstrapped = others.filter_map(|node| node.roster().bootstrapped).next().filter(|_| name == "replace");
+        let bootstrapped = others.filter_map(|node| node.membership().bootstrapped).next().filter(|_| name == "replace");
         cluster.format(id, u128::from(id.0) + 101, bootstrapped);
         return Ok(());
     }
@@ -308,17 +308,17 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
         }
     }
     // Scripts test the leader's checks, so the client's checks are skipped.
-    let mut roster = cluster.node(id)?.roster();
+    let mut membership = cluster.node(id)?.membership();
     for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
         // This is the nonce that `replace_directory` gives to a new disk.
         let nonce = DiskNonce(u128::from(learner.0) + 101);
-        let disk = RosterDisk { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
-        roster.learners.insert(learner, disk);
+        let disk = MembershipEntry { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
+        membership.learners.insert(learner, disk);
     }
-    let change = match roster.edited(&edit) {
+    let change = match membership.edited(&edit) {
         Err(EditError::Invalid(_)) => {
-            edit.settings.iter().for_each(|setting| setting.apply(&mut roster.in_force.draft));
-            roster.as_change()
+            edit.settings.iter().for_each(|setting| setting.apply(&mut membership.in_force.draft));
+            membership.as_change()
         }
         edited => edited.map_err(|error| error.to_string())?.ok_or("nothing would change")?,
     };

@@ -73,8 +73,8 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     let cluster = &mut Cluster::formatted(genesis.clone(), options, Store::default(), DiskLog::default());
     cluster.start_all();
     assert!(cluster.elect(N0));
-    let (status, roster) = (cluster.node(N0).unwrap().status(), cluster.node(N0).unwrap().roster());
-    let change = Change { level: NEW, ..roster.as_change() };
+    let (status, membership) = (cluster.node(N0).unwrap().status(), cluster.node(N0).unwrap().membership());
+    let change = Change { level: NEW, ..membership.as_change() };
     let batch = Batch::change(&change);
 
     // An old program does not accept the change, and a leader does not propose it while any member is old.
@@ -101,12 +101,12 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     cluster.run_for(Nanos::secs(2));
     (0..400).for_each(|_| _ = cluster.register(leader(cluster)));
     cluster.observer.0.clear();
-    cluster.replace_disk(N1, journal::format_to_join(N1, 9, &genesis, roster.bootstrapped.unwrap()).unwrap());
+    cluster.replace_disk(N1, journal::format_to_join(N1, 9, &genesis, membership.bootstrapped.unwrap()).unwrap());
     for level in [OLD, NEW] {
         restart(cluster, N1, level).unwrap();
         assert_eq!(cluster.node(N0).unwrap().is_linked(N1), level == NEW);
     }
-    assert_eq!(cluster.node(N1).unwrap().roster().level, NEW);
+    assert_eq!(cluster.node(N1).unwrap().membership().level, NEW);
     assert!(!cluster.observer.0.iter().any(|action| logs(action, &batch)));
     assert_eq!(restart(cluster, N1, OLD), Err(OpenError::Level(NEW)));
 }

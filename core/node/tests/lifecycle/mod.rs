@@ -89,8 +89,8 @@ fn only_a_founder_on_probation_is_displaced() {
 #[test]
 fn a_takeover_is_believed_only_at_the_address_of_its_disk() {
     let (cluster, mut call) = cluster_and_call(3);
-    let roster = cluster.node(N0).unwrap().roster();
-    call.other.ancestry.ancestors = vec![(roster.bootstrapped.unwrap().cluster, roster.voters[&N1].nonce)];
+    let membership = cluster.node(N0).unwrap().membership();
+    call.other.ancestry.ancestors = vec![(membership.bootstrapped.unwrap().cluster, membership.voters[&N1].nonce)];
     call.dialed = Some("n1:1");
     assert_needs_all(
         &cluster,

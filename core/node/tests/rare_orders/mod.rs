@@ -22,7 +22,7 @@ fn send_request(cluster: &mut RamCluster<Store>, id: NodeId, body: Body) {
 
 fn change_window(cluster: &mut RamCluster<Store>) {
     let edit = Edit { settings: vec![Setting::Window(3)], ..Edit::default() };
-    let change = Box::new(cluster.node(IDS[0]).unwrap().roster().edited(&edit).unwrap().unwrap());
+    let change = Box::new(cluster.node(IDS[0]).unwrap().membership().edited(&edit).unwrap().unwrap());
     send_request(cluster, IDS[0], Admin::ChangeMembers { change, force: true }.into());
 }
 

@@ -67,7 +67,7 @@ impl World {
     fn replace_disk(&mut self, new: NodeId) {
         self.cluster.stop(new);
         self.cluster.run_for(Nanos::secs(1));
-        let bootstrapped = self.cluster.node(N0).unwrap().roster().bootstrapped.unwrap();
+        let bootstrapped = self.cluster.node(N0).unwrap().membership().bootstrapped.unwrap();
         let disk = journal::format_to_join(new, 99, &self.cluster.configuration, bootstrapped).unwrap();
         self.cluster.replace_disk(new, disk);
         self.cluster.start(new).unwrap();
@@ -158,7 +158,7 @@ fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
         if is_revoked {
             world.manage(N0, AuthRequest::RevokeRole { user: "ada", role: "ios:operator" });
         }
-        let change = Box::new(world.cluster.node(N0).unwrap().roster().as_change());
+        let change = Box::new(world.cluster.node(N0).unwrap().membership().as_change());
         let epoch = change.epoch;
         let rejection = world.send_request(follower, "ada", Admin::ChangeMembers { change, force: false }).unwrap_err();
         assert!(matches!(rejection, Rejection::Deposed { .. }), "the follower has forwarded the change: {rejection}");

@@ -40,9 +40,9 @@ pub fn find_place(cluster: &mut Cluster, id: NodeId, advice: &str) -> Result<Pla
     let mut peers = answers.iter().map(|(_, status)| status).filter(|status| status.cluster == cluster_id);
     let joiner = Joiner::Id { id, is_linked: peers.any(|status| status.reachable.contains(&id)) };
     let operator = Operator::with_tls([contact.route()], DISTANT_TIMEOUT.into(), cluster.tls.clone());
-    let rosters = match operator.and_then(|mut operator| operator.roster()) {
-        Ok(roster) => [roster],
+    let memberships = match operator.and_then(|mut operator| operator.membership()) {
+        Ok(membership) => [membership],
         Err(why) => return Ok(Err(why.to_string())),
     };
-    Ok(joiner.find_place(&rosters).map(|(id, roster)| (id, roster.clone())).map_err(|why| why.to_string()))
+    Ok(joiner.find_place(&memberships).map(|(id, membership)| (id, membership.clone())).map_err(|why| why.to_string()))
 }

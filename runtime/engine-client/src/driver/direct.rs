@@ -66,7 +66,7 @@ pub fn query_report(target: impl Into<Target>, timeout: Nanos) -> Result<Report,
 /// Sends a request that needs no session, and returns the node's first response.
 pub fn send_request(target: impl Into<Target>, request: &ClientRequest, timeout: Nanos) -> Result<ClientResponse, RequestError> {
     let target = target.into();
-    let is_query = |admin: &Admin| matches!(admin, Admin::Status | Admin::Report | Admin::Roster);
+    let is_query = |admin: &Admin| matches!(admin, Admin::Status | Admin::Report | Admin::Membership);
     let may_repeat = match &request.body {
         Body::Admin(admin) => is_query(admin),
         Body::Relay { request, .. } => is_query(request),

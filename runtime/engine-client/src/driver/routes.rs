@@ -63,7 +63,7 @@ impl Routes {
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
             | ClientResponse::Survey { tag, .. }
-            | ClientResponse::Roster { tag, .. } => {
+            | ClientResponse::Membership { tag, .. } => {
                 let lane = *tag % self.lane_count;
                 *tag /= self.lane_count;
                 Some(lane as usize)

@@ -21,7 +21,7 @@ impl<S: Service> EventLoop<S> {
     #[cold]
     pub(super) fn check_first_service(&mut self) {
         // `member add` without `--learner` promises a voter.
-        let awaits_vote = || self.node.roster().reservations.get(&self.node.id()).is_some_and(|it| it.promotes);
+        let awaits_vote = || self.node.membership().reservations.get(&self.node.id()).is_some_and(|it| it.promotes);
         if self.node.is_catching_up() || !self.node.votes() && awaits_vote() {
             return;
         }

@@ -39,7 +39,7 @@ use crate::{
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Node, NodeEvent, OpId, Output, Roster, Nanos, Time,
+    DiskAction, Epoch, Fault, Input, Node, NodeEvent, OpId, Output, Membership, Nanos, Time,
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
     wire::Encoder,
@@ -271,7 +271,7 @@ impl<S: Service> EventLoop<S> {
         let members = self.node.addresses();
         self.peers.record_schemes_and_names(&members);
         let members = members.into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
-        self.peers.set_members(self.clock.now(), &members, self.node.roster().reservations, self.node.votes());
+        self.peers.set_members(self.clock.now(), &members, self.node.membership().reservations, self.node.votes());
         self.peers.set_catching_up(self.node.is_catching_up());
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
@@ -279,7 +279,7 @@ impl<S: Service> EventLoop<S> {
     /// Closes the links to peers whose TLS certificate is no longer valid or no longer admitted. Admission depends on
     /// whether a membership change is in progress. A change is complete once the first entry of its epoch is committed.
     fn check_links(&mut self, now: Time) {
-        let Roster { in_force, commit_index, .. } = self.node.roster();
+        let Membership { in_force, commit_index, .. } = self.node.membership();
         let is_changing = in_force.epoch > Epoch::ZERO && commit_index < in_force.first;
         self.peers.set_catching_up(self.node.is_catching_up());
         self.peers.check_links(now, is_changing, &mut self.state.inputs);
@@ -326,8 +326,8 @@ impl<S: Service> EventLoop<S> {
         let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
         let has_introductions = self.peers.introduce(now, &mut (&mut self.gate.gate, &self.node), inputs);
-        if self.peers.needs_roster() {
-            self.peers.send_roster(&self.node.roster());
+        if self.peers.needs_membership() {
+            self.peers.send_membership(&self.node.membership());
         }
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
@@ -618,10 +618,10 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
 }
 
 /// If `output` is an answer to a client, returns the length in bytes of its payload (the service's reply or watch
-/// events), or the memory of a report or roster. Returns zero for other outputs.
+/// events), or the memory of a report or membership. Returns zero for other outputs.
 fn response_length(output: &Output) -> usize {
     match output {
-        Output::Reply { response: ClientResponse::Report { .. } | ClientResponse::Roster { .. }, .. } => 4 << 10,
+        Output::Reply { response: ClientResponse::Report { .. } | ClientResponse::Membership { .. }, .. } => 4 << 10,
         Output::Reply { response, .. } => response.payload_len(),
         _ => 0,
     }

@@ -66,7 +66,7 @@ impl Relays {
             Ok(ClientResponse::Done { .. }) => ClientResponse::Done { tag },
             Ok(ClientResponse::Status { status, .. }) => ClientResponse::Status { tag, status },
             Ok(ClientResponse::Report { report, .. }) => ClientResponse::Report { tag, report },
-            Ok(ClientResponse::Roster { roster, .. }) => ClientResponse::Roster { tag, roster },
+            Ok(ClientResponse::Membership { membership, .. }) => ClientResponse::Membership { tag, membership },
             Ok(ClientResponse::Rejected { rejection, .. }) => return Some(reject(client, rejection)),
             _ => return Some(reject(client, Rejection::Deposed { leader: None })),
         };

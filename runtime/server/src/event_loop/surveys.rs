@@ -166,8 +166,8 @@ impl<S: Service> EventLoop<S> {
             SurveyMessage::Query { .. } if self.pending_queries.len() == QUERIES_MAX => {}
             // The links handle these.
             SurveyMessage::Introduction(_)
-            | SurveyMessage::RosterAsk
-            | SurveyMessage::Roster(_)
+            | SurveyMessage::MembershipRequest
+            | SurveyMessage::Membership(_)
             | SurveyMessage::Hints(_) => {}
             SurveyMessage::Query { number, topic, caller } => {
                 let ((sender, lists), mut connections) = (channel(), Vec::new());

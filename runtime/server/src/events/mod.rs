@@ -14,7 +14,7 @@ use crate::{
 };
 use file::EventFile;
 use iosdb_core::{
-    Node, NodeId, NodeEvent, Roster, Nanos, StepDown, Time, UnixTime,
+    Node, NodeId, NodeEvent, Membership, Nanos, StepDown, Time, UnixTime,
     message::{Admin, Report, Status},
     service::Service,
 };
@@ -41,7 +41,7 @@ pub(crate) struct EventLog {
     /// The members that had a link in this run, and since when it is lost.
     links: BTreeMap<NodeId, Option<Time>>,
     quorum_lost_at: Option<Time>,
-    roster: Roster,
+    membership: Membership,
     /// When each recorded condition began.
     conditions: BTreeMap<&'static str, Time>,
     next_check: Option<Time>,
@@ -60,7 +60,7 @@ struct Vacancy {
 
 impl EventLog {
     /// Call this before the node writes to `directory`.
-    pub(crate) fn open(now: Time, directory: &Directory, roster: Roster) -> io::Result<Self> {
+    pub(crate) fn open(now: Time, directory: &Directory, membership: Membership) -> io::Result<Self> {
         let file = EventFile::open(directory.folder().clone())?;
         let age = |time| rounded(UnixTime::from_nanos(unix_ns()).since(time));
         let (level, after) = match file.events().next_back() {
@@ -80,7 +80,7 @@ impl EventLog {
             vacancy,
             links,
             quorum_lost_at: None,
-            roster,
+            membership,
             conditions,
             next_check: None,
             is_outdated: false,
@@ -207,19 +207,19 @@ impl EventLog {
             let (status, quorums) = (node.status(), node.configuration().quorums());
             let reachable = status.reachable.iter().copied().collect();
             let can_have_leader = status.leader.is_some() || quorums.has_phase1_quorum(reachable);
-            self.observe_roster(node.roster(), node.is_catching_up());
+            self.observe_membership(node.membership(), node.is_catching_up());
             self.observe_links(now, &status, can_have_leader && quorums.has_phase2_quorum(reachable));
             self.observe_leader(now, &status);
         }
     }
 
-    fn observe_roster(&mut self, roster: Roster, is_catching_up: bool) {
-        let old = std::mem::replace(&mut self.roster, roster);
+    fn observe_membership(&mut self, membership: Membership, is_catching_up: bool) {
+        let old = std::mem::replace(&mut self.membership, membership);
         // A new disk and a restarted member pass through configurations of the past.
-        if old.in_force.epoch < self.roster.in_force.epoch && !is_catching_up {
-            let title = format!("configuration {}: ", self.roster.in_force.epoch.0);
+        if old.in_force.epoch < self.membership.in_force.epoch && !is_catching_up {
+            let title = format!("configuration {}: ", self.membership.in_force.epoch.0);
             if !self.file.events().any(|event| event.text.starts_with(&title)) {
-                self.record("members", INFO, title + &describe_change(&old, &self.roster));
+                self.record("members", INFO, title + &describe_change(&old, &self.membership));
             }
         }
     }
@@ -306,7 +306,7 @@ fn explain(why: StepDown) -> Option<(&'static str, &'static str)> {
     })
 }
 
-fn describe_change(old: &Roster, new: &Roster) -> String {
+fn describe_change(old: &Membership, new: &Membership) -> String {
     let removed = old.voters.keys().filter(|id| !new.voters.contains_key(id)).map(|id| format!("{id} was removed"));
     let changed = new.voters.iter().filter_map(|(id, disk)| match old.voters.get(id) {
         None => Some(format!("{id} was added")),

@@ -5,7 +5,7 @@ use crate::{
     server::system_error,
 };
 use iosdb_core::{
-    Configuration, DiskAction, DiskNonce, FileId, NodeId, OpenError, Roster, UnixTime, View,
+    Configuration, DiskAction, DiskNonce, FileId, NodeId, OpenError, Membership, UnixTime, View,
     backup::{Origin, Restoration, RestoredLeases},
     journal,
     lifecycle::Metadata,
@@ -67,25 +67,25 @@ pub(super) fn install_state<S: Service>(
     install(data, replaces, (identity.node, identity.genesis), metadata, restoration)
 }
 
-/// Installs a disk that joins the cluster of `roster` as `node`.
+/// Installs a disk that joins the cluster of `membership` as `node`.
 pub(super) fn join(
     config: &ServerConfig,
     replaces: Found,
     node: NodeId,
-    roster: &Roster,
+    membership: &Membership,
     metadata: Metadata,
 ) -> Result<(), ServerError> {
     let refused = |why: String| system_error("join the cluster")(io::Error::other(why));
-    let genesis = Configuration::new(roster.genesis.clone()).map_err(|error| refused(error.to_string()))?;
+    let genesis = Configuration::new(membership.genesis.clone()).map_err(|error| refused(error.to_string()))?;
     let (theirs, ours) = (&genesis.spec().application, &config.configuration.spec().application);
     if theirs != ours {
         return Err(refused(format!("it runs the application {theirs}, and not {ours}")));
     }
-    let bootstrapped = roster.bootstrapped.clone().expect("only a running cluster has a place");
+    let bootstrapped = membership.bootstrapped.clone().expect("only a running cluster has a place");
     let (hash, actions) = (bootstrapped.genesis, journal::format_to_join(node, random()?, &genesis, bootstrapped));
     let actions =
         actions.ok_or_else(|| refused("its first configuration does not match its genesis hash".to_owned()))?;
-    let voters = roster.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone()));
+    let voters = membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone()));
     let own = config.options.addresses.get(&config.node).map(|own| (node, own.clone()));
     let addresses = voters.filter(|(id, it)| id.0 < NodeId::LIMIT && it.are_valid()).chain(own).collect();
     install(&config.data, replaces, (node, hash), &metadata.of_cluster(&genesis, addresses), actions)

@@ -13,7 +13,7 @@ use crate::{
 };
 use callers::{Callers, local_addresses};
 use iosdb_core::{
-    ClusterId, NodeId, Roster, UnixTime,
+    ClusterId, NodeId, Membership, UnixTime,
     backup::RestoredLeases,
     lifecycle::{Contents, Intent, Metadata, StartRejection, Startup, Step, TakeoverRejection},
     recover::identity_in,
@@ -25,7 +25,7 @@ use std::{path::Path, time::Duration};
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The id and the cluster of a joiner, or why it has to wait, in the words of its program.
-pub type Place = Result<(NodeId, Roster), String>;
+pub type Place = Result<(NodeId, Membership), String>;
 
 /// What differs between the programs: their settings, whom they ask, and their words.
 pub trait Program: Send {
@@ -135,7 +135,7 @@ impl<P: Program> Driver<'_, P> {
                     .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
             }
             Step::Join(metadata) => match self.find_place(&contents)? {
-                Ok((id, roster)) => install::join(&config, self.found, id, &roster, metadata),
+                Ok((id, membership)) => install::join(&config, self.found, id, &membership, metadata),
                 Err(why) => {
                     if std::mem::replace(&mut self.waits_for, why) != self.waits_for {
                         tracing::warn!("this member waits to join: {}", self.waits_for);

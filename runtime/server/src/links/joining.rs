@@ -1,8 +1,8 @@
-//! A new member that knows only peer addresses asks there for the roster.
+//! A new member that knows only peer addresses asks there for the membership.
 
 use super::peer_stream::{LinkEvent, PeerStream};
 use crate::source::poll;
-use iosdb_core::{Addresses, Options, Roster, Nanos, message::SurveyMessage};
+use iosdb_core::{Addresses, Options, Membership, Nanos, message::SurveyMessage};
 use iosdb_net::{
     Pipe, ReadBuffer,
     clock::Clock,
@@ -15,27 +15,27 @@ use std::{error::Error, net::SocketAddr, time::Duration};
 /// The time to resolve a name, and the time for one address to answer.
 const TIMEOUT: Nanos = Nanos::secs(3);
 
-/// Asks `members` for their rosters. Also returns why the others gave none. Blocks.
-pub fn request_rosters(
+/// Asks `members` for their memberships. Also returns why the others gave none. Blocks.
+pub fn request_memberships(
     members: &[Addresses],
     tls: Option<&TlsSettings>,
-) -> Result<(Vec<Roster>, Vec<String>), TlsFileError> {
+) -> Result<(Vec<Membership>, Vec<String>), TlsFileError> {
     let certificates = tls.map(|tls| Certificates::watch(tls.clone(), None)).transpose()?;
-    let (mut rosters, mut failures) = (Vec::new(), Vec::new());
+    let (mut memberships, mut failures) = (Vec::new(), Vec::new());
     for (peer, is_https) in members.iter().filter_map(|it| Some((it.peer.as_ref()?, it.is_https()))) {
         match send_request(peer, certificates.as_ref().filter(|it| it.dials_with_tls(peer, is_https))) {
-            Ok(Some(roster)) => rosters.push(*roster),
+            Ok(Some(membership)) => memberships.push(*membership),
             Ok(None) => failures.push(format!("{peer} expects no member on the host of this peer certificate")),
             Err(why) => failures.push(format!("{peer}: {why}")),
         }
-        if rosters.last().is_some_and(|roster| roster.leader.is_some()) {
+        if memberships.last().is_some_and(|membership| membership.leader.is_some()) {
             break;
         }
     }
-    Ok((rosters, failures))
+    Ok((memberships, failures))
 }
 
-type JoinReply = Result<Option<Box<Roster>>, Box<dyn Error>>;
+type JoinReply = Result<Option<Box<Membership>>, Box<dyn Error>>;
 
 fn send_request(peer: &str, certificates: Option<&Certificates>) -> JoinReply {
     let mut answer = Err("the name has no address".into());
@@ -53,7 +53,7 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
     let (mut poller, mut events, mut clock) = (Poll::new()?, Events::with_capacity(1), Clock::default());
     pipe.register(poller.registry(), Token(0))?;
     let mut stream = PeerStream::new(pipe, &Options::default());
-    let (mut buffer, mut question) = (ReadBuffer::default(), Some(SurveyMessage::RosterAsk));
+    let (mut buffer, mut question) = (ReadBuffer::default(), Some(SurveyMessage::MembershipRequest));
     let (deadline, mut is_connected) = (clock.now() + TIMEOUT, false);
     while clock.now() < deadline {
         let wait = if is_connected && stream.pipe.is_readable() { Nanos::ZERO } else { deadline.since(clock.now()) };
@@ -69,8 +69,8 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
         if tls.is_some_and(|tls| !tls.is_handshaking() && !tls.is_valid_for(host_of(peer))) {
             return Err(format!("its certificate is not valid for {}", host_of(peer)).into());
         }
-        if let Some(SurveyMessage::Roster(roster)) = received.first().and_then(LinkEvent::as_survey) {
-            return Ok(roster.clone());
+        if let Some(SurveyMessage::Membership(membership)) = received.first().and_then(LinkEvent::as_survey) {
+            return Ok(membership.clone());
         }
         read?;
         if let Some(question) = question.take_if(|_| !stream.pipe.is_handshaking()) {

@@ -66,9 +66,9 @@ kinds! {
     Body {
         Hello Members Register RequestOffer KeepAlive Close Write Read Inquire Watch WatchCredit Unwatch Admin
     } never { Login Relay };
-    Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock Survey };
+    Admin { Status Report Membership Transfer ChangeMembers Snapshot SnapshotBlock Survey };
     ClientResponse {
-        Welcome Registered Written Done Read Rejected Status Members Report Events Snapshot SnapshotBlock Roster
+        Welcome Registered Written Done Read Rejected Status Members Report Events Snapshot SnapshotBlock Membership
         Progress Survey
     };
     Rejection {

@@ -71,7 +71,7 @@ function collectEvents() {
 }
 
 /// What a client exchanges only to find a member and to keep its session belongs to the family of links.
-const CONNECTING = /^(Hello|Welcome|Members|KeepAlive|Close|Done|HungUp|Status|Roster)/;
+const CONNECTING = /^(Hello|Welcome|Members|KeepAlive|Close|Done|HungUp|Status|Membership)/;
 function familyOf(it) {
   const { family } = data.kinds[it.kind];
   return family === "client" && CONNECTING.test(it.text) ? "link" : family;

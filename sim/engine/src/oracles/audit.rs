@@ -11,7 +11,7 @@ use crate::{
     subject::AnyService,
 };
 use iosdb_core::{
-    DiskNonce, Epoch, Index, Input, Node, NodeId, Options, Output, Reservation, Roster, Time,
+    DiskNonce, Epoch, Index, Input, Node, NodeId, Options, Output, Reservation, Membership, Time,
     audit::{self, AuditResult, Inconsistency},
     backup::Origin,
     message::{DurableSnapshot, Report},
@@ -41,7 +41,7 @@ impl Audit {
                     .and_then(|()| audit_report(node, event.ghost, event.model(), &config.options))
                     .and_then(|()| audit_offered_snapshot(node, event.model()))
                     .and_then(|()| event.model().check_state(event, id, node.applied()).map_err(Inconsistency))
-                    .and_then(|()| if has_lost_state(&node.status()) { Ok(()) } else { self.compare(node.roster()) })
+                    .and_then(|()| if has_lost_state(&node.status()) { Ok(()) } else { self.compare(node.membership()) })
                     .or_else(|problem| event.violation(Oracle::Audit, format!("{id}: {problem}")))
             }
             Kind::ClientsLeft { id, local_time, inputs, gateway } => {
@@ -53,8 +53,8 @@ impl Audit {
         }
     }
 
-    fn compare(&mut self, roster: Roster) -> AuditResult {
-        let Roster { commit_index, in_force, level, voters, reservations, .. } = roster;
+    fn compare(&mut self, membership: Membership) -> AuditResult {
+        let Membership { commit_index, in_force, level, voters, reservations, .. } = membership;
         let settings = (level, reservations);
         let first = self.settings.entry(commit_index).or_insert_with(|| settings.clone());
         audit::compare("level and reservations", &settings, &*first)?;
@@ -135,17 +135,17 @@ fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> 
 mod tests {
     use super::*;
     use crate::oracles::fixture::Fixture;
-    use iosdb_core::RosterDisk;
+    use iosdb_core::MembershipEntry;
 
     #[test]
     fn members_agree_on_the_level_and_on_the_disks_that_vote() {
-        let roster = |level, nonce| {
-            let disk = RosterDisk { nonce, addresses: Default::default(), silent: None, commit_index: None };
-            Roster { level, voters: [(NodeId(0), disk)].into(), ..Fixture::new("").nodes[0].roster() }
+        let membership = |level, nonce| {
+            let disk = MembershipEntry { nonce, addresses: Default::default(), silent: None, commit_index: None };
+            Membership { level, voters: [(NodeId(0), disk)].into(), ..Fixture::new("").nodes[0].membership() }
         };
         let mut audit = Audit::default();
         for (level, nonce, agrees) in [(1, 1, true), (1, 1, true), (2, 1, false), (1, 2, false)] {
-            assert_eq!(audit.compare(roster(level, DiskNonce(nonce))).is_ok(), agrees);
+            assert_eq!(audit.compare(membership(level, DiskNonce(nonce))).is_ok(), agrees);
         }
     }
 }

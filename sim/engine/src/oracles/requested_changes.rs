@@ -12,7 +12,7 @@ use crate::{
     oracles::ghost::Ghost,
 };
 use iosdb_core::{
-    Batch, Change, ChangeProgress, NodeId, Roster,
+    Batch, Change, ChangeProgress, NodeId, Membership,
     message::{ClientResponse, Rejection, RequestKey},
 };
 
@@ -53,17 +53,17 @@ impl RequestedChanges {
         FIRST_TAG + position.expect("the change has been requested") as u64
     }
 
-    /// Checks every requested change against a member's roster, the configuration that the member reports to operators.
+    /// Checks every requested change against a member's membership, the configuration that the member reports to operators.
     fn check_requested_changes(&self, event: &Event<'_>, id: NodeId) -> Verdict {
         let Some(node) = event.cluster.node(id) else { return Ok(()) };
         if self.0.is_empty() {
             return Ok(());
         }
         event.count(Oracle::Change);
-        let roster = node.roster();
+        let membership = node.membership();
         let mut changes = self.0.iter();
         if let Some((epoch, problem)) =
-            changes.find_map(|it| Some((it.change.epoch, it.contradiction(&roster, event.ghost)?)))
+            changes.find_map(|it| Some((it.change.epoch, it.contradiction(&membership, event.ghost)?)))
         {
             return event.violation(Oracle::Change, format!("at {id}, a change to epoch {epoch} {problem}"));
         }
@@ -72,16 +72,16 @@ impl RequestedChanges {
 }
 
 impl RequestedChange {
-    fn contradiction(&self, roster: &Roster, ghost: &Ghost) -> Option<&'static str> {
+    fn contradiction(&self, membership: &Membership, ghost: &Ghost) -> Option<&'static str> {
         let Self { change, unrefused_requests } = self;
         let chosen = ghost.epochs().range_of(change.epoch).ok().and_then(|epoch| epoch.change_digest);
         let has_taken_effect = chosen == Some(Batch::change(change).digest());
         if has_taken_effect && *unrefused_requests == 0 {
             return Some("was refused, and has taken effect");
         }
-        match roster.progress_of(change) {
+        match membership.progress_of(change) {
             ChangeProgress::Done => {
-                let epoch = ghost.epochs().range_of(roster.in_force.epoch).ok()?;
+                let epoch = ghost.epochs().range_of(membership.in_force.epoch).ok()?;
                 let is_safe = ghost.chosen_prefix() >= epoch.first;
                 (chosen.is_none() || epoch.draft != change.draft || !is_safe).then_some("is shown as done too early")
             }

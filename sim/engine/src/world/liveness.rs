@@ -140,7 +140,7 @@ impl World {
         let Some(ghost) = &self.ghost else { return };
         let mut nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
         if self.processes.iter().any(|process| ghost.is_removed(process.id))
-            && let Some(bootstrap) = nodes.find_map(|node| node.roster().bootstrapped)
+            && let Some(bootstrap) = nodes.find_map(|node| node.membership().bootstrapped)
         {
             self.clients.iter_mut().for_each(|client| client.machine.join(bootstrap.cluster));
         }

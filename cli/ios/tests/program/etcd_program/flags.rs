@@ -51,7 +51,7 @@ impl Hosts {
 
     fn responds_to_peers_in_plaintext(&self, member: usize) -> bool {
         let addresses = Addresses { peer: Some(format!("{}:7100", self.hosts[member])), ..Addresses::default() };
-        !iosdb_server::request_rosters(&[addresses], None).unwrap().0.is_empty()
+        !iosdb_server::request_memberships(&[addresses], None).unwrap().0.is_empty()
     }
 
     fn plain_peer_flags(&self, member: usize) -> String {

@@ -213,7 +213,7 @@ fn every_native_request_checks_its_caller() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), login);
     let (mut eve, mut root) = (open(Some(("eve", "marker-eve"))), open(Some(("root", "marker-root"))));
-    let ClientResponse::Roster { roster, .. } = root.send_request(Admin::Roster) else { panic!("no roster") };
+    let ClientResponse::Membership { membership, .. } = root.send_request(Admin::Membership) else { panic!("no membership") };
     let (session, get) = (eve.register(), encode(&[Operation::get(b"k")]).unwrap());
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 1, checksum: 0 };
     let read = |mode, payload| Body::Read { mode, payload };
@@ -226,7 +226,7 @@ fn every_native_request_checks_its_caller() {
         watch(),
         Admin::Report.into(),
         Admin::Transfer { to: None }.into(),
-        Admin::ChangeMembers { change: Box::new(roster.as_change()), force: true }.into(),
+        Admin::ChangeMembers { change: Box::new(membership.as_change()), force: true }.into(),
         Admin::Snapshot { above: Index(0) }.into(),
         Admin::SnapshotBlock { meta, number: 0 }.into(),
     ];
@@ -234,7 +234,7 @@ fn every_native_request_checks_its_caller() {
         Admin::Status.into(),
         Admin::Survey(Topic::Top).into(),
         Admin::Survey(Topic::Clients).into(),
-        Admin::Roster.into(),
+        Admin::Membership.into(),
         Body::Register,
         Body::RequestOffer,
         Body::KeepAlive { session },

@@ -2,7 +2,7 @@
 
 use crate::{
     batch::Batch,
-    configuration::{Configuration, ConfigurationSpec, program::Program, role::Role, roster::Edit},
+    configuration::{Configuration, ConfigurationSpec, program::Program, role::Role, membership::Edit},
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Input, Output},
     journal::{JournalOptions, SnapshotMeta},
@@ -55,7 +55,7 @@ fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
     cluster.run_for(Nanos::secs(1));
     let removed = hello_of(&mut cluster, REMOVED);
     let edit = Edit { remove: NodeSet::only(REMOVED), ..Edit::default() };
-    let change = Box::new(cluster.node(VICTIM).unwrap().roster().edited(&edit).unwrap().unwrap());
+    let change = Box::new(cluster.node(VICTIM).unwrap().membership().edited(&edit).unwrap().unwrap());
     cluster.request(VICTIM, ClientRequest::new(1, Admin::ChangeMembers { change, force: true }));
     cluster.run_for(Nanos::secs(5));
     assert!(cluster.node(REMOVED).is_none());

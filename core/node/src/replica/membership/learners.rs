@@ -45,7 +45,7 @@
 use crate::{
     configuration::{
         Configuration, Reservation,
-        roster::{Addresses, Edit, Roster, RosterDisk},
+        membership::{Addresses, Edit, Membership, MembershipEntry},
     },
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
@@ -118,9 +118,9 @@ impl Member {
     }
 
     /// The members and the learners, as far as this replica knows them. `genesis` is the first configuration.
-    pub fn roster(&self, now: Time, genesis: &Configuration) -> Roster {
+    pub fn membership(&self, now: Time, genesis: &Configuration) -> Membership {
         let voters = self.addresses().into_iter().zip(self.links.disks()).map(|((id, addresses), nonce)| {
-            (id, RosterDisk { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
+            (id, MembershipEntry { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
         });
         let learners = self.links.learners().filter_map(|(id, nonce)| {
             // A learner's addresses are unknown until its first report.
@@ -129,9 +129,9 @@ impl Member {
                 return None;
             }
             let (silent, commit_index) = (Some(now.since(at)), Some(status.commit_index));
-            Some((id, RosterDisk { nonce, addresses: status.addresses.clone(), silent, commit_index }))
+            Some((id, MembershipEntry { nonce, addresses: status.addresses.clone(), silent, commit_index }))
         });
-        Roster {
+        Membership {
             node: self.id,
             leader: self.leader(),
             commit_index: self.log().commit_index(),
@@ -209,10 +209,10 @@ impl Replica {
 
     /// At the leader, promotes a learner that is ready, if it or its reservation asks for that.
     pub(crate) fn promote_learner(&mut self, context: &mut StepContext) {
-        let roster = self.member.roster(context.now, self.member.paxos.configuration());
-        for (id, disk) in &roster.learners {
+        let membership = self.member.membership(context.now, self.member.paxos.configuration());
+        for (id, disk) in &membership.learners {
             let is_expected = |it: &Reservation| it.promotes && it.addresses.shares_peer_with(&disk.addresses);
-            let edit = if roster.reservations.get(id).is_some_and(is_expected) {
+            let edit = if membership.reservations.get(id).is_some_and(is_expected) {
                 Edit { add: NodeSet::only(*id), ..Edit::default() }
             } else if self.member.links.status(*id).is_some_and(|(status, _)| status.request == VoteRequest::Replace) {
                 Edit { replace: NodeSet::only(*id), ..Edit::default() }
@@ -220,8 +220,8 @@ impl Replica {
                 continue;
             };
             // A cluster of one can only grow through a cluster of two, which needs both.
-            if let Ok(Some(change)) = roster.edited(&edit)
-                && self.queue_change(context, &change, roster.has_one_voter()).is_ok()
+            if let Ok(Some(change)) = membership.edited(&edit)
+                && self.queue_change(context, &change, membership.has_one_voter()).is_ok()
             {
                 return;
             }
@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn a_learner_counts_as_lagging_only_for_a_while() {
         let (mut cluster, id) = (cluster(), NodeId(3));
-        let bootstrap = cluster.node(NodeId(0)).unwrap().roster().bootstrapped.unwrap();
+        let bootstrap = cluster.node(NodeId(0)).unwrap().membership().bootstrapped.unwrap();
         cluster.replace_disk(id, crate::journal::format_to_join(id, 100, &cluster.configuration, bootstrap).unwrap());
         cluster.start(id).unwrap();
         cluster.settle();

@@ -35,7 +35,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Addresses, Input, NodeId, NodeSet, Options, Reservation, Roster, Nanos, Start, Time,
+    Addresses, Input, NodeId, NodeSet, Options, Reservation, Membership, Nanos, Start, Time,
     fair::{FairQueue, Tenant},
     lifecycle::Route,
     message::{Hello, PeerMessage, SurveyMessage},
@@ -110,7 +110,7 @@ pub(crate) struct Peers {
     pub(crate) detours: BTreeMap<SocketAddr, SocketAddr>,
     resolver: Resolver<NodeId>,
     hints: hints::Hints,
-    /// Connections of [new members](super::joining) that have asked for the roster.
+    /// Connections of [new members](super::joining) that have asked for the membership.
     askers: BTreeSet<u64>,
     pub(crate) introductions: Introductions,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
@@ -752,7 +752,7 @@ impl Peers {
         if self.introductions.is_isolated || socket.is_admitted == Some(false) {
             return Err("it may not have a link".to_owned());
         }
-        if event.as_survey() == Some(&SurveyMessage::RosterAsk) {
+        if event.as_survey() == Some(&SurveyMessage::MembershipRequest) {
             self.askers.insert(number);
             return Ok(());
         }
@@ -800,16 +800,16 @@ impl Peers {
         Ok(())
     }
 
-    pub(crate) fn needs_roster(&self) -> bool {
+    pub(crate) fn needs_membership(&self) -> bool {
         !self.askers.is_empty()
     }
 
-    /// Answers the connections that have asked for the roster, and closes those that are no links. A roster fits into
+    /// Answers the connections that have asked for the membership, and closes those that are no links. A membership fits into
     /// the buffer of a new socket.
-    pub(crate) fn send_roster(&mut self, roster: &Roster) {
+    pub(crate) fn send_membership(&mut self, membership: &Membership) {
         for number in std::mem::take(&mut self.askers) {
             if let Some(Socket { state: LinkState::Up { .. }, stream, has_unsent, .. }) = self.sockets.get_mut(number) {
-                stream.push_survey(SurveyMessage::Roster(Some(Box::new(roster.clone()))));
+                stream.push_survey(SurveyMessage::Membership(Some(Box::new(membership.clone()))));
                 enqueue_once(&mut self.unsent, has_unsent, number);
             }
             if !matches!(self.sockets.get(number), Some(Socket { state: LinkState::Unidentified { .. }, .. })) {
@@ -818,9 +818,9 @@ impl Peers {
             let Socket { mut stream, remote, .. } = self.sockets.remove(number).expect("the socket was just found");
             let tls = stream.pipe.tls().filter(|tls| tls.identifies());
             let is_known = tls.is_none_or(|tls| self.admission.knows_host(|host| tls.is_valid_for(host)));
-            stream.push_survey(SurveyMessage::Roster(is_known.then(|| Box::new(roster.clone()))));
+            stream.push_survey(SurveyMessage::Membership(is_known.then(|| Box::new(membership.clone()))));
             if let Err(error) = stream.pipe.flush() {
-                tracing::debug!(%remote, %error, "cannot send the roster to a new member");
+                tracing::debug!(%remote, %error, "cannot send the membership to a new member");
             }
         }
     }

@@ -638,7 +638,7 @@ impl Overload {
         };
         let node = event.cluster.node(leader);
         let queued_bytes = node.map_or(0, |node| node.queued_bytes() as u64);
-        let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
+        let has_learner = node.is_some_and(|node| !node.membership().learners.is_empty());
         let [older, previous] = self.queued_bytes;
         self.queued_bytes = [previous, queued_bytes];
         let (ramp_time, measured_time, disk_rate) =

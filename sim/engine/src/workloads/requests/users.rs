@@ -166,7 +166,7 @@ impl Driver<'_> {
         match (random.below(8), connections.max()) {
             (0..2, _) if is_logged_out => self.world.disconnect_client(client_id, true),
             (2, Some(connection)) => {
-                let requests = [Admin::Status, Admin::Report, Admin::Roster, Admin::Snapshot { above: Index::ZERO }];
+                let requests = [Admin::Status, Admin::Report, Admin::Membership, Admin::Snapshot { above: Index::ZERO }];
                 self.world
                     .send_request(connection, ClientRequest::new(FIRST_TAG + number, random.pick(&requests).clone()));
             }

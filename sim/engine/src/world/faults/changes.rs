@@ -12,7 +12,7 @@ use crate::{
     world::{World, scheduled::Scheduled},
 };
 use iosdb_core::{
-    Configuration, Edit, Epoch, NodeId, Roster,
+    Configuration, Edit, Epoch, NodeId, Membership,
     message::{Admin, ClientRequest},
 };
 
@@ -43,31 +43,31 @@ impl World {
     /// Asks a member to change the configuration to these settings. Even a change that alters nothing begins a new
     /// epoch. Returns false if there is no such member, or if it is down or paused.
     fn request_settings(&mut self, target: Target, settings: &Settings) -> bool {
-        let Some(roster) = self.roster_of(target) else { return false };
-        let mut change = iosdb_core::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
+        let Some(membership) = self.membership_of(target) else { return false };
+        let mut change = iosdb_core::Change::of_settings(membership.in_force.epoch.next(), membership.in_force.draft);
         settings.apply(&mut change.draft);
-        change.level = settings.level.unwrap_or(roster.level);
+        change.level = settings.level.unwrap_or(membership.level);
         self.outcome.counters.count(Counter::ChangesRequested);
-        self.request_change(roster.node, change, false);
+        self.request_change(membership.node, change, false);
         true
     }
 
-    /// The target member's roster (its configuration and the disks that it knows), if the member is running and not
+    /// The target member's membership (its configuration and the disks that it knows), if the member is running and not
     /// paused.
-    pub(super) fn roster_of(&self, target: Target) -> Option<Roster> {
+    pub(super) fn membership_of(&self, target: Target) -> Option<Membership> {
         let process = &self.processes[usize::from(self.resolve(target, None)?.0)];
-        Some(process.node.as_ref().filter(|_| !process.paused)?.roster())
+        Some(process.node.as_ref().filter(|_| !process.paused)?.membership())
     }
 
     /// Requests the configuration change for `edit`, if one is needed. Half of the requests go to a random member,
-    /// which forwards them to the leader. The other requests go to the member that reported `roster`.
-    pub(super) fn request_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
-        if let Ok(Some(change)) = roster.edited(edit) {
+    /// which forwards them to the leader. The other requests go to the member that reported `membership`.
+    pub(super) fn request_edit(&mut self, membership: &Membership, edit: &Edit, force: bool) {
+        if let Ok(Some(change)) = membership.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];
-            let members = &roster.in_force.draft.members;
+            let members = &membership.in_force.draft.members;
             let random_member = members.get(self.choose.u64(Stream::Force, &rng_key) as usize % (2 * members.len()));
             let is_awake = |id: &&NodeId| !self.processes[usize::from(id.0)].paused;
-            self.request_change(*random_member.filter(is_awake).unwrap_or(&roster.node), change, force);
+            self.request_change(*random_member.filter(is_awake).unwrap_or(&membership.node), change, force);
         }
     }
 

@@ -98,8 +98,8 @@ impl World {
 
     /// Whether the disk on which `peer` runs counts in the quorums of the clone's configuration.
     fn is_voter_for(&self, clone: &LiveClone, peer: NodeId) -> bool {
-        let Some(listed_disk) = clone.node.roster().voters.get(&peer).map(|disk| disk.nonce) else { return false };
-        // The disk decides, and not the peer's own roster: a promoted learner may not have applied its promotion yet.
+        let Some(listed_disk) = clone.node.membership().voters.get(&peer).map(|disk| disk.nonce) else { return false };
+        // The disk decides, and not the peer's own membership: a promoted learner may not have applied its promotion yet.
         let identity = identity_in(&mut &self.processes[usize::from(peer.0)].disk);
         identity.ok().is_none_or(|identity| identity.nonce == listed_disk)
             && clone.node.configuration().quorums().voters().contains(peer)

@@ -11,7 +11,7 @@ use crate::{
     },
     world::{World, lying_disk::DiskVersion, scheduled::Scheduled, trace_event::FaultText},
 };
-use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Nanos, journal};
+use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Membership, Setting, Nanos, journal};
 
 /// How long a machine with an empty disk takes to start.
 const JOIN_DELAY: Nanos = Nanos::millis(10);
@@ -24,8 +24,8 @@ impl Fault for Replace {
         if occurrence.nth == 0 || !world.has_joined(node) {
             return world.give_up_disk(self.node, node) && world.join(node);
         }
-        if let Some(roster) = world.roster_of(Target::Leader) {
-            world.request_edit(&roster, &Edit { replace: NodeSet::only(node), ..Edit::default() }, false);
+        if let Some(membership) = world.membership_of(Target::Leader) {
+            world.request_edit(&membership, &Edit { replace: NodeSet::only(node), ..Edit::default() }, false);
         }
         true
     }
@@ -37,10 +37,10 @@ impl Fault for Replace {
 
 impl Fault for Members {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        if let Some(roster) = world.roster_of(Target::Leader) {
+        if let Some(membership) = world.membership_of(Target::Leader) {
             let rng_key = [occurrence.line as u64, u64::from(occurrence.nth)];
             let force = world.choose.chance(500_000, Stream::Force, &rng_key);
-            world.step_towards_members(&roster, self.nodes, force);
+            world.step_towards_members(&membership, self.nodes, force);
         }
         true
     }
@@ -53,8 +53,8 @@ impl Fault for Members {
 impl World {
     /// Takes the operator's next step towards the `wanted` members: starts the spare machines among them with empty
     /// disks, and requests the membership change.
-    fn step_towards_members(&mut self, roster: &Roster, wanted: NodeSet, force: bool) {
-        let members: NodeSet = roster.voters.keys().copied().collect();
+    fn step_towards_members(&mut self, membership: &Membership, wanted: NodeSet, force: bool) {
+        let members: NodeSet = membership.voters.keys().copied().collect();
         let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
         for id in add.iter() {
             let process = &self.processes[usize::from(id.0)];
@@ -65,21 +65,21 @@ impl World {
         if wanted.intersection(members).is_empty() {
             // All current members are leaving, so no voter could take over the leadership yet. The leader is removed in
             // a later step.
-            remove.remove(roster.node);
+            remove.remove(membership.node);
         }
         if self.offer(|workload, world| workload.change_members(world, add, remove)) {
             return;
         }
-        let needs_new_quorum_spec = roster.in_force.draft.quorum.describes_members() && wanted != members;
+        let needs_new_quorum_spec = membership.in_force.draft.quorum.describes_members() && wanted != members;
         let settings = needs_new_quorum_spec.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
         let roles = self.scenario.cluster.roles.clone().into_iter().filter(|(id, _)| add.contains(*id)).collect();
-        self.request_edit(roster, &Edit { add, remove, roles, settings, ..Edit::default() }, force);
+        self.request_edit(membership, &Edit { add, remove, roles, settings, ..Edit::default() }, force);
     }
 
     /// Gives a machine an empty disk, so that the machine joins the running cluster. Returns false if no running member
     /// is bootstrapped.
     pub(super) fn join(&mut self, id: NodeId) -> bool {
-        let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().bootstrapped);
+        let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.membership().bootstrapped);
         let Some(bootstrapped) = bootstrapped else { return false };
         if !self.crash(id, true, Some(JOIN_DELAY)) {
             let incarnation = self.processes[usize::from(id.0)].incarnation;

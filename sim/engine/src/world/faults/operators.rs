@@ -48,7 +48,7 @@ fn inspection_requests() -> Vec<ClientRequest> {
         ClientRequest::new(2, Admin::Status),
         ClientRequest::new(3, Admin::Report),
         ClientRequest::new(4, Body::Members),
-        ClientRequest::new(12, Admin::Roster),
+        ClientRequest::new(12, Admin::Membership),
         ClientRequest::new(13, Admin::Survey(iosdb_core::message::Topic::Top)),
         ClientRequest::new(5, Body::KeepAlive { session }),
         ClientRequest::new(6, Body::Close { session }),

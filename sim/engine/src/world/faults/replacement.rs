@@ -85,9 +85,9 @@ impl World {
             return;
         }
         let process = &self.processes[usize::from(leader.0)];
-        let Some(roster) = process.leading.and(process.node.as_ref()).map(|node| node.roster()) else { return };
-        for id in requesters.iter().filter(|id| roster.learners.contains_key(id)) {
-            if let Ok(Some(change)) = roster.edited(&Edit { replace: NodeSet::only(id), ..Edit::default() }) {
+        let Some(membership) = process.leading.and(process.node.as_ref()).map(|node| node.membership()) else { return };
+        for id in requesters.iter().filter(|id| membership.learners.contains_key(id)) {
+            if let Ok(Some(change)) = membership.edited(&Edit { replace: NodeSet::only(id), ..Edit::default() }) {
                 self.emit(Kind::ChangeRequested(&change));
                 self.ghost().on_change_requested(&change);
             }

@@ -19,7 +19,7 @@ use crate::{
     world::{Phase, World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    ClusterId, ConnectionId, Edit, NodeId, NodeSet, Reservation, Roster, RosterDisk, Nanos, Time, View,
+    ClusterId, ConnectionId, Edit, NodeId, NodeSet, Reservation, Membership, MembershipEntry, Nanos, Time, View,
     message::{Admin, LinkRejection, Quarantine, Report, Role},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,10 +96,10 @@ impl World {
 
     /// Brings machines into the cluster of `leader`. Returns whether all have served a write from after `since`.
     fn gather(&mut self, operator: &mut Operator, reports: &Reports, leader: NodeId, since: Time) -> bool {
-        let roster = self.node_at(leader).expect("it has reported").roster();
+        let membership = self.node_at(leader).expect("it has reported").membership();
         for (at, Report { status, .. }) in reports {
-            let is_elsewhere = |disk: &RosterDisk| disk.nonce == self.disk_at(*at) && id_at(&roster, *at).is_none();
-            if roster.voters.get(&status.node).is_some_and(is_elsewhere) {
+            let is_elsewhere = |disk: &MembershipEntry| disk.nonce == self.disk_at(*at) && id_at(&membership, *at).is_none();
+            if membership.voters.get(&status.node).is_some_and(is_elsewhere) {
                 let edit = Edit { moves: [(status.node, addresses_of(*at))].into(), ..Edit::default() };
                 self.edit_members(leader, &edit, &format!("move member {} to {at}", status.node.0));
                 return false;
@@ -107,7 +107,7 @@ impl World {
         }
         // Either end of a link may be the one that reports the fork.
         let is_forked =
-            |it: &Report| it.forks.contains(&roster.node) || reports[&leader].forks.contains(&it.status.node);
+            |it: &Report| it.forks.contains(&membership.node) || reports[&leader].forks.contains(&it.status.node);
         for (at, report) in reports.iter().filter(|(_, it)| it.quarantine.is_none() && is_forked(it)) {
             let task =
                 if report.status.role == Role::Learner { "stop a forked learner" } else { "stop a forked voter" };
@@ -118,22 +118,22 @@ impl World {
                 return false;
             }
         }
-        let voters = roster.voters.values().filter_map(|disk| machine_at(&disk.addresses));
+        let voters = membership.voters.values().filter_map(|disk| machine_at(&disk.addresses));
         let mut is_done = true;
         for at in voters.chain(self.scenario.cluster.initial_members()).collect::<NodeSet>().iter() {
             let fits = |it: &&Report| {
-                it.status.cluster == operator.kept && it.quarantine.is_none() && !it.forks.contains(&roster.node)
+                it.status.cluster == operator.kept && it.quarantine.is_none() && !it.forks.contains(&membership.node)
             };
-            let listed = reports.get(&at).filter(fits).and_then(|it| roster.voters.get(&it.status.node));
+            let listed = reports.get(&at).filter(fits).and_then(|it| membership.voters.get(&it.status.node));
             let votes = listed.is_some_and(|disk| disk.nonce == self.disk_at(at));
             is_done &= votes && self.driver(at).observed.served_at > since;
-            let is_rejected = reports.get(&at).is_some_and(|it| it.rejection.is_some_and(|(by, _)| by == roster.node));
+            let is_rejected = reports.get(&at).is_some_and(|it| it.rejection.is_some_and(|(by, _)| by == membership.node));
             if votes && !is_rejected {
                 continue;
             }
             // Both ways to a vote are in use: by a reservation, and in place of a lost disk.
-            let replaces = id_at(&roster, at).is_some() && self.scenario.seed.is_multiple_of(2);
-            let is_reserved = roster.reservations.values().any(|it| machine_at(&it.addresses) == Some(at));
+            let replaces = id_at(&membership, at).is_some() && self.scenario.seed.is_multiple_of(2);
+            let is_reserved = membership.reservations.values().any(|it| machine_at(&it.addresses) == Some(at));
             let task = ("join", at, operator.kept);
             if operator.done.contains(&task) {
                 // The reservation may have promoted the machine's former disk just before it was wiped.
@@ -165,11 +165,11 @@ impl World {
 
     /// Asks for the removal of the voter at an address, or else for a reservation. Returns whether that is a change.
     pub(super) fn make_room(&mut self, leader: NodeId, at: NodeId) -> bool {
-        let roster = self.node_at(leader).expect("a leader runs").roster();
-        let is_free = |id: &NodeId| !roster.voters.contains_key(id) && !roster.reservations.contains_key(id);
+        let membership = self.node_at(leader).expect("a leader runs").membership();
+        let is_free = |id: &NodeId| !membership.voters.contains_key(id) && !membership.reservations.contains_key(id);
         let free = (at.0..).map(NodeId).find(is_free).expect("there are more ids than machines");
         let reservation = Reservation { addresses: addresses_of(at), promotes: true, role: iosdb_core::Role::Voter };
-        let (edit, text) = match id_at(&roster, at) {
+        let (edit, text) = match id_at(&membership, at) {
             Some(id) => (Edit { remove: NodeSet::only(id), ..Edit::default() }, "remove the member"),
             None => (Edit { reserve: [(free, reservation)].into(), ..Edit::default() }, "expect a member"),
         };
@@ -177,7 +177,7 @@ impl World {
     }
 
     fn edit_members(&mut self, leader: NodeId, edit: &Edit, text: &str) -> bool {
-        let Some(Ok(Some(change))) = self.node_at(leader).map(|node| node.roster().edited(edit)) else { return false };
+        let Some(Ok(Some(change))) = self.node_at(leader).map(|node| node.membership().edited(edit)) else { return false };
         self.tell(leader, "members", || format!("is asked to {text}"));
         self.request(leader, ConnectionId(0), Admin::ChangeMembers { change: Box::new(change), force: true });
         true
@@ -250,6 +250,6 @@ fn is_superseded(report: &Report) -> bool {
     report.quarantine.is_none() && matches!(report.rejection, Some((_, LinkRejection::Incarnation | LinkRejection::OldCopy)))
 }
 
-fn id_at(roster: &Roster, at: NodeId) -> Option<NodeId> {
-    roster.voters.iter().find(|(_, disk)| machine_at(&disk.addresses) == Some(at)).map(|(id, _)| *id)
+fn id_at(membership: &Membership, at: NodeId) -> Option<NodeId> {
+    membership.voters.iter().find(|(_, disk)| machine_at(&disk.addresses) == Some(at)).map(|(id, _)| *id)
 }

@@ -249,7 +249,7 @@ impl World {
     fn dialed_voter(&self, from: NodeId, to: NodeId) -> Option<DiskNonce> {
         let (node, driver) = (self.active_node(from)?, self.machine(from).driver.as_ref()?);
         let (id, _) = driver.peers.iter().find(|(id, (at, _))| *at == to && !driver.links.contains_key(id))?;
-        let voter = node.roster().voters.remove(id).filter(|it| machine_at(&it.addresses) == Some(to))?;
+        let voter = node.membership().voters.remove(id).filter(|it| machine_at(&it.addresses) == Some(to))?;
         (!self.has_broken_socket(from, to)).then_some(voter.nonce)
     }
 

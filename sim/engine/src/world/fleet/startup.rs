@@ -10,7 +10,7 @@ use crate::{
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    Configuration, ConfigurationSpec, DiskAction, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Roster, Nanos,
+    Configuration, ConfigurationSpec, DiskAction, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Membership, Nanos,
     backup::{Restoration, RestoredLeases},
     journal::{self, UnsealedDisk},
     lifecycle::{Contents, Gate, Intent, Joiner, Metadata, Startup, Step, Survivor, WhenEmpty},
@@ -196,21 +196,21 @@ impl World {
         let image = &self.machine(at).image;
         let asked = image.command.members.iter().filter(|other| self.are_connected(at, *other));
         let nodes: Vec<_> = asked.filter_map(|other| Some((other, self.active_node(other)?))).collect();
-        let rosters: Vec<Roster> = nodes.iter().map(|(_, node)| node.roster()).collect();
+        let memberships: Vec<Membership> = nodes.iter().map(|(_, node)| node.membership()).collect();
         let own = addresses_of(image.address);
-        let listed = rosters.iter().flat_map(|it| &it.voters).find(|(_, disk)| disk.addresses.shares_peer_with(&own));
+        let listed = memberships.iter().flat_map(|it| &it.voters).find(|(_, disk)| disk.addresses.shares_peer_with(&own));
         let joiner = match listed.filter(|_| image.command.mode == Mode::Auto) {
             Some((&id, _)) => {
                 Joiner::Id { id, is_linked: nodes.iter().any(|(_, node)| node.status().reachable.contains(&id)) }
             }
             None => Joiner::Address(own.clone()),
         };
-        let Ok((id, roster)) = joiner.find_place(&rosters) else { return };
-        let source = nodes[rosters.iter().position(|it| it == roster).expect("it is one of them")].0;
-        let genesis = Configuration::new(roster.genesis.clone()).expect("a member reports a valid configuration");
-        let bootstrap = roster.bootstrapped.clone().expect("a cluster with a place is bootstrapped");
+        let Ok((id, membership)) = joiner.find_place(&memberships) else { return };
+        let source = nodes[memberships.iter().position(|it| it == membership).expect("it is one of them")].0;
+        let genesis = Configuration::new(membership.genesis.clone()).expect("a member reports a valid configuration");
+        let bootstrap = membership.bootstrapped.clone().expect("a cluster with a place is bootstrapped");
         let actions = journal::format_to_join(id, self.draw_nonce(at), &genesis, bootstrap).expect("they match");
-        let addresses = roster.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).chain([(id, own)]);
+        let addresses = membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).chain([(id, own)]);
         let past = self.directory(source).past.of_joiner();
         self.install(at, actions, metadata.of_cluster(&genesis, addresses.collect()), past);
         self.tell(at, "joins", || format!("installs an empty disk, to join {source} as member {}", id.0));

@@ -40,7 +40,7 @@
 
 use super::{Witness, copies::judge_sender};
 use crate::{
-    configuration::{capacity::Capacity, level, program::Program, roster::Addresses},
+    configuration::{capacity::Capacity, level, program::Program, membership::Addresses},
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, NodeEvent},

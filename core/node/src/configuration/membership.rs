@@ -1,6 +1,6 @@
 //! The members of a cluster as an operator sees them, and the changes that an operator asks for.
 //!
-//! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of a member, apply an
+//! Every change is a read-modify-write of the whole configuration: read the [`Membership`] of a member, apply an
 //! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. Each epoch number can be taken only
 //! once, so only one of two concurrent changes succeeds. An edit that is repeated after it took effect is a no-op.
 //! `ios member`, `ios cluster`, etcd's membership API and the simulator all make their changes through this module.
@@ -44,8 +44,8 @@ pub struct BootstrapInfo {
 
 /// The configuration under which a node votes, with the disks known to that node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Roster {
-    /// The node that reported this roster.
+pub struct Membership {
+    /// The node that reported this membership.
     pub node: NodeId,
     pub leader: Option<NodeId>,
     pub commit_index: Index,
@@ -56,9 +56,9 @@ pub struct Roster {
     /// `None` for a service without versions, such as the store.
     pub versions: Option<Versions>,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
-    pub voters: BTreeMap<NodeId, RosterDisk>,
+    pub voters: BTreeMap<NodeId, MembershipEntry>,
     /// The connected disks that wait to be promoted to voters, keyed by the member id with which they joined.
-    pub learners: BTreeMap<NodeId, RosterDisk>,
+    pub learners: BTreeMap<NodeId, MembershipEntry>,
     pub reservations: BTreeMap<NodeId, Reservation>,
     /// The cluster's bootstrap information, which a new disk needs in order to join.
     pub bootstrapped: Option<BootstrapInfo>,
@@ -68,7 +68,7 @@ pub struct Roster {
 
 /// One disk of a cluster, as a node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RosterDisk {
+pub struct MembershipEntry {
     pub nonce: DiskNonce,
     pub addresses: Addresses,
     /// The time since the last message from this disk. `None` if none has arrived since the node started.
@@ -154,7 +154,7 @@ pub enum EditError {
     Invalid(ConfigurationError),
 }
 
-/// The state of a change, as a roster shows it.
+/// The state of a change, as a membership shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeProgress {
     /// The change might still take effect.
@@ -164,11 +164,11 @@ pub enum ChangeProgress {
     Done,
     /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,
-    /// The roster does not show whether this change took effect, usually because later changes have been made.
+    /// The membership does not show whether this change took effect, usually because later changes have been made.
     Unknown,
 }
 
-impl Roster {
+impl Membership {
     /// The change that carries out `edit`, or `None` if the edit would change nothing.
     pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
         let voters = self.edited_voters(edit)?;
@@ -267,7 +267,7 @@ impl Roster {
         draft == change.draft && (change.disks.is_empty() || disks == change.disks)
     }
 
-    fn change_to(&self, voters: &BTreeMap<NodeId, RosterDisk>) -> Change {
+    fn change_to(&self, voters: &BTreeMap<NodeId, MembershipEntry>) -> Change {
         let mut draft = ConfigurationSpec { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
         draft.roles.retain(|id, _| voters.contains_key(id));
         let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
@@ -285,7 +285,7 @@ impl Roster {
     fn edited_reservations(
         &self,
         edit: &Edit,
-        voters: &BTreeMap<NodeId, RosterDisk>,
+        voters: &BTreeMap<NodeId, MembershipEntry>,
     ) -> Result<BTreeMap<NodeId, Option<Reservation>>, EditError> {
         let mut all: BTreeMap<_, _> = self.reservations.iter().chain(&edit.reserve).collect();
         all.retain(|id, _| !voters.contains_key(id) && edit.remove.iter().all(|removed| removed != **id));
@@ -305,7 +305,7 @@ impl Roster {
         Ok(edited.filter(|(id, new)| self.reservations.get(id) != new.as_ref()).collect())
     }
 
-    fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, RosterDisk>, EditError> {
+    fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, MembershipEntry>, EditError> {
         if self.voters.is_empty() {
             return Err(EditError::NotBootstrapped);
         }
@@ -318,7 +318,7 @@ impl Roster {
             // address does not show that, because members might reach each other through proxies.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
-            *old = RosterDisk { addresses, ..new.clone() };
+            *old = MembershipEntry { addresses, ..new.clone() };
         }
         for id in edit.add.iter().filter(|id| !self.voters.contains_key(id)) {
             let mut disk = learner(id)?.clone();
@@ -334,7 +334,7 @@ impl Roster {
         }
         // No two members may share an address. This check skips the addresses for etcd clients, as all client addresses
         // of a named member are: they might be local addresses, which are the same on every machine.
-        let addresses_of = |RosterDisk { addresses: Addresses { peer, client, name, .. }, .. }: &RosterDisk| {
+        let addresses_of = |MembershipEntry { addresses: Addresses { peer, client, name, .. }, .. }: &MembershipEntry| {
             [peer.clone(), client.clone().filter(|_| name.is_none())].into_iter().flatten()
         };
         let has_new_addresses =
@@ -355,17 +355,17 @@ mod tests {
     use super::*;
     use alloc::{format, string::ToString, vec};
 
-    fn disk(nonce: u8, host: u8) -> RosterDisk {
+    fn disk(nonce: u8, host: u8) -> MembershipEntry {
         let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
-        RosterDisk { nonce: DiskNonce(nonce.into()), addresses, silent: None, commit_index: None }
+        MembershipEntry { nonce: DiskNonce(nonce.into()), addresses, silent: None, commit_index: None }
     }
 
-    /// A roster with three voters, n0 to n2, and three learners: n1, n2 and n4. Learner n1 has the same address as
+    /// A membership with three voters, n0 to n2, and three learners: n1, n2 and n4. Learner n1 has the same address as
     /// voter n1, whereas learner n2 has a different address from voter n2.
-    fn roster(quorum: &str) -> Roster {
+    fn membership(quorum: &str) -> Membership {
         let members = vec![NodeId(0), NodeId(1), NodeId(2)];
         let draft = ConfigurationSpec { members, quorum: quorum.parse().unwrap(), ..Default::default() };
-        Roster {
+        Membership {
             node: NodeId(0),
             leader: None,
             commit_index: Index(9),
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn a_change_lists_disks_and_addresses_only_if_the_edit_alters_them() {
         let parts = |change: Change| (change.disks.len(), change.addresses.len(), change.level);
-        let parts_of = |edit| roster("majority").edited(&edit).unwrap().map(parts);
+        let parts_of = |edit| membership("majority").edited(&edit).unwrap().map(parts);
         assert_eq!(parts_of(edit_with(Setting::Window(7))), Some((0, 0, 1)));
         assert_eq!(parts_of(Edit { replace: only(1), ..Edit::default() }), Some((3, 0, 1)));
         assert_eq!(parts_of(Edit { replace: only(2), ..Edit::default() }), Some((3, 3, 1)), "n2 has a new address");
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn members_are_added_and_removed_with_their_disks_and_addresses() {
-        let before = roster("majority");
+        let before = membership("majority");
         let change = before.edited(&Edit { add: only(4), remove: only(0), ..Edit::default() }).unwrap().unwrap();
         assert_eq!((change.epoch, &change.draft.members), (Epoch(4), &vec![NodeId(1), NodeId(2), NodeId(4)]));
         assert_eq!(change.disks, [1, 2, 14].map(DiskNonce));
@@ -411,11 +411,11 @@ mod tests {
 
     #[test]
     fn a_role_comes_from_the_edit_or_the_reservation_and_leaves_with_its_member() {
-        let mut roster = roster("grid:1x3");
+        let mut membership = membership("grid:1x3");
         let addresses = Addresses { peer: Some("host4:2".into()), ..Addresses::default() };
-        roster.reservations.insert(NodeId(4), Reservation { addresses, promotes: true, role: Role::Reader });
-        roster.in_force.draft.set_roles([(NodeId(0), Role::Preferred)]);
-        let roles = |edit| roster.edited(&edit).map(|change| change.map(|it| Vec::from_iter(it.draft.roles)));
+        membership.reservations.insert(NodeId(4), Reservation { addresses, promotes: true, role: Role::Reader });
+        membership.in_force.draft.set_roles([(NodeId(0), Role::Preferred)]);
+        let roles = |edit| membership.edited(&edit).map(|change| change.map(|it| Vec::from_iter(it.draft.roles)));
         let (n0, n4) = ((NodeId(0), Role::Preferred), (NodeId(4), Role::Reader));
         assert_eq!(roles(Edit { add: only(4), ..Edit::default() }), Ok(Some(vec![n0, n4])), "the grid stays");
         assert_eq!(
@@ -432,16 +432,16 @@ mod tests {
     #[test]
     fn only_a_named_member_may_repeat_a_client_address() {
         for name in [None, Some("b".to_string())] {
-            let mut roster = roster("majority");
+            let mut membership = membership("majority");
             let addresses = Addresses { name: name.clone(), ..disk(0, 0).addresses };
-            roster.learners.insert(NodeId(4), RosterDisk { addresses, ..disk(14, 4) });
-            assert_eq!(roster.edited(&Edit { add: only(4), ..Edit::default() }).is_ok(), name.is_some());
+            membership.learners.insert(NodeId(4), MembershipEntry { addresses, ..disk(14, 4) });
+            assert_eq!(membership.edited(&Edit { add: only(4), ..Edit::default() }).is_ok(), name.is_some());
         }
     }
 
     #[test]
     fn invalid_edit_reports_its_reason() {
-        let error = |quorum, edit| roster(quorum).edited(&edit).unwrap_err().to_string();
+        let error = |quorum, edit| membership(quorum).edited(&edit).unwrap_err().to_string();
         assert!(error("majority", Edit { add: only(5), ..Edit::default() }).contains("ios serve --id 5"));
         assert!(error("majority", Edit { replace: only(4), ..Edit::default() }).contains("n4 is not a member"));
         let moves = [(NodeId(0), disk(0, 2).addresses)].into();
