@@ -22,7 +22,7 @@
 
 use crate::{
     caller::{Caller, CallerRef},
-    configuration::{Change, capacity::Capacities, level},
+    configuration::{Change, capacity::Capacities, feature_level},
     ids::{Digest, Index, NodeId, RequestKey, Sequence, SessionId, View},
     time::{Time, unix_time::UnixTime},
 };
@@ -197,12 +197,12 @@ impl Batch {
         self.bytes()[0] == CHANGE
     }
 
-    /// The lowest cluster [level] at which this batch may appear in the log.
+    /// The lowest cluster [feature_level] at which this batch may appear in the log.
     #[inline]
-    pub fn level(&self) -> u32 {
+    pub fn feature_level(&self) -> u32 {
         match self.bytes()[0] {
             CHANGE => u32::from(self.bytes()[1]),
-            _ => level::FIRST_LEVEL,
+            _ => feature_level::FIRST_FEATURE_LEVEL,
         }
     }
 
@@ -490,7 +490,7 @@ fn read_change(bytes: &[u8]) -> Option<Change> {
     let [CHANGE, level, rest @ ..] = bytes else { return None };
     let (change, rest): (Change, _) = postcard::take_from_bytes(rest).ok()?;
     let is_level_valid =
-        change.level == u32::from(*level) && (level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(&change.level);
+        change.level == u32::from(*level) && (feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&change.level);
     (is_level_valid && rest.is_empty()).then_some(change)
 }
 
@@ -616,17 +616,17 @@ mod tests {
         let draft = ConfigurationSpec { window: 7, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
         let first = Change::of_settings(Epoch(3), draft);
-        [first.clone(), Change { level: level::SYNTHETIC_LEVEL, disks, addresses, ..first }]
+        [first.clone(), Change { level: feature_level::SYNTHETIC_FEATURE_LEVEL, disks, addresses, ..first }]
     }
 
     #[test]
     fn change_round_trips_and_has_no_commands() {
-        for (content, level) in changes().into_iter().zip([level::FIRST_LEVEL, level::SYNTHETIC_LEVEL]) {
+        for (content, level) in changes().into_iter().zip([feature_level::FIRST_FEATURE_LEVEL, feature_level::SYNTHETIC_FEATURE_LEVEL]) {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
             assert_eq!(change.as_change(), Some(content));
             assert_eq!((change.stamp(), change.len(), change.is_noop()), (None, 0, false));
             assert_eq!(change.to_string(), "change to epoch 3");
-            assert_eq!(change.level(), level);
+            assert_eq!(change.feature_level(), level);
             let mut future_level = change.bytes().to_vec();
             future_level[1] += 3;
             assert_eq!(Batch::decode(Bytes::from(future_level)), Err(BatchError), "an unknown level is rejected");

@@ -2,7 +2,7 @@
 
 use crate::{
     batch::Batch,
-    configuration::{Change, Configuration, Reservation, address::Addresses, level},
+    configuration::{Change, Configuration, Reservation, address::Addresses, feature_level},
     ids::{DiskNonce, Epoch, Index, NodeId},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -25,7 +25,7 @@ pub struct EpochConfiguration {
     pub epoch: Epoch,
     /// The first index that this epoch governs.
     pub first: Index,
-    /// The [level] of the cluster, which limits the kinds of entries that its log may hold.
+    /// The [feature_level] of the cluster, which limits the kinds of entries that its log may hold.
     pub level: u32,
     pub configuration: Configuration,
     /// For each member, the disk with which that member votes, in the order of the members. Empty as long as all
@@ -40,7 +40,7 @@ pub struct EpochConfiguration {
 impl EpochConfiguration {
     /// The first epoch of every log.
     pub fn genesis(configuration: Configuration) -> Self {
-        let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), level::FIRST_LEVEL);
+        let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), feature_level::FIRST_FEATURE_LEVEL);
         Self {
             epoch,
             first,
@@ -150,8 +150,8 @@ impl ConfigurationHistory {
         &self.next.as_ref().unwrap_or(&self.current).configuration
     }
 
-    /// The [level] of the cluster in the latest epoch that the prefix determines.
-    pub fn level(&self) -> u32 {
+    /// The [feature_level] of the cluster in the latest epoch that the prefix determines.
+    pub fn feature_level(&self) -> u32 {
         self.next.as_ref().unwrap_or(&self.current).level
     }
 
@@ -249,7 +249,7 @@ mod tests {
             );
             let expected: Vec<DiskNonce> = expected.into_iter().map(DiskNonce).collect();
             let level = if epoch > 1 { 2 } else { 1 };
-            assert_eq!((&history.epoch_after(Index(last + 3)).disks, history.level()), (&expected, level));
+            assert_eq!((&history.epoch_after(Index(last + 3)).disks, history.feature_level()), (&expected, level));
         }
     }
 
@@ -260,7 +260,7 @@ mod tests {
         let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);
         let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
         let error = |change: Change| history.latest().with_change(&change).unwrap_err();
-        assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::Level(9));
+        assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::FeatureLevel(9));
         assert_eq!(error(Change { addresses: vec![], ..change.clone() }), ConfigurationError::Addresses);
         assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Disks);
         let other = ConfigurationSpec { application: "counter".to_string(), ..draft.clone() };

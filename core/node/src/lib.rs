@@ -63,7 +63,7 @@ pub use configuration::{
     address::{ZONE_MAX, check_zone},
     capacity::{Capacities, Capacity},
     layout::{Delays, Fate, Layout, Progress, Survival},
-    level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL},
+    feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
     program::{Program, Programs, Versions},
     role::{Place, Role},
     membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},

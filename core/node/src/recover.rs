@@ -133,8 +133,8 @@ impl<S: Service> SurvivingDisk<S> {
         let (journal, recovered) =
             Journal::open_with(config.node, genesis.genesis_hash(), config.options.journal, &mut disk, &mut replay)
                 .map_err(OpenError::Journal)?;
-        if journal.level() > options.level {
-            return Err(OpenError::Level(journal.level()));
+        if journal.feature_level() > options.level {
+            return Err(OpenError::FeatureLevel(journal.feature_level()));
         }
         if let Some(index) = recovered.divergence {
             return Err(OpenError::Diverged(index));

@@ -13,7 +13,7 @@ mod cluster;
 use clients::{Clients, send_etcd_transaction, use_leases_and_locks};
 use cluster::Cluster;
 use fixture::IOS;
-use iosdb_core::NEWEST_LEVEL;
+use iosdb_core::NEWEST_FEATURE_LEVEL;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -87,7 +87,7 @@ fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
             rotate_leadership(&cluster, &clients, old);
         }
     }
-    assert_eq!(cluster.ios(new, "cluster upgrade"), format!("the cluster has level {NEWEST_LEVEL}\n"));
+    assert_eq!(cluster.ios(new, "cluster upgrade"), format!("the cluster has level {NEWEST_FEATURE_LEVEL}\n"));
     rotate_leadership(&cluster, &clients, old);
     // Each member reads a directory that both programs have written.
     (0..3).for_each(|id| replace_program(&mut cluster, &clients, id, new));

@@ -114,7 +114,7 @@ impl From<ChangeError> for CommandError {
 }
 
 fn upgrade(global: &Global) -> Result<Exit, CommandError> {
-    let upgraded = edit(global, &Edit { level: iosdb_core::NEWEST_LEVEL, ..Edit::default() }, false)?.after;
+    let upgraded = edit(global, &Edit { level: iosdb_core::NEWEST_FEATURE_LEVEL, ..Edit::default() }, false)?.after;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => line(serde_json::json!({ "level": upgraded.level, "epoch": upgraded.in_force.epoch.0 }))?,
         Format::Simple | Format::Table | Format::Wide => {

@@ -6,7 +6,7 @@
 
 use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text, http::exchange_bytes};
 use iosdb_core::{
-    Caller, FIRST_LEVEL, Index, NEWEST_LEVEL, Revision, Time, UnixTime,
+    Caller, FIRST_FEATURE_LEVEL, Index, NEWEST_FEATURE_LEVEL, Revision, Time, UnixTime,
     service::{Access, ApplyContext, Service, Timed, Watchable},
     wire,
 };
@@ -20,7 +20,7 @@ use std::{
 };
 
 fn folders() -> impl Iterator<Item = PathBuf> {
-    (FIRST_LEVEL..=NEWEST_LEVEL).map(|level| {
+    (FIRST_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).map(|level| {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
         assert!(folder.exists(), "level {level} is not recorded; run: cli/ios/tests/frozen/record target/debug/ios");
         folder

@@ -50,7 +50,7 @@ pub struct Membership {
     pub leader: Option<NodeId>,
     pub commit_index: Index,
     pub in_force: InForce,
-    /// The [level](crate::configuration::level) of the cluster, which determines the kinds of entries that its log may
+    /// The [level](crate::configuration::feature_level) of the cluster, which determines the kinds of entries that its log may
     /// contain.
     pub level: u32,
     /// `None` for a service without versions, such as the store.
@@ -118,7 +118,7 @@ pub struct Edit {
     /// New roles of members, also of those in `add`, which otherwise get the role of their reservation.
     pub roles: BTreeMap<NodeId, Role>,
     pub settings: Vec<Setting>,
-    /// Raises the cluster to at least this [level](crate::configuration::level).
+    /// Raises the cluster to at least this [level](crate::configuration::feature_level).
     pub level: u32,
 }
 

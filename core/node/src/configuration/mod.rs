@@ -4,7 +4,7 @@
 pub(crate) mod address;
 pub(crate) mod capacity;
 pub(crate) mod layout;
-pub(crate) mod level;
+pub(crate) mod feature_level;
 pub(crate) mod program;
 pub(crate) mod role;
 pub(crate) mod membership;
@@ -143,9 +143,9 @@ pub enum ConfigurationError {
     /// The application's name is empty or longer than [`APPLICATION_NAME_MAX`]. The value is its length.
     #[error("an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {0}")]
     Application(usize),
-    /// A change asks for a cluster [level] (a version of the log entries) that this program does not support.
+    /// A change asks for a cluster [feature_level] (a version of the log entries) that this program does not support.
     #[error("this version of Ios does not support level {0}")]
-    Level(u32),
+    FeatureLevel(u32),
     /// A change specifies a different application.
     #[error("the application of a cluster never changes")]
     OtherApplication,
@@ -254,8 +254,8 @@ impl Configuration {
                 return Err(ConfigurationError::Addresses);
             }
         }
-        if !(level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(level) {
-            return Err(ConfigurationError::Level(*level));
+        if !(feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(level) {
+            return Err(ConfigurationError::FeatureLevel(*level));
         }
         let changed = self.with_spec(draft.clone(), disks)?;
         let keeps_addresses = addresses.is_empty() && changed.members() == self.members();
@@ -356,7 +356,7 @@ impl Configuration {
 pub struct Change {
     /// The number of the new configuration: the current epoch plus one.
     pub epoch: Epoch,
-    /// From the new epoch on, the cluster has at least this [level]. The level limits which entries the log may hold.
+    /// From the new epoch on, the cluster has at least this [feature_level]. The level limits which entries the log may hold.
     pub level: u32,
     pub draft: ConfigurationSpec,
     /// For each member, the id of the disk with which it votes, in member order. Empty if the disks stay the same.
@@ -382,7 +382,7 @@ impl Change {
     /// A change of settings only. Members, disks and addresses stay as they are.
     pub fn of_settings(epoch: Epoch, draft: ConfigurationSpec) -> Self {
         let (disks, addresses, reservations) = Default::default();
-        Self { epoch, level: level::FIRST_LEVEL, draft, disks, addresses, reservations }
+        Self { epoch, level: feature_level::FIRST_FEATURE_LEVEL, draft, disks, addresses, reservations }
     }
 
     /// Whether `reservations` has those that this change makes, and none that it cancels.

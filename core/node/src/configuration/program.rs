@@ -1,4 +1,4 @@
-//! The programs that members run, for a service that its author changes. The [level](super::level) does the same for
+//! The programs that members run, for a service that its author changes. The [level](super::feature_level) does the same for
 //! Ios itself.
 //!
 //! A member that cannot execute a committed command has to stop. So such a command must stay out of the log:

@@ -23,7 +23,7 @@ use super::{
     seal,
 };
 use crate::{
-    configuration::level::FIRST_LEVEL,
+    configuration::feature_level::FIRST_FEATURE_LEVEL,
     ids::{Epoch, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
     message::SNAPSHOT_BLOCK_MAX,
@@ -53,7 +53,7 @@ pub(super) struct StoredIdentity {
     pub(super) oldest_segment: u64,
     /// The metadata of the snapshot in use. The snapshot replaces the log up to its index.
     pub(super) snapshot: Option<SnapshotMeta>,
-    /// The highest [level](crate::configuration::level) of any data that might be in the directory.
+    /// The highest [level](crate::configuration::feature_level) of any data that might be in the directory.
     pub(super) level: u32,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn create(identity: Identity, snapshot: Option<SnapshotMeta>) -> Disk
             lost_tail: None,
             oldest_segment: 1,
             snapshot,
-            level: FIRST_LEVEL,
+            level: FIRST_FEATURE_LEVEL,
         },
     );
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }

@@ -390,7 +390,7 @@ pub struct Journal {
     unsealed_since: Time,
     /// The time since which slots or commit index records have been waiting with no round in progress.
     deferred_since: Option<Time>,
-    /// The number of the identity change that raised the directory's [level](crate::configuration::level). No further
+    /// The number of the identity change that raised the directory's [level](crate::configuration::feature_level). No further
     /// record is written until that change is durable.
     level_change: Option<u64>,
     /// What the next commit record says about the state, and whether an earlier one has said it.
@@ -525,10 +525,10 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory so that versions of Ios that do not support this [level](crate::configuration::level) refuse
+    /// Marks the directory so that versions of Ios that do not support this [level](crate::configuration::feature_level) refuse
     /// to open it. Later records wait until the mark is durable. Called before writing anything that those versions
     /// cannot read.
-    pub fn require_level(&mut self, level: u32) {
+    pub fn require_feature_level(&mut self, level: u32) {
         if level > self.identity.stored.level {
             self.identity.stored.level = level;
             self.level_change = Some(self.identity.record_change());
@@ -536,12 +536,12 @@ impl Journal {
     }
 
     /// The lowest level that a program needs to open the directory.
-    pub fn level(&self) -> u32 {
+    pub fn feature_level(&self) -> u32 {
         self.identity.stored.level
     }
 
-    /// Whether records must wait until the level set by `require_level` is durable.
-    fn awaits_level_change(&self) -> bool {
+    /// Whether records must wait until the level set by `require_feature_level` is durable.
+    fn awaits_feature_level_change(&self) -> bool {
         self.level_change.is_some_and(|change| !self.identity.is_durable(change))
     }
 
@@ -571,7 +571,7 @@ impl Journal {
 
     pub fn append(&mut self, record: Record) {
         if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record {
-            self.require_level(batch.level());
+            self.require_feature_level(batch.feature_level());
         }
         if let Record::CommitIndex { .. } = record {
             // Of several consecutive commit records, the last one says everything.
@@ -830,7 +830,7 @@ impl Journal {
     /// Whether slots or commit index records are waiting, with no round in progress to write them.
     fn has_deferred_writes(&self) -> bool {
         let has_waiting_data = !(self.unsealed.is_empty() && self.staged.is_empty());
-        has_waiting_data && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()
+        has_waiting_data && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_feature_level_change()
     }
 
     /// The file of an operation in progress.

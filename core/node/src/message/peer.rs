@@ -3,7 +3,7 @@
 use crate::{
     batch::Batch,
     caller::Caller,
-    configuration::{Change, capacity::Capacity, level, program::Program, membership::Addresses},
+    configuration::{Change, capacity::Capacity, feature_level, program::Program, membership::Addresses},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     message::{
         Launch, SnapshotMeta,
@@ -414,19 +414,19 @@ impl ForwardOutcome {
 }
 
 impl PeerMessage {
-    /// The highest [level] of the batches in this message.
-    pub fn level(&self) -> u32 {
+    /// The highest [feature_level] of the batches in this message.
+    pub fn feature_level(&self) -> u32 {
         let highest =
-            |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::level).max().unwrap_or(level::FIRST_LEVEL);
+            |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::feature_level).max().unwrap_or(feature_level::FIRST_FEATURE_LEVEL);
         match self {
-            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => batch.level(),
+            PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => batch.feature_level(),
             PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
                 highest(&mut entries.iter().map(|(_, batch)| batch))
             }
             PeerMessage::Promise(promise) => {
                 highest(&mut promise.entries.iter().filter_map(|entry| Some(&entry.accepted.as_ref()?.1)))
             }
-            _ => level::FIRST_LEVEL,
+            _ => feature_level::FIRST_FEATURE_LEVEL,
         }
     }
 
@@ -552,7 +552,7 @@ impl<P> PeerMessage<P> {
 /// The content of the first message on a link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The lowest and the highest [level] that the sender supports.
+    /// The lowest and the highest [feature_level] that the sender supports.
     pub levels: (u32, u32),
     pub node: NodeId,
     /// The nonce of the sender's disk.

@@ -116,7 +116,7 @@ pub enum OpenError {
         "this data directory has level {0} for good, because its cluster was upgraded; run a version of \
          Ios that supports this level"
     )]
-    Level(u32),
+    FeatureLevel(u32),
     #[error("the data of this member does not fit into the memory of its machine or container. Raise that limit")]
     TooSmall,
 }
@@ -241,8 +241,8 @@ impl<S: Service> Node<S> {
         if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
             return Err(OpenError::NotAMember(config.node));
         }
-        if journal.level() > config.options.level {
-            return Err(OpenError::Level(journal.level()));
+        if journal.feature_level() > config.options.level {
+            return Err(OpenError::FeatureLevel(journal.feature_level()));
         }
         observer.into_iter().for_each(|observe| observe(&recovered));
         check_recovered(&recovered)?;
@@ -255,7 +255,7 @@ impl<S: Service> Node<S> {
         let damage = Vec::from_iter(rebuilt.map(|meta| Output::Event(NodeEvent::SnapshotLost { index: meta.index })));
         let opening_events = [recovery_notes(&recovered), damage, trace.unwrap_or_default()].concat();
         let epoch_config =
-            voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
+            voting_configuration(&config.configuration, &recovered, journal.feature_level()).ok_or(OpenError::Configuration)?;
         let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
         let mut replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);

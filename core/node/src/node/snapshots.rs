@@ -206,10 +206,10 @@ impl<S: Service> Node<S> {
         let is_complete = self.journal.spec() == Some(meta);
         let restorer = self.restorer.take().filter(|_| is_complete);
         let restored = restorer.and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
-        self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
+        self.restored = restored.filter(|(_, history)| history.feature_level() <= self.config.options.level);
         if let Some((machine, history)) = &self.restored {
             self.started_snapshot_revision = machine.revision();
-            self.journal.require_level(history.level());
+            self.journal.require_feature_level(history.feature_level());
             self.journal.finalize_snapshot();
         }
         self.restored.is_some()

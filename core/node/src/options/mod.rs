@@ -4,7 +4,7 @@
 pub(crate) mod disk_budget;
 
 use crate::{
-    configuration::{Configuration, capacity::Capacity, level, membership::Addresses},
+    configuration::{Configuration, capacity::Capacity, feature_level, membership::Addresses},
     ids::NodeId,
     limits::{Durations, Limits},
     message::Launch,
@@ -235,7 +235,7 @@ impl Default for Options {
             length_bytes: 1 << 40,
             snapshot_block: 256 << 10,
             scrub_pause: Nanos::millis(100),
-            level: level::NEWEST_LEVEL,
+            level: feature_level::NEWEST_FEATURE_LEVEL,
             journal: JournalOptions::default(),
             limits: Limits::DEFAULT,
             durations: Durations::default(),
@@ -300,7 +300,7 @@ impl Options {
                 "must be from 64 bytes to 512 KiB",
             ),
             ("scrub_pause", self.scrub_pause <= Nanos::secs(3600), "must be at most an hour"),
-            ("level", (level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(&self.level), "must be a known level"),
+            ("level", (feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&self.level), "must be a known level"),
             ("limits", self.limits.are_valid(), "each limit must be from 1 to its default value"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),

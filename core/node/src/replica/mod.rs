@@ -547,7 +547,7 @@ fn reason_to_ignore(member: &Member, from: NodeId, message: &PeerMessage) -> Opt
     } else if !member.links.is_known(from) {
         Some(Ignored::Unverified)
     } else {
-        let is_too_new = message.level() > member.options.level;
+        let is_too_new = message.feature_level() > member.options.level;
         let is_out_of_range = message.latest_view().round_in_epoch() > View::ROUND_MAX;
         (is_out_of_range || is_too_new).then_some(Ignored::OutOfRange)
     }

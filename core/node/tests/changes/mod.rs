@@ -7,8 +7,8 @@ mod reservations;
 
 use crate::fixture::*;
 use iosdb_core::{
-    ChangeProgress, ConfigurationSpec, ConnectionId, Edit, Epoch, Input, NEWEST_LEVEL, NodeId, NodeSet, QuorumSpec,
-    SYNTHETIC_LEVEL, Setting,
+    ChangeProgress, ConfigurationSpec, ConnectionId, Edit, Epoch, Input, NEWEST_FEATURE_LEVEL, NodeId, NodeSet, QuorumSpec,
+    SYNTHETIC_FEATURE_LEVEL, Setting,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_store::Operation;
@@ -91,10 +91,10 @@ fn set_state(cluster: &mut Cluster, id: NodeId, state: State) {
 fn prepare(case: &Case) -> Cluster {
     let mut cluster = formatted(case.members.len() as u8, options());
     for id in cluster.ids().iter() {
-        cluster.options.level = if case.older == Some(id.0) { NEWEST_LEVEL } else { SYNTHETIC_LEVEL };
+        cluster.options.level = if case.older == Some(id.0) { NEWEST_FEATURE_LEVEL } else { SYNTHETIC_FEATURE_LEVEL };
         cluster.start(id).unwrap();
     }
-    cluster.options.level = SYNTHETIC_LEVEL;
+    cluster.options.level = SYNTHETIC_FEATURE_LEVEL;
     write(&mut cluster, Operation::put(b"first", b""));
     (0..).zip(case.members).for_each(|(id, state)| set_state(&mut cluster, NodeId(id), *state));
     if let Some((id, state)) = case.joins {
@@ -120,7 +120,7 @@ fn check(case: &Case, is_safe: bool) {
         replace: joined.intersection(old),
         remove: case.removes.into_iter().map(NodeId).collect(),
         settings: vec![Setting::Quorum(case.quorum.clone()), Setting::Window(2)],
-        level: if case.older.is_some() { SYNTHETIC_LEVEL } else { NEWEST_LEVEL },
+        level: if case.older.is_some() { SYNTHETIC_FEATURE_LEVEL } else { NEWEST_FEATURE_LEVEL },
         ..Edit::default()
     };
     let members = old.union(joined).difference(edit.remove);

@@ -1,8 +1,8 @@
-//! A rolling upgrade from this program to a synthetic next release. See `core/node/src/configuration/level.rs`.
+//! A rolling upgrade from this program to a synthetic next release. See `core/node/src/configuration/feature_level.rs`.
 
 use iosdb_core::{
-    Batch, Change, DiskAction, FileId, Input, NEWEST_LEVEL as OLD, NodeId, NodeStep, OpenError, Options, Output,
-    RamCluster, SYNTHETIC_LEVEL as NEW, Nanos, StepObserver, journal,
+    Batch, Change, DiskAction, FileId, Input, NEWEST_FEATURE_LEVEL as OLD, NodeId, NodeStep, OpenError, Options, Output,
+    RamCluster, SYNTHETIC_FEATURE_LEVEL as NEW, Nanos, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse, PeerMessage, Role},
 };
 use iosdb_store::Store;
@@ -95,7 +95,7 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     let written = &cluster.observer.0;
     let at = written.iter().position(|action| logs(action, &batch)).expect("the change is written");
     assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(NEW)).count(), 2);
-    assert_eq!(restart(cluster, N1, OLD), Err(OpenError::Level(NEW)));
+    assert_eq!(restart(cluster, N1, OLD), Err(OpenError::FeatureLevel(NEW)));
 
     // With an empty disk, an old program gets no link. A new one gets the level with a snapshot.
     cluster.run_for(Nanos::secs(2));
@@ -108,5 +108,5 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     }
     assert_eq!(cluster.node(N1).unwrap().membership().level, NEW);
     assert!(!cluster.observer.0.iter().any(|action| logs(action, &batch)));
-    assert_eq!(restart(cluster, N1, OLD), Err(OpenError::Level(NEW)));
+    assert_eq!(restart(cluster, N1, OLD), Err(OpenError::FeatureLevel(NEW)));
 }

@@ -230,7 +230,7 @@ pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
     let members = cluster.nodes - cluster.spares;
     let quorum = draw.coin().then(|| quorum(draw, members)).filter(|quorum| is_viable(scenario, quorum));
-    let level = draw.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_LEVEL);
+    let level = draw.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_FEATURE_LEVEL);
     let other = draw.one_in(3).then(|| other_setting(draw, scenario));
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
     Settings { values: values.into_iter().flatten().collect(), roles: None, level }

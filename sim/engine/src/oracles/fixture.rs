@@ -10,7 +10,7 @@ use crate::{oracle::Oracle, oracles::ghost::Ghost, scenario::Scenario, subject::
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    ConnectionId, DiskNonce, Index, Node, NodeConfig, NodeId, RamDisk, ReadDisk, SYNTHETIC_LEVEL, Sequence, SessionId,
+    ConnectionId, DiskNonce, Index, Node, NodeConfig, NodeId, RamDisk, ReadDisk, SYNTHETIC_FEATURE_LEVEL, Sequence, SessionId,
     Time, View, client::Client, journal,
 };
 use std::cell::RefCell;
@@ -88,7 +88,7 @@ impl ClusterView for Fixture {
             id,
             node: self.nodes.get(usize::from(id.0)),
             leading: (id == self.leader).then_some(View { round: 1, node: id }),
-            level: SYNTHETIC_LEVEL,
+            level: SYNTHETIC_FEATURE_LEVEL,
             paused: false,
             is_stopping: false,
             has_flipped_bit: false,

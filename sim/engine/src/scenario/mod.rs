@@ -174,7 +174,7 @@ pub struct Cluster {
     /// Whether the cluster is restored from a backup.
     pub restored: bool,
     /// Whether the run includes a rolling upgrade: at each start, a member runs either the next release, which
-    /// supports [`iosdb_core::SYNTHETIC_LEVEL`], or this one if its data directory allows that.
+    /// supports [`iosdb_core::SYNTHETIC_FEATURE_LEVEL`], or this one if its data directory allows that.
     pub upgrades: bool,
     /// Whether members know the time of day. Their wall clocks differ from each other, and may jump. Changes then have
     /// times and authors.

@@ -647,7 +647,7 @@ impl World {
             disk_error: restart_after_disk_error.is_some(),
             rollback: self.is_rolled_back(id),
             miscount: self.leads_after_miscount(id),
-            old_program: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_LEVEL
+            old_program: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
                 && self.may_old_program_be_rejected(),
         };
         if injected.old_program {

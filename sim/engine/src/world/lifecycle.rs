@@ -246,7 +246,7 @@ impl World {
                 true => self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key),
                 false => old_service.is_some(),
             });
-        process.level = if is_older { iosdb_core::NEWEST_LEVEL } else { iosdb_core::SYNTHETIC_LEVEL };
+        process.level = if is_older { iosdb_core::NEWEST_FEATURE_LEVEL } else { iosdb_core::SYNTHETIC_FEATURE_LEVEL };
         let mut recovered = None;
         loop {
             let mut config = config.clone();
@@ -255,14 +255,14 @@ impl World {
             config.options.has_syncs = has_syncs;
             config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
             let service =
-                old_service.as_ref().filter(|_| process.level < iosdb_core::SYNTHETIC_LEVEL).unwrap_or(&service);
+                old_service.as_ref().filter(|_| process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL).unwrap_or(&service);
             let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
-                Err(OpenError::Level(level)) => process.level = level,
+                Err(OpenError::FeatureLevel(level)) => process.level = level,
                 Ok(node)
-                    if may_be_rejected && process.level < iosdb_core::SYNTHETIC_LEVEL && node.service().is_corrupt() =>
+                    if may_be_rejected && process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL && node.service().is_corrupt() =>
                 {
-                    process.level = iosdb_core::SYNTHETIC_LEVEL;
+                    process.level = iosdb_core::SYNTHETIC_FEATURE_LEVEL;
                 }
                 opened => return (opened, recovered),
             }

@@ -170,7 +170,7 @@ impl World {
             self.block_disk(id, false);
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
-            if process.is_running() && process.level < iosdb_core::SYNTHETIC_LEVEL {
+            if process.is_running() && process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL {
                 // Finish the upgrade by restarting the node with the newest program. Other members might already have
                 // raised the cluster's level beyond what the old program supports.
                 self.stop(id, false, None);

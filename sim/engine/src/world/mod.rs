@@ -325,7 +325,7 @@ impl World {
         if !self.scenario.is_lifecycle {
             self.format(&configuration);
         }
-        let options = iosdb_core::Options { level: iosdb_core::SYNTHETIC_LEVEL, ..options };
+        let options = iosdb_core::Options { level: iosdb_core::SYNTHETIC_FEATURE_LEVEL, ..options };
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
         for (position, line) in self.scenario.plan.iter().enumerate() {
             if let Condition::At(at) = line.condition {

@@ -29,7 +29,7 @@ pub struct Process {
     pub incarnation: IncarnationNumber,
     /// For each start, the last message that was sent before it.
     pub starts: Vec<MessageId>,
-    /// The highest feature level that the member's binary supports (see `core/node/src/configuration/level.rs`).
+    /// The highest feature level that the member's binary supports (see `core/node/src/configuration/feature_level.rs`).
     pub level: u32,
     /// What the next start runs, once an operator has installed a program.
     pub has_old_program: Option<bool>,
@@ -111,7 +111,7 @@ impl Process {
     pub fn new(id: NodeId, peers: usize) -> Self {
         Self {
             id,
-            level: iosdb_core::SYNTHETIC_LEVEL,
+            level: iosdb_core::SYNTHETIC_FEATURE_LEVEL,
             has_old_program: None,
             node: None,
             disk: SimDisk::default(),

@@ -136,7 +136,7 @@ impl Member {
             leader: self.leader(),
             commit_index: self.log().commit_index(),
             in_force: self.in_force(),
-            level: self.log().history().level(),
+            level: self.log().history().feature_level(),
             versions: self.versions(),
             voters: voters.collect(),
             learners: learners.collect(),

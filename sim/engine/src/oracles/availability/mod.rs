@@ -35,7 +35,7 @@ use crate::{
 };
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, DiskError, DiskResult, Epoch, Index, Input,
-    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, NodeEvent, Options, SYNTHETIC_LEVEL, Nanos, Time, View,
+    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, NodeEvent, Options, SYNTHETIC_FEATURE_LEVEL, Nanos, Time, View,
     journal::DISK_FULL_RETRY_INTERVAL,
     message::{
         Admin, Body, ClientRequest, ClientResponse, LinkRejection, PeerMessage, ReadMode, Rejection, RequestKey, Role,
@@ -450,7 +450,7 @@ impl Availability {
     fn observe_level(&mut self, event: &Event<'_>, id: NodeId, message: &PeerMessage) {
         let level = event.member(id).level;
         let is_rejected = matches!(message, PeerMessage::Refused { why: LinkRejection::Version, .. });
-        if level < SYNTHETIC_LEVEL && (is_rejected || message.level() > level) {
+        if level < SYNTHETIC_FEATURE_LEVEL && (is_rejected || message.feature_level() > level) {
             self.disturb(id, event.now);
         }
     }

@@ -81,8 +81,8 @@ impl Argument for Settings {
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
         check::require(
-            self.level.is_none_or(|level| (iosdb_core::FIRST_LEVEL..=iosdb_core::SYNTHETIC_LEVEL).contains(&level)),
-            || format!("the level must be within {} to {}", iosdb_core::FIRST_LEVEL, iosdb_core::SYNTHETIC_LEVEL),
+            self.level.is_none_or(|level| (iosdb_core::FIRST_FEATURE_LEVEL..=iosdb_core::SYNTHETIC_FEATURE_LEVEL).contains(&level)),
+            || format!("the level must be within {} to {}", iosdb_core::FIRST_FEATURE_LEVEL, iosdb_core::SYNTHETIC_FEATURE_LEVEL),
         )?;
         self.roles.iter().flat_map(Roles::keys).try_for_each(|id| check::member(scenario, *id))?;
         let configuration = self.applied_to(&scenario.cluster)?;

@@ -40,7 +40,7 @@
 
 use super::{Witness, copies::judge_sender};
 use crate::{
-    configuration::{capacity::Capacity, level, program::Program, membership::Addresses},
+    configuration::{capacity::Capacity, feature_level, program::Program, membership::Addresses},
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, NodeEvent},
@@ -66,7 +66,7 @@ const DISKS_REMEMBERED_MAX: usize = 4;
 pub(crate) struct Links {
     me: NodeId,
     nonce: DiskNonce,
-    /// The highest [level] that this node supports.
+    /// The highest [feature_level] that this node supports.
     level: u32,
     pub(crate) program: Option<Program>,
     /// The [version](crate::service::Service::version) of this node's state.
@@ -441,7 +441,7 @@ impl Links {
 
 pub(super) fn reason_to_reject(context: &StepContext, member: &Member, from: NodeId, hello: &Hello) -> Option<LinkRejection> {
     // The journal has the level of a change as soon as this member accepts that change.
-    let level_min = context.journal.level().max(member.log().history().level());
+    let level_min = context.journal.feature_level().max(member.log().history().feature_level());
     let requirements = (level_min, member.paxos.epoch(), context.now - member.options.heartbeat);
     member.links.link_rejection(from, hello, requirements).or_else(|| judge_sender(context, hello))
 }
@@ -479,7 +479,7 @@ impl Witness {
 
     pub(super) fn hello(&self, context: &StepContext, member: &Member, wants_response: bool) -> Box<Hello> {
         Box::new(Hello {
-            levels: (level::FIRST_LEVEL, member.links.level),
+            levels: (feature_level::FIRST_FEATURE_LEVEL, member.links.level),
             node: member.id,
             nonce: member.links.nonce,
             incarnation: member.incarnation,

@@ -11,12 +11,12 @@
 //!   from that program.
 //! - *On disk*, an older program would mistake a record that it cannot read for damage. So the data directory is marked
 //!   with the entry's level before the entry reaches the disk, whether in a record or in a snapshot. Older programs
-//!   refuse a marked directory ([`Journal::require_level`](crate::journal::Journal::require_level)).
+//!   refuse a marked directory ([`Journal::require_feature_level`](crate::journal::Journal::require_feature_level)).
 
 /// The level at which a new or restored cluster starts.
-pub const FIRST_LEVEL: u32 = 1;
+pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The highest level that this program supports.
-pub const NEWEST_LEVEL: u32 = 1;
-/// A level that adds nothing. A simulated node with this [`level`](crate::Options::level) plays the next release. A
+pub const NEWEST_FEATURE_LEVEL: u32 = 1;
+/// A level that adds nothing. A simulated node with this [`level`](crate::Options::feature_level) plays the next release. A
 /// real cluster must not use it, because that release gives the number a meaning.
-pub const SYNTHETIC_LEVEL: u32 = NEWEST_LEVEL + 1;
+pub const SYNTHETIC_FEATURE_LEVEL: u32 = NEWEST_FEATURE_LEVEL + 1;
