@@ -164,10 +164,10 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Admin::ChangeMembers { change, force: false }.into()),
         ("", Admin::Snapshot { above: Index(1) }.into()),
         ("", Admin::SnapshotBlock { meta, number: 0 }.into()),
-        ("", Admin::Survey(Topic::Top).into()),
-        ("", Admin::Survey(Topic::Clients).into()),
-        ("", Admin::Survey(Topic::Overview).into()),
-        ("", Admin::Survey(Topic::Events).into()),
+        ("", Admin::ClusterQuery(Topic::Top).into()),
+        ("", Admin::ClusterQuery(Topic::Clients).into()),
+        ("", Admin::ClusterQuery(Topic::Overview).into()),
+        ("", Admin::ClusterQuery(Topic::Events).into()),
     ]
 }
 

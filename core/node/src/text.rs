@@ -176,7 +176,7 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Clock(reading) => write!(f, "Clock {}", reading.unix_ns),
             PeerMessage::Ping(_) => f.write_str("Ping"),
             PeerMessage::Pong { .. } => f.write_str("Pong"),
-            PeerMessage::Survey(_) => f.write_str("Survey"),
+            PeerMessage::ClusterQuery(_) => f.write_str("ClusterQuery"),
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce, .. } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
             PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view, .. } => {
@@ -363,7 +363,7 @@ impl Display for Admin {
             Admin::Status => f.write_str("Status"),
             Admin::Report => f.write_str("Report"),
             Admin::Membership => f.write_str("Membership"),
-            Admin::Survey(topic) => write!(f, "Survey {topic:?}"),
+            Admin::ClusterQuery(topic) => write!(f, "ClusterQuery {topic:?}"),
             Admin::Transfer { to } => {
                 f.write_str("Transfer")?;
                 option(f, "to", *to)
@@ -398,7 +398,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
                 flag(f, "pending", *is_pending)
             }
             ClientResponse::Done { tag } => write!(f, "Done tag={tag}"),
-            ClientResponse::Survey { tag, .. } => write!(f, "Survey tag={tag}"),
+            ClientResponse::ClusterQuery { tag, .. } => write!(f, "ClusterQuery tag={tag}"),
             ClientResponse::Membership { tag, membership } => write!(f, "Membership tag={tag} epoch={}", membership.in_force.epoch),
             ClientResponse::Read { tag, revision, payload } => {
                 write!(f, "Read tag={tag} revision={revision} bytes={}", payload.as_ref().len())

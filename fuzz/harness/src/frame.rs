@@ -7,7 +7,7 @@ use iosdb_core::{
     lifecycle::Metadata,
     message::{
         Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Introduction, PeerMessage, Promise,
-        PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, Role, Status, SurveyMessage, Unknown,
+        PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, Role, Status, ClusterQueryMessage, Unknown,
     },
     wire::{
         Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Piece, Received, SmallPayloads, VERSION,
@@ -187,7 +187,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let entries = PeerMessage::Entries { nonce, leading: Some(Box::new((VIEW, Index(3)))), entries };
     vec![
         ("hello", encode(&[PeerMessage::Hello(Box::new(hello))])),
-        ("introduction", encode(&[PeerMessage::Survey(SurveyMessage::Introduction(introduction()).into())])),
+        ("introduction", encode(&[PeerMessage::ClusterQuery(ClusterQueryMessage::Introduction(introduction()).into())])),
         ("metadata", metadata().encode().split_off(4)),
         ("promise", encode(&[PeerMessage::Promise(Box::new(promise))])),
         ("accept", encode(std::slice::from_ref(&accept))),

@@ -47,7 +47,7 @@ mod seam;
 mod server;
 mod slow;
 mod source;
-mod survey;
+mod cluster_query;
 #[doc(hidden)]
 pub mod testing;
 mod usage;
@@ -69,7 +69,7 @@ pub use seam::{Diagnostics, MemberStatus, NodeStatus};
 pub use server::{
     ClientPorts, ClientThread, Extension, NewGateway, Server, ServerConfig, ServerError, Stopper, clock_warning,
 };
-pub use survey::Silence;
+pub use cluster_query::Silence;
 pub use usage::{Summary, Vocabulary};
 
 /// The version of this build.

@@ -1,10 +1,10 @@
 //! The reports and loads of all members, for the overview of the console.
 //!
-//! Each member [surveys](crate::survey) the others all the time, so that the console's charts also cover the minutes
+//! Each member [surveys](crate::cluster_query) the others all the time, so that the console's charts also cover the minutes
 //! before somebody opens the console. The reports of one survey are from the same moment, which makes their log indexes
 //! comparable.
 
-use crate::survey::{Part, Parts, Silence};
+use crate::cluster_query::{Part, Parts, Silence};
 use iosdb_core::{Histogram, Latencies, NodeId, Nanos, Time, message::Report};
 use serde::{Deserialize, Serialize};
 use std::{

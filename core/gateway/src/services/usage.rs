@@ -22,15 +22,15 @@ use prost::Message;
 const ROWS_MAX: u32 = 1000;
 
 pub async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {
-    survey(call, Topic::Top).await
+    cluster_query(call, Topic::Top).await
 }
 
 pub async fn clients(call: &Call, _: ClientsRequest) -> Result<ClientsResponse, Error> {
-    survey(call, Topic::Clients).await
+    cluster_query(call, Topic::Clients).await
 }
 
 pub async fn events(call: &Call, _: EventsRequest) -> Result<EventsResponse, Error> {
-    survey(call, Topic::Events).await
+    cluster_query(call, Topic::Events).await
 }
 
 pub async fn du(call: &Call, DuRequest { prefix, cursor, limit, history }: DuRequest) -> Result<SizesResponse, Error> {
@@ -50,9 +50,9 @@ pub async fn search(call: &Call, request: SearchRequest) -> Result<SizesResponse
 }
 
 /// Asks all members about a topic. The driver merges their answers into one encoded `R`, which is decoded here.
-pub async fn survey<R: Message + Default>(call: &Call, topic: Topic) -> Result<R, Error> {
-    match call.query_node(|tag| ClientRequest::new(tag, Admin::Survey(topic))).await? {
-        ClientResponse::Survey { payload, .. } => R::decode(payload).map_err(|_| error::UNEXPECTED_REPLY),
+pub async fn cluster_query<R: Message + Default>(call: &Call, topic: Topic) -> Result<R, Error> {
+    match call.query_node(|tag| ClientRequest::new(tag, Admin::ClusterQuery(topic))).await? {
+        ClientResponse::ClusterQuery { payload, .. } => R::decode(payload).map_err(|_| error::UNEXPECTED_REPLY),
         ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
         _ => Err(error::UNEXPECTED_REPLY),
     }

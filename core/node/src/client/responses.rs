@@ -128,7 +128,7 @@ impl Client {
             | ClientResponse::Snapshot { .. }
             | ClientResponse::SnapshotBlock { .. }
             | ClientResponse::Membership { .. }
-            | ClientResponse::Survey { .. }
+            | ClientResponse::ClusterQuery { .. }
             | ClientResponse::Members { .. } => context.ignore(IgnoredResponse::Unsolicited),
         }
     }

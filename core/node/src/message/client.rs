@@ -155,7 +155,7 @@ pub enum Admin {
     /// damaged, the response is [`ClientResponse::Snapshot`] instead of the block.
     SnapshotBlock { meta: SnapshotMeta, number: u64 },
     /// Asks this node to collect the answers of all members about a topic.
-    Survey(Topic),
+    ClusterQuery(Topic),
 }
 
 impl Body {
@@ -177,8 +177,8 @@ impl Body {
 impl Admin {
     pub fn right(&self) -> Right {
         match self {
-            Admin::Status | Admin::Membership | Admin::Survey(Topic::Top | Topic::Clients | Topic::Overview) => Right::User,
-            Admin::Report | Admin::Survey(Topic::Events) => Right::Monitor,
+            Admin::Status | Admin::Membership | Admin::ClusterQuery(Topic::Top | Topic::Clients | Topic::Overview) => Right::User,
+            Admin::Report | Admin::ClusterQuery(Topic::Events) => Right::Monitor,
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } => Right::Backup,
             Admin::Transfer { .. } | Admin::ChangeMembers { .. } => Right::Operate,
         }
@@ -186,7 +186,7 @@ impl Admin {
 
     /// Snapshots and surveys are not relayed: their responses are large, and any member serves them.
     pub fn can_be_relayed(&self) -> bool {
-        !matches!(self, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } | Admin::Survey(_))
+        !matches!(self, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } | Admin::ClusterQuery(_))
     }
 
     /// This request for a certain member, whichever member receives it.
@@ -347,9 +347,9 @@ pub enum ClientResponse<P = Bytes> {
         /// registrations, can be pending.
         is_pending: bool,
     },
-    /// The response to `Survey`. The node leaves the payload empty. Its driver holds the response back until it has
+    /// The response to `ClusterQuery`. The node leaves the payload empty. Its driver holds the response back until it has
     /// collected the members' answers, and puts them into the payload.
-    Survey { tag: u64, payload: P },
+    ClusterQuery { tag: u64, payload: P },
 }
 
 impl ClientResponse {
@@ -387,7 +387,7 @@ impl<P> ClientResponse<P> {
             | ClientResponse::Events { tag, .. }
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
-            | ClientResponse::Survey { tag, .. }
+            | ClientResponse::ClusterQuery { tag, .. }
             | ClientResponse::Membership { tag, .. } => RequestKey::Tag(*tag),
         }
     }

@@ -10,7 +10,7 @@ pub(crate) mod lineage;
 mod peer;
 mod report;
 mod snapshot;
-mod survey;
+mod cluster_query;
 mod tagged;
 
 pub use crate::{
@@ -34,4 +34,4 @@ pub use report::{
     Report, Role, ScrubStatus, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};
-pub use survey::{SurveyMessage, Topic};
+pub use cluster_query::{ClusterQueryMessage, Topic};

@@ -249,7 +249,7 @@ pub enum PeerMessage<P = Batch> {
         rejection: Option<Box<str>>,
     },
     /// A message from driver to driver. A node neither sends nor reads it.
-    Survey(Box<super::SurveyMessage>),
+    ClusterQuery(Box<super::ClusterQueryMessage>),
     /// The sender's durable votes, for the receiver to remember.
     Progress(Box<Sighting>),
     /// Asks whether the receiver still runs, because this other start of its disk has connected.
@@ -444,7 +444,7 @@ impl PeerMessage {
             | PeerMessage::Entries { .. }
             | PeerMessage::Batches { .. }
             | PeerMessage::SnapshotChunk { .. }
-            | PeerMessage::Survey(_)
+            | PeerMessage::ClusterQuery(_)
             | PeerMessage::ProbeAck(_) => true,
             _ => false,
         }
@@ -538,7 +538,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Clock(_)
             | PeerMessage::Ping(_)
             | PeerMessage::Pong { .. }
-            | PeerMessage::Survey(_)
+            | PeerMessage::ClusterQuery(_)
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }
             | PeerMessage::Batches { .. }

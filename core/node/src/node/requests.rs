@@ -356,9 +356,9 @@ impl<S: Service> Node<S> {
             Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status_for(&caller)) })),
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
             Admin::Membership => Ok(Some(ClientResponse::Membership { tag, membership: Box::new(self.membership()) })),
-            Admin::Survey(Topic::Events) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
+            Admin::ClusterQuery(Topic::Events) => Ok(Some(ClientResponse::ClusterQuery { tag, payload: Bytes::new() })),
             _ if self.phase != Phase::Running && !is_rescue => Err(Rejection::NotReady),
-            Admin::Survey(_) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
+            Admin::ClusterQuery(_) => Ok(Some(ClientResponse::ClusterQuery { tag, payload: Bytes::new() })),
             Admin::Transfer { to } => {
                 self.with_context(out, |replica, context| replica.transfer_requested(context, (connection, tag), to));
                 Ok(None)

@@ -282,7 +282,7 @@ impl Replica {
             }
             PeerMessage::ForwardChange(request) => self.change_forwarded(context, from, *request),
             PeerMessage::ChangeReply { nonce, rejection } => self.forwards.on_change_reply(context, from, nonce, rejection),
-            PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => context.ignore(Ignored::Unsolicited),
+            PeerMessage::ClusterQuery(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => context.ignore(Ignored::Unsolicited),
             PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(context, &self.member, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
                 self.high_water_received(context, from, nonce, HighWaterReply { high, commit_index, view });

@@ -44,7 +44,7 @@ fn consensus_messages() -> Vec<PeerMessage> {
     let mut messages = peer_messages();
     messages
         .retain(|message| !is_state_message(message) && !is_read_message(message) && !is_flow_control_message(message));
-    messages.retain(|message| !matches!(message, PeerMessage::Survey(_)));
+    messages.retain(|message| !matches!(message, PeerMessage::ClusterQuery(_)));
     for message in &mut messages {
         if let PeerMessage::Promise(promise) = message {
             promise.entries.pop();
@@ -149,25 +149,25 @@ fn peer_message_encoding_is_stable() {
 }
 
 #[test]
-fn survey_message_encoding_is_stable() {
+fn cluster_query_message_encoding_is_stable() {
     let expected = "
-        Survey b50c01000800000000000000101e73038bd77965
+        ClusterQuery b50c01000800000000000000101e73038bd77965
           2600070003000104
-        Survey b50c01000700000000000000246e847496291370
+        ClusterQuery b50c01000700000000000000246e847496291370
           26010701020102
-        Survey b50c0100080000000000000075f7fffb0861c554
+        ClusterQuery b50c0100080000000000000075f7fffb0861c554
           2602070300010401
-        Survey b50c010006000000000000006cd4485df49b6003
+        ClusterQuery b50c010006000000000000006cd4485df49b6003
           260307020102
-        Survey b50c01000200000000000000ffc3f3f611fe3e14
+        ClusterQuery b50c01000200000000000000ffc3f3f611fe3e14
           2604
-        Survey b50c010003000000000000003f6137835acacd89
+        ClusterQuery b50c010003000000000000003f6137835acacd89
           260500
-        Survey b50c01000900000000000000acfb9025d0648e3c
+        ClusterQuery b50c01000900000000000000acfb9025d0648e3c
           26060101000a000007
     ";
     let mut messages = peer_messages();
-    messages.retain(|message| matches!(message, PeerMessage::Survey(_)));
+    messages.retain(|message| matches!(message, PeerMessage::ClusterQuery(_)));
     check(&messages, expected);
 }
 
@@ -333,7 +333,7 @@ fn client_request_encoding_is_stable() {
           010301
         Inquire b50c02000800000000000000787474c29171ac0b
           00000701e8070309
-        Survey b50c02000a00000000000000ef40336230abd980
+        ClusterQuery b50c02000a00000000000000ef40336230abd980
           808080808020000b0701
         Login b50c02000f000000000000005a7aa08ef58a5519
           808080808020000c03616461027077
@@ -421,7 +421,7 @@ fn client_response_encoding_is_stable() {
           03010701060501000000400080b09dc2df01808080808020086b762d73746f7265
         Progress b50c0300040000000000000083ace01457020803
           0d000501
-        Survey b50c03000300000004000000135d7bb7b9bb0d52
+        ClusterQuery b50c03000300000004000000135d7bb7b9bb0d52
           0e0504726f7773
     ";
     check(&responses(), expected);

@@ -190,7 +190,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::Clock(ref reading) => PeerMessage::Clock(reading.clone()),
             PeerMessage::Ping(ping) => PeerMessage::Ping(ping),
             PeerMessage::Pong { ping, pause, sync } => PeerMessage::Pong { ping, pause, sync },
-            PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),
+            PeerMessage::ClusterQuery(ref message) => PeerMessage::ClusterQuery(message.clone()),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
             PeerMessage::ChangeReply { nonce, ref rejection } => {
                 PeerMessage::ChangeReply { nonce, rejection: rejection.clone() }
@@ -280,7 +280,7 @@ impl<P> ClientResponse<P> {
             ClientResponse::SnapshotBlock { tag, ref payload } => {
                 ClientResponse::SnapshotBlock { tag, payload: convert(payload)? }
             }
-            ClientResponse::Survey { tag, ref payload } => ClientResponse::Survey { tag, payload: convert(payload)? },
+            ClientResponse::ClusterQuery { tag, ref payload } => ClientResponse::ClusterQuery { tag, payload: convert(payload)? },
             ClientResponse::Membership { tag, ref membership } => ClientResponse::Membership { tag, membership: membership.clone() },
         })
     }

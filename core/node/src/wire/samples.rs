@@ -193,15 +193,15 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::ProbeAck(probe),
         PeerMessage::ForwardChange(Box::new(forwarded_change)),
         PeerMessage::ChangeReply { nonce: request_id, rejection: Some("n2 does not answer".into()) },
-        PeerMessage::Survey(SurveyMessage::Query { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
-        PeerMessage::Survey(SurveyMessage::QueryReply { number: 7, part: Some(vec![1, 2]) }.into()),
-        PeerMessage::Survey(
-            SurveyMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),
+        PeerMessage::ClusterQuery(ClusterQueryMessage::Query { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
+        PeerMessage::ClusterQuery(ClusterQueryMessage::QueryReply { number: 7, part: Some(vec![1, 2]) }.into()),
+        PeerMessage::ClusterQuery(
+            ClusterQueryMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),
         ),
-        PeerMessage::Survey(SurveyMessage::Response { number: 7, response: vec![1, 2] }.into()),
-        PeerMessage::Survey(SurveyMessage::MembershipRequest.into()),
-        PeerMessage::Survey(SurveyMessage::Membership(None).into()),
-        PeerMessage::Survey(SurveyMessage::Hints(vec![(NodeId(1), [10, 0, 0, 7].into())]).into()),
+        PeerMessage::ClusterQuery(ClusterQueryMessage::Response { number: 7, response: vec![1, 2] }.into()),
+        PeerMessage::ClusterQuery(ClusterQueryMessage::MembershipRequest.into()),
+        PeerMessage::ClusterQuery(ClusterQueryMessage::Membership(None).into()),
+        PeerMessage::ClusterQuery(ClusterQueryMessage::Hints(vec![(NodeId(1), [10, 0, 0, 7].into())]).into()),
         PeerMessage::Progress(Box::new(sighting())),
         PeerMessage::Challenge(sighting().start),
         PeerMessage::ChallengeAck(sighting().start),
@@ -253,7 +253,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Admin::Membership),
         ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change()), force: true }),
         ClientRequest::new(0, Body::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) }),
-        ClientRequest::new(tag, Admin::Survey(Topic::Clients)),
+        ClientRequest::new(tag, Admin::ClusterQuery(Topic::Clients)),
         ClientRequest::new(
             tag,
             Body::Login(Box::new(crate::Credentials { user: "ada".into(), password: "pw".into() })),
@@ -413,6 +413,6 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
     all.push(ClientResponse::Membership { tag, membership: Box::new(membership()) });
     all.push(ClientResponse::Progress { request: RequestKey::Tag(tag), is_pending: true });
-    all.push(ClientResponse::Survey { tag, payload: Bytes::from_static(b"rows") });
+    all.push(ClientResponse::ClusterQuery { tag, payload: Bytes::from_static(b"rows") });
     all
 }

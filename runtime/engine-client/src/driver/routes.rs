@@ -62,7 +62,7 @@ impl Routes {
             | ClientResponse::Events { tag, .. }
             | ClientResponse::Snapshot { tag, .. }
             | ClientResponse::SnapshotBlock { tag, .. }
-            | ClientResponse::Survey { tag, .. }
+            | ClientResponse::ClusterQuery { tag, .. }
             | ClientResponse::Membership { tag, .. } => {
                 let lane = *tag % self.lane_count;
                 *tag /= self.lane_count;

@@ -17,7 +17,7 @@
 pub(crate) mod first_service;
 pub(crate) mod gate;
 mod relays;
-mod surveys;
+mod cluster_queries;
 
 use crate::{
     audit_log::AuditLog,
@@ -35,7 +35,7 @@ use crate::{
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus, WatchCounts},
     slow::{SlowLog, timed_step},
     source::{Source, poll},
-    survey::Surveys,
+    cluster_query::ClusterQueries,
     usage::Meter,
 };
 use iosdb_core::{
@@ -119,11 +119,11 @@ pub(crate) struct EventLoop<S> {
     audit_log: AuditLog,
     /// Measures the load that clients cause, for `ios top`.
     meter: Meter,
-    surveys: Surveys,
+    cluster_queries: ClusterQueries,
     relays: relays::Relays,
     round_trips: std::collections::BTreeMap<iosdb_core::NodeId, crate::recent::Recent<5>>,
     /// Survey questions that this member has received, but not answered yet.
-    pending_queries: VecDeque<surveys::PendingQuery>,
+    pending_queries: VecDeque<cluster_queries::PendingQuery>,
     /// Requests that the node has refused because of overload.
     overload_rejections: u64,
     state: LoopState,
@@ -217,7 +217,7 @@ impl<S: Service> EventLoop<S> {
             observations: None,
             audit_log,
             meter,
-            surveys: Surveys::new(unix_ns()),
+            cluster_queries: ClusterQueries::new(unix_ns()),
             relays: relays::Relays::new(unix_ns()),
             round_trips: Default::default(),
             pending_queries: VecDeque::new(),
@@ -296,7 +296,7 @@ impl<S: Service> EventLoop<S> {
             self.overview.deadline,
             self.peers.deadline(),
             self.clients.deadline(),
-            self.surveys.deadline(),
+            self.cluster_queries.deadline(),
         ];
         let timeout = if has_pending_work {
             Some(Duration::ZERO)
@@ -454,8 +454,8 @@ impl<S: Service> EventLoop<S> {
     /// Performs the node's outputs. Returns `Some` if the node stopped or fenced itself.
     fn perform_outputs(&mut self) -> Option<End> {
         let now = self.clock.now();
-        if self.has_surveys(now) {
-            self.advance_surveys(now);
+        if self.has_cluster_queries(now) {
+            self.advance_cluster_queries(now);
         }
         if self.monitor.deadline() <= now {
             self.ping_peers(now);

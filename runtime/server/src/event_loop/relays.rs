@@ -7,7 +7,7 @@ use super::EventLoop;
 use iosdb_core::{
     Caller, ConnectionId, Input, NodeId, NodeSet, Output, Nanos, Time,
     fair::Tenant,
-    message::{Admin, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, SurveyMessage},
+    message::{Admin, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, ClusterQueryMessage},
     rights::Action,
     service::Service,
 };
@@ -92,7 +92,7 @@ pub(super) fn address_to_peer(output: &mut Output) {
         let to = NodeSet::only(NodeId((connection.0 - FIRST_CONNECTION) as u8));
         let response = postcard::to_allocvec(response).expect("serializing into a vector cannot fail");
         *output =
-            Output::Send { to, message: PeerMessage::Survey(SurveyMessage::Response { number, response }.into()) };
+            Output::Send { to, message: PeerMessage::ClusterQuery(ClusterQueryMessage::Response { number, response }.into()) };
     }
 }
 
@@ -107,7 +107,7 @@ impl<S: Service> EventLoop<S> {
     pub(super) fn relay(&mut self, now: Time, client: (ConnectionId, u64), to: NodeId, caller: Caller, request: Admin) {
         self.relays.abandon(|relay| now.since(relay.at) >= TIMEOUT, &mut self.state.out);
         match self.relays.insert(Relay { client, tenant: caller.borrowed().tenant(), to, at: now }) {
-            Some(number) => self.send_survey(to, SurveyMessage::Request { number, caller, request }),
+            Some(number) => self.send_cluster_query(to, ClusterQueryMessage::Request { number, caller, request }),
             // The peer is silent, and this member is not overloaded. So the refusal is that for a peer without a link.
             None => self.state.out.push(reject(client, Rejection::NotLeader { leader: None })),
         }

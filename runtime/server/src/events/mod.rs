@@ -1,7 +1,7 @@
 //! What has happened to this member, for `ios events` and the console.
 //!
 //! Events are not replicated, because those that matter most happen while nothing can be committed. Each member keeps
-//! its own in a [file](mod@file), and a [survey](crate::survey) merges them.
+//! its own in a [file](mod@file), and a [survey](crate::cluster_query) merges them.
 
 mod file;
 
@@ -9,7 +9,7 @@ use crate::{
     Directory, VERSION,
     conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, Monitor, NO_LEADER, PEER_UNREACHABLE},
     protobuf::{EventsResponse, MemberEvent},
-    survey::Parts,
+    cluster_query::Parts,
     usage::decode_parts,
 };
 use file::EventFile;

@@ -2,7 +2,7 @@
 
 use super::peer_stream::{LinkEvent, PeerStream};
 use crate::source::poll;
-use iosdb_core::{Addresses, Options, Membership, Nanos, message::SurveyMessage};
+use iosdb_core::{Addresses, Options, Membership, Nanos, message::ClusterQueryMessage};
 use iosdb_net::{
     Pipe, ReadBuffer,
     clock::Clock,
@@ -53,7 +53,7 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
     let (mut poller, mut events, mut clock) = (Poll::new()?, Events::with_capacity(1), Clock::default());
     pipe.register(poller.registry(), Token(0))?;
     let mut stream = PeerStream::new(pipe, &Options::default());
-    let (mut buffer, mut question) = (ReadBuffer::default(), Some(SurveyMessage::MembershipRequest));
+    let (mut buffer, mut question) = (ReadBuffer::default(), Some(ClusterQueryMessage::MembershipRequest));
     let (deadline, mut is_connected) = (clock.now() + TIMEOUT, false);
     while clock.now() < deadline {
         let wait = if is_connected && stream.pipe.is_readable() { Nanos::ZERO } else { deadline.since(clock.now()) };
@@ -69,12 +69,12 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
         if tls.is_some_and(|tls| !tls.is_handshaking() && !tls.is_valid_for(host_of(peer))) {
             return Err(format!("its certificate is not valid for {}", host_of(peer)).into());
         }
-        if let Some(SurveyMessage::Membership(membership)) = received.first().and_then(LinkEvent::as_survey) {
+        if let Some(ClusterQueryMessage::Membership(membership)) = received.first().and_then(LinkEvent::as_cluster_query) {
             return Ok(membership.clone());
         }
         read?;
         if let Some(question) = question.take_if(|_| !stream.pipe.is_handshaking()) {
-            stream.push_survey(question);
+            stream.push_cluster_query(question);
         }
         stream.pipe.flush()?;
     }

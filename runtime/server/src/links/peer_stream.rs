@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Options, Time, View,
-    message::{PeerMessage, SurveyMessage},
+    message::{PeerMessage, ClusterQueryMessage},
     wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, PieceAck, Received},
 };
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
@@ -23,8 +23,8 @@ pub(super) enum LinkEvent {
 }
 
 impl LinkEvent {
-    pub(super) fn as_survey(&self) -> Option<&SurveyMessage> {
-        if let Self::Message(PeerMessage::Survey(message)) = self { Some(message) } else { None }
+    pub(super) fn as_cluster_query(&self) -> Option<&ClusterQueryMessage> {
+        if let Self::Message(PeerMessage::ClusterQuery(message)) = self { Some(message) } else { None }
     }
 }
 
@@ -61,8 +61,8 @@ impl PeerStream {
     }
 
     /// Queues a short message for the driver at the other end, if there is room.
-    pub(super) fn push_survey(&mut self, message: SurveyMessage) {
-        let message = PeerMessage::Survey(Box::new(message));
+    pub(super) fn push_cluster_query(&mut self, message: ClusterQueryMessage) {
+        let message = PeerMessage::ClusterQuery(Box::new(message));
         self.push_control(Encoder::default().encode(&message).expect("a short message fits into a frame"));
     }
 

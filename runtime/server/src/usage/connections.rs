@@ -4,7 +4,7 @@ use super::{Viewer, decode_parts, keep_first, or_empty, shortened};
 use crate::{
     protobuf::{ClientConnection, ClientWatch, ClientsResponse},
     seam::ConnectionStatus,
-    survey::Parts,
+    cluster_query::Parts,
 };
 use bytes::Bytes;
 use iosdb_core::WatchStatus;

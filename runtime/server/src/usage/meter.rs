@@ -120,7 +120,7 @@ impl Meter {
             // These messages are not counted, because they only set up a connection or refer to an earlier request.
             // `ios top` does not count its own surveys either.
             Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } => return,
-            Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::Survey(_)) => return,
+            Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::ClusterQuery(_)) => return,
             Body::Register
             | Body::RequestOffer
             | Body::KeepAlive { .. }

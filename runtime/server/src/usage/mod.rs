@@ -1,6 +1,6 @@
 //! The data of `ios top` and `ios clients`, which show who uses this member. No code here has a clock or a socket.
 //!
-//! Each member computes its answer to a [survey](crate::survey), called its *part*. The member that received the
+//! Each member computes its answer to a [survey](crate::cluster_query), called its *part*. The member that received the
 //! client's request *merges* the parts. Parts and results are the messages of `usage.proto`, so members of different
 //! versions can read each other's parts.
 
@@ -15,7 +15,7 @@ pub(crate) use meter::{Meter, Sample};
 
 use crate::{
     protobuf::MissingMember,
-    survey::{Parts, Silence},
+    cluster_query::{Parts, Silence},
 };
 use iosdb_core::{
     CallerRef,

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     protobuf::{TopClient, TopPrefix, TopResponse, Traffic},
-    survey::Parts,
+    cluster_query::Parts,
 };
 use bytes::Bytes;
 use iosdb_core::Nanos;

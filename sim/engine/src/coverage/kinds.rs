@@ -51,13 +51,13 @@ macro_rules! kinds {
 }
 
 kinds! {
-    // `Survey` is not a goal: only the real runtime sends it, and the simulator does not run that code.
+    // `ClusterQuery` is not a goal: only the real runtime sends it, and the simulator does not run that code.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
         Probe ProbeAck ForwardChange ChangeReply Progress Clock Ping Pong Challenge ChallengeAck Forked
-    } never { Survey };
+    } never { ClusterQuery };
     ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
     // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
     LinkRejection { Incarnation Disk OldCopy } never { Version Genesis Cluster Stranger Taken Clone Outdated };
@@ -66,10 +66,10 @@ kinds! {
     Body {
         Hello Members Register RequestOffer KeepAlive Close Write Read Inquire Watch WatchCredit Unwatch Admin
     } never { Login Relay };
-    Admin { Status Report Membership Transfer ChangeMembers Snapshot SnapshotBlock Survey };
+    Admin { Status Report Membership Transfer ChangeMembers Snapshot SnapshotBlock ClusterQuery };
     ClientResponse {
         Welcome Registered Written Done Read Rejected Status Members Report Events Snapshot SnapshotBlock Membership
-        Progress Survey
+        Progress ClusterQuery
     };
     Rejection {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted

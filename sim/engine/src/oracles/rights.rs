@@ -46,7 +46,7 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
         Body::Write { payload, .. } | Body::Read { payload, .. } => Action::Request(payload),
         Body::Watch { payload, .. } => Action::Watch(payload),
         Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Action::Use(Right::User),
-        Body::Admin(Admin::Status | Admin::Membership | Admin::Survey(_)) => Action::Use(Right::User),
+        Body::Admin(Admin::Status | Admin::Membership | Admin::ClusterQuery(_)) => Action::Use(Right::User),
         Body::Admin(Admin::Report) => Action::Use(Right::Monitor),
         Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(Right::Backup),
         Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Action::Use(Right::Operate),

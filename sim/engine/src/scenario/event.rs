@@ -139,7 +139,7 @@ impl Subject {
             PeerMessage::Pong { .. } => (MessageKind::Pong, None, None),
             PeerMessage::Clock(_) => (MessageKind::Clock, None, None),
             PeerMessage::Launched(_) => (MessageKind::Launched, None, None),
-            PeerMessage::Survey(_) => unreachable!("a node sends no survey"),
+            PeerMessage::ClusterQuery(_) => unreachable!("a node sends no survey"),
             PeerMessage::Standing(_) => (MessageKind::Standing, None, None),
             PeerMessage::Refused { .. } => (MessageKind::Refused, None, None),
             PeerMessage::PreVote { view, .. } => (MessageKind::PreVote, Some(*view), None),

@@ -7,7 +7,7 @@ use std::{fs, path::Path};
 const ENUMS: [(&str, &str, &str); 6] = [
     ("core/node/src/message/client.rs", "Body", ""),
     ("core/node/src/message/client.rs", "Admin", "Admin "),
-    ("core/node/src/message/survey.rs", "Topic", "Admin Survey "),
+    ("core/node/src/message/cluster_query.rs", "Topic", "Admin ClusterQuery "),
     ("core/store/src/request/operation.rs", "Operation", ""),
     ("core/store/src/auth.rs", "AuthRequest", "Auth "),
     ("core/store/src/stream.rs", "BackupRequest", "Backup "),

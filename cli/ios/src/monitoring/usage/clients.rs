@@ -2,7 +2,7 @@
 
 use super::{
     cell, format_size, is_json,
-    survey::{Surveyor, missing_to_json, report_missing},
+    cluster_query::{ClusterQueryClient, missing_to_json, report_missing},
     table, with_bytes,
 };
 use crate::{
@@ -15,7 +15,7 @@ use iosdb_gateway::messages::iospb::{ClientConnection, ClientWatch, ClientsRespo
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
-    let all: ClientsResponse = Surveyor::new(global)?.send_request(Topic::Clients)?;
+    let all: ClientsResponse = ClusterQueryClient::new(global)?.send_request(Topic::Clients)?;
     if is_json(global) {
         line(json!({
             "connections": Value::from_iter(all.connections.iter().map(connection_to_json)),

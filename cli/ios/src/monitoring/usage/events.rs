@@ -2,7 +2,7 @@
 
 use super::{
     is_json,
-    survey::{Surveyor, missing_to_json},
+    cluster_query::{ClusterQueryClient, missing_to_json},
 };
 use crate::{
     connection::moment::{Moment, count_ages_by_cluster, local_text},
@@ -32,7 +32,7 @@ pub fn run(
         Some(_) => Err(CommandError::new(Exit::Usage, "events have no revisions; give an age such as 15m, or a time")),
     });
     let times = from?.unwrap_or(0)..=to?.unwrap_or(u64::MAX);
-    let EventsResponse { mut events, missing } = Surveyor::new(global)?.send_request(Topic::Events)?;
+    let EventsResponse { mut events, missing } = ClusterQueryClient::new(global)?.send_request(Topic::Events)?;
     if only_errors {
         let mut open = BTreeSet::new();
         events.retain(|MemberEvent { member, kind, level, .. }| {

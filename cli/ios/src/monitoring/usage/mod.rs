@@ -4,7 +4,7 @@
 mod clients;
 mod du;
 mod events;
-mod survey;
+mod cluster_query;
 mod top;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use super::{
     cell, format_size, is_json,
-    survey::{Surveyor, describe_missing, missing_to_json, report_missing},
+    cluster_query::{ClusterQueryClient, describe_missing, missing_to_json, report_missing},
     table, with_bytes,
 };
 use crate::{
@@ -24,7 +24,7 @@ const RESERVED_LINES: usize = 8;
 /// Keeps redrawing the tables if `interval` is set, stdout is a terminal and the format is not JSON. Otherwise prints
 /// once.
 pub fn run(global: &Global, interval: Option<Nanos>, rows_max: usize) -> Result<Exit, CommandError> {
-    let mut surveyor = Surveyor::new(global)?;
+    let mut surveyor = ClusterQueryClient::new(global)?;
     let top: TopResponse = surveyor.send_request(Topic::Top)?;
     match interval.filter(|_| terminal_size().is_some()) {
         _ if is_json(global) => line(to_json(&top, rows_max))?,
@@ -36,7 +36,7 @@ pub fn run(global: &Global, interval: Option<Nanos>, rows_max: usize) -> Result<
 
 #[expect(clippy::disallowed_methods, reason = "the command has nothing else to wait for")]
 fn keep_redrawing(
-    mut surveyor: Surveyor,
+    mut surveyor: ClusterQueryClient,
     first: TopResponse,
     interval: Nanos,
     rows_max: usize,

@@ -10,7 +10,7 @@ mod whole_cluster;
 use crate::fixture::{Cluster, IOS, assert_success, clean, connect};
 use iosdb_core::{
     DiskNonce, Incarnation, NodeId,
-    message::{Hello, PeerMessage, SurveyMessage},
+    message::{Hello, PeerMessage, ClusterQueryMessage},
     wire::{Encoder, Framed},
 };
 use iosdb_net::tls::{client_config, connect as handshake};
@@ -90,7 +90,7 @@ impl Protocol {
     /// Sends the opening message, and returns the first byte of the response. A peer introduces itself before that.
     fn open(&self, stream: &mut (impl Read + Write)) -> std::io::Result<u8> {
         if self.0 == "ios-peer" {
-            stream.write_all(&frame(&PeerMessage::Survey(Box::new(SurveyMessage::Introduction(Box::default())))))?;
+            stream.write_all(&frame(&PeerMessage::ClusterQuery(Box::new(ClusterQueryMessage::Introduction(Box::default())))))?;
             _ = stream.read(&mut [0; 4096])?;
         }
         let mut first = [0];

@@ -232,8 +232,8 @@ fn every_native_request_checks_its_caller() {
     ];
     let for_all_users: [Body; 8] = [
         Admin::Status.into(),
-        Admin::Survey(Topic::Top).into(),
-        Admin::Survey(Topic::Clients).into(),
+        Admin::ClusterQuery(Topic::Top).into(),
+        Admin::ClusterQuery(Topic::Clients).into(),
         Admin::Membership.into(),
         Body::Register,
         Body::RequestOffer,

@@ -6,7 +6,7 @@
 //! and are repeated every second. Only the member with the higher id uses them, so that two attempts do not cross.
 
 use super::{LinkState, Peers};
-use iosdb_core::{NodeId, Time, message::SurveyMessage};
+use iosdb_core::{NodeId, Time, message::ClusterQueryMessage};
 use iosdb_net::{enqueue_once, names::Address};
 use mio::Registry;
 use std::{
@@ -68,7 +68,7 @@ impl Peers {
         let hints: Vec<_> = others.chain(own).collect();
         for number in self.links.values() {
             if let Some(socket) = self.sockets.get_mut(*number).filter(|socket| socket.hello.is_some()) {
-                socket.stream.push_survey(SurveyMessage::Hints(hints.clone()));
+                socket.stream.push_cluster_query(ClusterQueryMessage::Hints(hints.clone()));
                 enqueue_once(&mut self.unsent, &mut socket.has_unsent, *number);
             }
         }

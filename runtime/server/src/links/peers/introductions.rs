@@ -4,7 +4,7 @@ use super::{HELLO_TIMEOUT, LinkState, Peers, Stage};
 use crate::source::{Source, poll};
 use iosdb_core::{
     Input, NodeId, NodeSet, Nanos, Time,
-    message::{Introduction, SurveyMessage},
+    message::{Introduction, ClusterQueryMessage},
 };
 use iosdb_net::{ReadBuffer, clock::Clock, enqueue_once, names::host_of};
 use mio::{Events, Poll};
@@ -94,7 +94,7 @@ impl Peers {
 
     fn send_introduction(&mut self, number: u64, own: Option<Introduction>) {
         if let (Some(socket), Some(own)) = (self.sockets.get_mut(number), own) {
-            socket.stream.push_survey(SurveyMessage::Introduction(Box::new(own)));
+            socket.stream.push_cluster_query(ClusterQueryMessage::Introduction(Box::new(own)));
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
         }
     }

@@ -38,7 +38,7 @@ use iosdb_core::{
     Addresses, Input, NodeId, NodeSet, Options, Reservation, Membership, Nanos, Start, Time,
     fair::{FairQueue, Tenant},
     lifecycle::Route,
-    message::{Hello, PeerMessage, SurveyMessage},
+    message::{Hello, PeerMessage, ClusterQueryMessage},
     wire::{Encoder, FrameError, Kind},
 };
 use iosdb_net::{
@@ -741,7 +741,7 @@ impl Peers {
             self.hints.are_due |= socket.hello.replace(hello.clone()).is_none();
         }
         let (state, has_hello) = (socket.state, socket.hello.is_some());
-        if let Some(SurveyMessage::Introduction(other)) = event.as_survey()
+        if let Some(ClusterQueryMessage::Introduction(other)) = event.as_cluster_query()
             && socket.is_admitted.is_none()
             && !has_hello
         {
@@ -752,7 +752,7 @@ impl Peers {
         if self.introductions.is_isolated || socket.is_admitted == Some(false) {
             return Err("it may not have a link".to_owned());
         }
-        if event.as_survey() == Some(&SurveyMessage::MembershipRequest) {
+        if event.as_cluster_query() == Some(&ClusterQueryMessage::MembershipRequest) {
             self.askers.insert(number);
             return Ok(());
         }
@@ -780,7 +780,7 @@ impl Peers {
             (_, None) if has_hello => return Ok(()),
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
-        if let Some(SurveyMessage::Hints(hints)) = event.as_survey() {
+        if let Some(ClusterQueryMessage::Hints(hints)) = event.as_cluster_query() {
             self.receive_hints(number, from, hints);
             return Ok(());
         }
@@ -809,7 +809,7 @@ impl Peers {
     pub(crate) fn send_membership(&mut self, membership: &Membership) {
         for number in std::mem::take(&mut self.askers) {
             if let Some(Socket { state: LinkState::Up { .. }, stream, has_unsent, .. }) = self.sockets.get_mut(number) {
-                stream.push_survey(SurveyMessage::Membership(Some(Box::new(membership.clone()))));
+                stream.push_cluster_query(ClusterQueryMessage::Membership(Some(Box::new(membership.clone()))));
                 enqueue_once(&mut self.unsent, has_unsent, number);
             }
             if !matches!(self.sockets.get(number), Some(Socket { state: LinkState::Unidentified { .. }, .. })) {
@@ -818,7 +818,7 @@ impl Peers {
             let Socket { mut stream, remote, .. } = self.sockets.remove(number).expect("the socket was just found");
             let tls = stream.pipe.tls().filter(|tls| tls.identifies());
             let is_known = tls.is_none_or(|tls| self.admission.knows_host(|host| tls.is_valid_for(host)));
-            stream.push_survey(SurveyMessage::Membership(is_known.then(|| Box::new(membership.clone()))));
+            stream.push_cluster_query(ClusterQueryMessage::Membership(is_known.then(|| Box::new(membership.clone()))));
             if let Err(error) = stream.pipe.flush() {
                 tracing::debug!(%remote, %error, "cannot send the membership to a new member");
             }

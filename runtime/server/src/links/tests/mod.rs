@@ -398,8 +398,8 @@ fn unidentified_connections_cannot_keep_a_member_out() {
 fn a_long_frame_before_the_hello_is_not_collected() {
     let (mut low, _) = pair();
     let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
-    let message = iosdb_core::message::SurveyMessage::Response { number: 1, response: vec![0; 100_000] };
-    socket.write_all(&frame(&PeerMessage::Survey(message.into()))[..32_000]).unwrap();
+    let message = iosdb_core::message::ClusterQueryMessage::Response { number: 1, response: vec![0; 100_000] };
+    socket.write_all(&frame(&PeerMessage::ClusterQuery(message.into()))[..32_000]).unwrap();
     // Time stands still, so no timeout closes the connection.
     assert!((0..POLLS_MAX).any(|_| {
         low.run_iteration(Time(1));

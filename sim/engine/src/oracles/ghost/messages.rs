@@ -128,7 +128,7 @@ impl Ghost {
             | PeerMessage::ProbeAck(_)
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_)
-            | PeerMessage::Survey(_)
+            | PeerMessage::ClusterQuery(_)
             | PeerMessage::Clock(_)
             | PeerMessage::Ping(_)
             | PeerMessage::Pong { .. }

@@ -49,7 +49,7 @@ fn inspection_requests() -> Vec<ClientRequest> {
         ClientRequest::new(3, Admin::Report),
         ClientRequest::new(4, Body::Members),
         ClientRequest::new(12, Admin::Membership),
-        ClientRequest::new(13, Admin::Survey(iosdb_core::message::Topic::Top)),
+        ClientRequest::new(13, Admin::ClusterQuery(iosdb_core::message::Topic::Top)),
         ClientRequest::new(5, Body::KeepAlive { session }),
         ClientRequest::new(6, Body::Close { session }),
         ClientRequest::new(7, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"nonsense") }),

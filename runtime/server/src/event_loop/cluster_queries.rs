@@ -1,16 +1,16 @@
-//! Connects [surveys](crate::survey) to the node, to the peer links and to the client connections. In a survey, this
+//! Connects [surveys](crate::cluster_query) to the node, to the peer links and to the client connections. In a survey, this
 //! member asks all members a question and combines their answers, as for `ios top`.
 
 use super::EventLoop;
 use crate::{
     events,
     seam::ConnectionStatus,
-    survey::{Parts, Silence, SurveyRequest},
+    cluster_query::{Parts, Silence, ClusterQueryRequest},
     usage::{self, Viewer},
 };
 use iosdb_core::{
     Caller, Input, NodeId, NodeSet, Output, Time,
-    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, SurveyMessage, Topic},
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, ClusterQueryMessage, Topic},
     rights::{Action, Right},
     service::Service,
 };
@@ -63,16 +63,16 @@ impl<S: Service> EventLoop<S> {
                 let response = ClientResponse::Rejected { request: request.key(), rejection };
                 self.state.out.push(Output::Reply { connection, response });
             }
-            Input::Peer { from, message: PeerMessage::Survey(message) } => {
+            Input::Peer { from, message: PeerMessage::ClusterQuery(message) } => {
                 if self.node.is_linked(from) {
-                    self.receive_survey(from, *message);
+                    self.receive_cluster_query(from, *message);
                 }
             }
             Input::Client {
                 connection,
-                request: ClientRequest { tag, caller, body: Body::Admin(Admin::Survey(topic)) },
+                request: ClientRequest { tag, caller, body: Body::Admin(Admin::ClusterQuery(topic)) },
             } if topic != Topic::Overview => {
-                self.admit_survey(now, SurveyRequest { connection, tag, topic, caller });
+                self.admit_cluster_query(now, ClusterQueryRequest { connection, tag, topic, caller });
             }
             Input::Client { connection, request: ClientRequest { tag, caller, body: Body::Relay { to, request } } }
                 if self.may_relay(to, &caller, &request) =>
@@ -89,41 +89,41 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Passes a survey request to the node, only so that the node checks the client's rights. If the client has them,
-    /// the node responds with `ClientResponse::Survey`. This function drops that response and queues the survey. The
+    /// the node responds with `ClientResponse::ClusterQuery`. This function drops that response and queues the survey. The
     /// client gets its real answer when the survey ends.
     #[cold]
-    fn admit_survey(&mut self, now: Time, survey: SurveyRequest) {
-        let (SurveyRequest { connection, tag, topic, caller }, out) = (survey.clone(), &mut self.state.out);
-        let (request, first_new) = (ClientRequest::new(tag, Admin::Survey(topic)).by(caller), out.len());
+    fn admit_cluster_query(&mut self, now: Time, cluster_query: ClusterQueryRequest) {
+        let (ClusterQueryRequest { connection, tag, topic, caller }, out) = (cluster_query.clone(), &mut self.state.out);
+        let (request, first_new) = (ClientRequest::new(tag, Admin::ClusterQuery(topic)).by(caller), out.len());
         self.node.step(now, Input::Client { connection, request }, out);
         let is_admission =
-            |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::Survey { .. }, .. });
-        if out.extract_if(first_new.., is_admission).count() > 0 && !self.surveys.push(survey) {
+            |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::ClusterQuery { .. }, .. });
+        if out.extract_if(first_new.., is_admission).count() > 0 && !self.cluster_queries.push(cluster_query) {
             let response = ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::OVERLOADED };
             out.push(Output::Reply { connection, response });
         }
     }
 
-    pub(super) fn has_surveys(&self, now: Time) -> bool {
-        !self.pending_queries.is_empty() || self.surveys.deadline().is_some() || self.overview.is_due(now)
+    pub(super) fn has_cluster_queries(&self, now: Time) -> bool {
+        !self.pending_queries.is_empty() || self.cluster_queries.deadline().is_some() || self.overview.is_due(now)
     }
 
     /// Starts, answers and finishes the due surveys. The resulting messages and responses are appended to the node's
     /// outputs.
-    pub(super) fn advance_surveys(&mut self, now: Time) {
+    pub(super) fn advance_cluster_queries(&mut self, now: Time) {
         if self.overview.is_due(now) {
             self.overview.start(now, self.node.latencies(), self.host_info.usage_sampler.resident_bytes());
-            self.surveys.push_overview();
+            self.cluster_queries.push_overview();
         }
         let (me, members) = (self.node.id(), self.node.configuration().members().to_vec());
-        if let Some((number, SurveyRequest { topic, caller, .. })) =
-            self.surveys.start(now, &members, self.node.status().timeout)
+        if let Some((number, ClusterQueryRequest { topic, caller, .. })) =
+            self.cluster_queries.start(now, &members, self.node.status().timeout)
         {
             for member in members {
                 if member == me || self.node.is_linked(member) {
-                    self.send_survey(member, SurveyMessage::Query { number, topic, caller: caller.clone() });
+                    self.send_cluster_query(member, ClusterQueryMessage::Query { number, topic, caller: caller.clone() });
                 } else {
-                    self.surveys.record(number, member, Err(Silence::NoLink));
+                    self.cluster_queries.record(number, member, Err(Silence::NoLink));
                 }
             }
         }
@@ -136,11 +136,11 @@ impl<S: Service> EventLoop<S> {
                 Topic::Events => self.node.service().authorize(caller, Action::Use(Right::Monitor)).is_ok(),
                 Topic::Top | Topic::Clients => self.node.knows_rights_of(caller),
             };
-            let part = may_response.then(|| self.respond_to_survey(now, question));
-            self.send_survey(from, SurveyMessage::QueryReply { number, part });
+            let part = may_response.then(|| self.respond_to_cluster_query(now, question));
+            self.send_cluster_query(from, ClusterQueryMessage::QueryReply { number, part });
         }
-        while let Some((request, parts)) = self.surveys.take_finished(now) {
-            self.finish_survey(now, request, parts);
+        while let Some((request, parts)) = self.cluster_queries.take_finished(now) {
+            self.finish_cluster_query(now, request, parts);
         }
     }
 
@@ -149,27 +149,27 @@ impl<S: Service> EventLoop<S> {
         let others = self.node.configuration().quorums().members().without(self.node.id());
         let linked: NodeSet = others.iter().filter(|id| self.node.is_linked(*id)).collect();
         self.round_trips.retain(|peer, _| linked.contains(*peer));
-        linked.iter().for_each(|peer| self.send_survey(peer, SurveyMessage::Ping(now)));
+        linked.iter().for_each(|peer| self.send_cluster_query(peer, ClusterQueryMessage::Ping(now)));
     }
 
-    pub(super) fn send_survey(&mut self, to: NodeId, message: SurveyMessage) {
+    pub(super) fn send_cluster_query(&mut self, to: NodeId, message: ClusterQueryMessage) {
         if to == self.node.id() {
-            self.receive_survey(to, message);
+            self.receive_cluster_query(to, message);
         } else {
-            self.state.out.push(Output::Send { to: NodeSet::only(to), message: PeerMessage::Survey(message.into()) });
+            self.state.out.push(Output::Send { to: NodeSet::only(to), message: PeerMessage::ClusterQuery(message.into()) });
         }
     }
 
     #[cold]
-    fn receive_survey(&mut self, from: NodeId, message: SurveyMessage) {
+    fn receive_cluster_query(&mut self, from: NodeId, message: ClusterQueryMessage) {
         match message {
-            SurveyMessage::Query { .. } if self.pending_queries.len() == QUERIES_MAX => {}
+            ClusterQueryMessage::Query { .. } if self.pending_queries.len() == QUERIES_MAX => {}
             // The links handle these.
-            SurveyMessage::Introduction(_)
-            | SurveyMessage::MembershipRequest
-            | SurveyMessage::Membership(_)
-            | SurveyMessage::Hints(_) => {}
-            SurveyMessage::Query { number, topic, caller } => {
+            ClusterQueryMessage::Introduction(_)
+            | ClusterQueryMessage::MembershipRequest
+            | ClusterQueryMessage::Membership(_)
+            | ClusterQueryMessage::Hints(_) => {}
+            ClusterQueryMessage::Query { number, topic, caller } => {
                 let ((sender, lists), mut connections) = (channel(), Vec::new());
                 if topic == Topic::Clients {
                     connections = self.clients.list_connections(self.clock.now());
@@ -177,20 +177,20 @@ impl<S: Service> EventLoop<S> {
                 }
                 self.pending_queries.push_back(PendingQuery { from, number, topic, caller, connections, lists });
             }
-            SurveyMessage::Ping(sent) => self.send_survey(from, SurveyMessage::Pong(sent)),
-            SurveyMessage::Pong(sent) => self.round_trips.entry(from).or_default().record(self.clock.now().since(sent)),
-            SurveyMessage::Request { number, caller, request } => self.serve_relayed(from, number, caller, request),
-            SurveyMessage::Response { number, response } => {
+            ClusterQueryMessage::Ping(sent) => self.send_cluster_query(from, ClusterQueryMessage::Pong(sent)),
+            ClusterQueryMessage::Pong(sent) => self.round_trips.entry(from).or_default().record(self.clock.now().since(sent)),
+            ClusterQueryMessage::Request { number, caller, request } => self.serve_relayed(from, number, caller, request),
+            ClusterQueryMessage::Response { number, response } => {
                 self.state.out.extend(self.relays.finish(from, number, &response))
             }
-            SurveyMessage::QueryReply { number, part } => {
-                self.surveys.record(number, from, part.ok_or(Silence::StaleRights));
+            ClusterQueryMessage::QueryReply { number, part } => {
+                self.cluster_queries.record(number, from, part.ok_or(Silence::StaleRights));
             }
         }
     }
 
     /// This member's answer to a survey.
-    fn respond_to_survey(&mut self, now: Time, question: PendingQuery) -> Vec<u8> {
+    fn respond_to_cluster_query(&mut self, now: Time, question: PendingQuery) -> Vec<u8> {
         let (service, caller) = (self.node.service(), question.caller.borrowed());
         // With thousands of adjacent permissions, a check takes milliseconds. Keys beyond this work stay hidden.
         let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;
@@ -204,13 +204,13 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    fn finish_survey(&mut self, now: Time, SurveyRequest { connection, tag, topic, .. }: SurveyRequest, parts: Parts) {
+    fn finish_cluster_query(&mut self, now: Time, ClusterQueryRequest { connection, tag, topic, .. }: ClusterQueryRequest, parts: Parts) {
         let payload = match topic {
             Topic::Top => usage::top::merge(parts).into(),
             Topic::Clients => usage::connections::merge(parts).into(),
             Topic::Events => events::merge(parts).into(),
             Topic::Overview => return self.overview.finish(now, self.report(now), parts),
         };
-        self.state.out.push(Output::Reply { connection, response: ClientResponse::Survey { tag, payload } });
+        self.state.out.push(Output::Reply { connection, response: ClientResponse::ClusterQuery { tag, payload } });
     }
 }

@@ -47,7 +47,7 @@ impl Silence {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct SurveyRequest {
+pub(crate) struct ClusterQueryRequest {
     pub(crate) connection: ConnectionId,
     pub(crate) tag: u64,
     pub(crate) topic: Topic,
@@ -55,19 +55,19 @@ pub(crate) struct SurveyRequest {
 }
 
 struct Running {
-    request: SurveyRequest,
+    request: ClusterQueryRequest,
     deadline: Time,
     parts: Parts,
 }
 
-pub(crate) struct Surveys {
-    waiting: FairQueue<SurveyRequest>,
+pub(crate) struct ClusterQueries {
+    waiting: FairQueue<ClusterQueryRequest>,
     next_start: Time,
     running: BTreeMap<u64, Running>,
     last_number: u64,
 }
 
-impl Surveys {
+impl ClusterQueries {
     /// Surveys are numbered upward from `last_number`, which must differ between runs of the process. Otherwise a late
     /// answer to a survey of an earlier run could match a new survey, and reach a client with other rights.
     pub(crate) fn new(last_number: u64) -> Self {
@@ -75,7 +75,7 @@ impl Surveys {
     }
 
     /// Queues a request. Returns false if too many requests are waiting.
-    pub(crate) fn push(&mut self, request: SurveyRequest) -> bool {
+    pub(crate) fn push(&mut self, request: ClusterQueryRequest) -> bool {
         let tenant = request.caller.borrowed().tenant();
         let has_room = self.waiting.len() < WAITING_MAX && self.waiting.usage(tenant).0 < WAITING_PER_TENANT_MAX;
         if has_room {
@@ -88,17 +88,17 @@ impl Surveys {
     /// of the queue do not apply, and no connection gets the result.
     pub(crate) fn push_overview(&mut self) {
         let request =
-            SurveyRequest { connection: ConnectionId(0), tag: 0, topic: Topic::Overview, caller: Caller::member() };
+            ClusterQueryRequest { connection: ConnectionId(0), tag: 0, topic: Topic::Overview, caller: Caller::member() };
         self.waiting.push_back(request.caller.borrowed().tenant(), COST_BYTES, request);
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         let start = (!self.waiting.is_empty()).then_some(self.next_start);
-        self.running.values().map(|survey| survey.deadline).chain(start).min()
+        self.running.values().map(|cluster_query| cluster_query.deadline).chain(start).min()
     }
 
     /// Starts the next survey of `members` if one is due, and returns it with its number.
-    pub(crate) fn start(&mut self, now: Time, members: &[NodeId], timeout: Nanos) -> Option<(u64, SurveyRequest)> {
+    pub(crate) fn start(&mut self, now: Time, members: &[NodeId], timeout: Nanos) -> Option<(u64, ClusterQueryRequest)> {
         let request = self.waiting.pop_front_if(|_| self.next_start <= now)?;
         (self.next_start, self.last_number) = (now + INTERVAL, self.last_number.wrapping_add(1));
         let parts = members.iter().map(|member| (*member, NO_RESPONSE)).collect();
@@ -110,17 +110,17 @@ impl Surveys {
     }
 
     pub(crate) fn record(&mut self, number: u64, member: NodeId, part: Part) {
-        if let Some(survey) = self.running.get_mut(&number) {
-            survey.parts.entry(member).and_modify(|awaited| *awaited = part);
+        if let Some(cluster_query) = self.running.get_mut(&number) {
+            cluster_query.parts.entry(member).and_modify(|awaited| *awaited = part);
         }
     }
 
     /// Takes a survey that is complete or has timed out.
-    pub(crate) fn take_finished(&mut self, now: Time) -> Option<(SurveyRequest, Parts)> {
+    pub(crate) fn take_finished(&mut self, now: Time) -> Option<(ClusterQueryRequest, Parts)> {
         let is_finished =
-            |survey: &Running| survey.deadline <= now || survey.parts.values().all(|part| *part != NO_RESPONSE);
-        let number = *self.running.iter().find(|(_, survey)| is_finished(survey))?.0;
-        self.running.remove(&number).map(|survey| (survey.request, survey.parts))
+            |cluster_query: &Running| cluster_query.deadline <= now || cluster_query.parts.values().all(|part| *part != NO_RESPONSE);
+        let number = *self.running.iter().find(|(_, cluster_query)| is_finished(cluster_query))?.0;
+        self.running.remove(&number).map(|cluster_query| (cluster_query.request, cluster_query.parts))
     }
 }
 
@@ -130,34 +130,34 @@ mod tests {
 
     const MEMBERS: [NodeId; 2] = [NodeId(0), NodeId(1)];
 
-    fn request(user: &str) -> SurveyRequest {
+    fn request(user: &str) -> ClusterQueryRequest {
         let caller = Caller::ANONYMOUS.with_user(user).unwrap();
-        SurveyRequest { connection: ConnectionId(1), tag: 1, topic: Topic::Top, caller }
+        ClusterQueryRequest { connection: ConnectionId(1), tag: 1, topic: Topic::Top, caller }
     }
 
     #[test]
     fn a_silent_member_is_reported_and_its_late_response_reaches_no_other_client() {
-        let (mut surveys, later) = (Surveys::new(0), Time::ZERO + TIMEOUT);
-        assert!(surveys.push(request("root")));
-        let (first, _) = surveys.start(Time::ZERO, &MEMBERS, TIMEOUT).unwrap();
-        surveys.record(first, NodeId(0), Ok(vec![1]));
-        assert_eq!((surveys.take_finished(Time(1)), surveys.deadline()), (None, Some(later)));
-        assert_eq!(Vec::from_iter(surveys.take_finished(later).unwrap().1.into_values()), [Ok(vec![1]), NO_RESPONSE]);
-        assert!(surveys.push(request("eve")));
-        let (second, _) = surveys.start(later, &MEMBERS, TIMEOUT).unwrap();
-        surveys.record(first, NodeId(1), Ok(vec![2]));
-        surveys.record(second, NodeId(0), Ok(vec![3]));
-        assert_eq!(surveys.take_finished(later), None);
-        surveys.record(second, NodeId(1), Ok(vec![4]));
-        assert_eq!((surveys.take_finished(later).unwrap().0, surveys.deadline()), (request("eve"), None));
+        let (mut cluster_queries, later) = (ClusterQueries::new(0), Time::ZERO + TIMEOUT);
+        assert!(cluster_queries.push(request("root")));
+        let (first, _) = cluster_queries.start(Time::ZERO, &MEMBERS, TIMEOUT).unwrap();
+        cluster_queries.record(first, NodeId(0), Ok(vec![1]));
+        assert_eq!((cluster_queries.take_finished(Time(1)), cluster_queries.deadline()), (None, Some(later)));
+        assert_eq!(Vec::from_iter(cluster_queries.take_finished(later).unwrap().1.into_values()), [Ok(vec![1]), NO_RESPONSE]);
+        assert!(cluster_queries.push(request("eve")));
+        let (second, _) = cluster_queries.start(later, &MEMBERS, TIMEOUT).unwrap();
+        cluster_queries.record(first, NodeId(1), Ok(vec![2]));
+        cluster_queries.record(second, NodeId(0), Ok(vec![3]));
+        assert_eq!(cluster_queries.take_finished(later), None);
+        cluster_queries.record(second, NodeId(1), Ok(vec![4]));
+        assert_eq!((cluster_queries.take_finished(later).unwrap().0, cluster_queries.deadline()), (request("eve"), None));
     }
 
     #[test]
     fn a_flood_of_requests_is_paced_and_leaves_room_for_others() {
-        let mut surveys = Surveys::new(0);
-        assert_eq!((0..1000).filter(|_| surveys.push(request("eve"))).count(), WAITING_PER_TENANT_MAX);
-        assert!(surveys.push(request("root")));
-        let started = (0..200).filter_map(|ms| surveys.start(Time::ZERO + Nanos::millis(ms), &MEMBERS, TIMEOUT));
+        let mut cluster_queries = ClusterQueries::new(0);
+        assert_eq!((0..1000).filter(|_| cluster_queries.push(request("eve"))).count(), WAITING_PER_TENANT_MAX);
+        assert!(cluster_queries.push(request("root")));
+        let started = (0..200).filter_map(|ms| cluster_queries.start(Time::ZERO + Nanos::millis(ms), &MEMBERS, TIMEOUT));
         let started: Vec<_> = started.map(|(_, request)| request).collect();
         assert!(started.len() == 4 && started.contains(&request("root")), "{started:?}");
     }

@@ -21,7 +21,7 @@ use iosdb_gateway::messages::iospb::MissingMember;
 use prost::Message;
 use serde_json::{Value, json};
 
-pub struct Surveyor {
+pub struct ClusterQueryClient {
     cluster: ClusterId,
     /// The given addresses, and those that members have reported.
     endpoints: Vec<String>,
@@ -30,7 +30,7 @@ pub struct Surveyor {
     timeout: Nanos,
 }
 
-impl Surveyor {
+impl ClusterQueryClient {
     pub fn new(global: &Global) -> Result<Self, CommandError> {
         let endpoints = endpoints(global)?;
         let cluster = find_cluster(&endpoints, tls().as_ref(), global.timeout).map_err(no_member)?;
@@ -43,7 +43,7 @@ impl Surveyor {
         let open = self.connection.take().map(|(endpoint, connection)| (endpoint, Ok(connection)));
         for (endpoint, connection) in open.into_iter().chain(Race::new(self.endpoints.clone(), connect)) {
             match connection.and_then(|mut connection| Ok((self.ask_on(&mut connection, topic)?, connection))) {
-                Ok((ClientResponse::Survey { payload, .. }, connection)) => {
+                Ok((ClientResponse::ClusterQuery { payload, .. }, connection)) => {
                     self.connection = Some((endpoint, connection));
                     return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
                 }
@@ -63,7 +63,7 @@ impl Surveyor {
             members.retain(|_, address| !self.endpoints.contains(address));
             self.endpoints.extend(members.into_values());
         }
-        Ok(connection.send_request(&ClientRequest::new(0, Admin::Survey(topic)))?)
+        Ok(connection.send_request(&ClientRequest::new(0, Admin::ClusterQuery(topic)))?)
     }
 }
 

@@ -23,7 +23,7 @@ pub enum Topic {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum SurveyMessage {
+pub enum ClusterQueryMessage {
     /// Asks for the facts about `topic` that `caller` has the right to see.
     Query {
         number: u64,
