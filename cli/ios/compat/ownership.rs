@@ -90,7 +90,7 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
 
     // Kill a member. The restart command that `ios doctor` prints must work when root runs it.
     let report = iosdb_client::driver::query_report(cluster.client_address(1), iosdb_core::Nanos::secs(15)).unwrap();
-    let pid = report.launches[&report.status.node].stop.strip_prefix("kill ").unwrap().parse().unwrap();
+    let pid = report.member_startup_options[&report.status.node].stop.strip_prefix("kill ").unwrap().parse().unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     let mut restarted = None;
     eventually("the doctor prints a restart command", || {

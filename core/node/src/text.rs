@@ -194,7 +194,7 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "SnapshotChunk {meta} number={number} bytes={}", data.len())
             }
             PeerMessage::Diverged { index, state_hash } => write!(f, "Diverged {index} state={state_hash:016x}"),
-            PeerMessage::Launched(launch) => write!(f, "Launched machine={}", launch.machine),
+            PeerMessage::Launched(startup_options) => write!(f, "Launched machine={}", startup_options.machine),
             PeerMessage::Standing(standing) => Display::fmt(standing, f),
             PeerMessage::AcceptDigest(accept) => Display::fmt(accept, f),
             PeerMessage::Missing { view, index, attempt } => write!(f, "Missing {view} {index} attempt={attempt}"),

@@ -6,7 +6,7 @@ use iosdb_core::{
     SessionId, Nanos, Stamp, Time, View,
     lifecycle::Metadata,
     message::{
-        Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Introduction, PeerMessage, Promise,
+        Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Handshake, PeerMessage, Promise,
         PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, Role, Status, ClusterQueryMessage, Unknown,
     },
     wire::{
@@ -126,15 +126,15 @@ fn batch() -> Batch {
     builder.finish(Stamp::without_leader(Time(7)))
 }
 
-fn introduction() -> Box<Introduction> {
+fn handshake() -> Box<Handshake> {
     let ancestry = Ancestry { token: Some("token".into()), ancestors: vec![(ClusterId(8), DiskNonce(1))] };
     let expected = Some((NodeId(2), DiskNonce(2), Default::default()));
-    Box::new(Introduction { cluster: Some(ClusterId(9)), ancestry, expected, ..Introduction::default() })
+    Box::new(Handshake { cluster: Some(ClusterId(9)), ancestry, expected, ..Handshake::default() })
 }
 
 fn metadata() -> Metadata {
     let (quarantine, former_members) =
-        (Some(Quarantine::TakenOver(introduction())), [(NodeId(1), Default::default())].into());
+        (Some(Quarantine::TakenOver(handshake())), [(NodeId(1), Default::default())].into());
     Metadata { quarantine, former_members, ..Metadata::default() }
 }
 
@@ -187,7 +187,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let entries = PeerMessage::Entries { nonce, leading: Some(Box::new((VIEW, Index(3)))), entries };
     vec![
         ("hello", encode(&[PeerMessage::Hello(Box::new(hello))])),
-        ("introduction", encode(&[PeerMessage::ClusterQuery(ClusterQueryMessage::Introduction(introduction()).into())])),
+        ("introduction", encode(&[PeerMessage::ClusterQuery(ClusterQueryMessage::Handshake(handshake()).into())])),
         ("metadata", metadata().encode().split_off(4)),
         ("promise", encode(&[PeerMessage::Promise(Box::new(promise))])),
         ("accept", encode(std::slice::from_ref(&accept))),

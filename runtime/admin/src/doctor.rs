@@ -79,7 +79,7 @@ fn no_commit_finding(members: &[PolledMember], why: &NoCommit) -> Finding {
     let mut advice = Advice::from("start the stopped members below until a quorum runs");
     if leader(members).is_none() {
         let recovery = takeover(members).unwrap_or_else(|| "see `ios recover --help`".into());
-        advice = advice.with_last_resort(recovery.introduced_by("only if too many members are lost for good,"));
+        advice = advice.with_last_resort(recovery.handshake_of("only if too many members are lost for good,"));
     }
     Finding::new(name, None, why.to_string(), advice)
 }

@@ -79,7 +79,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     let combines = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
     match takeover(members).filter(|_| !combines) {
         Some(takeover) => {
-            Some(finding(&cause, FIND_DISKS, takeover.introduced_by("if no newer disk can be brought back,")))
+            Some(finding(&cause, FIND_DISKS, takeover.handshake_of("if no newer disk can be brought back,")))
         }
         None if members.iter().all(|it| it.lacks_data() || it.response.is_ok()) && freshest(members).is_none() => None,
         None => Some(recovery_finding(&cause, lost_members, members)),
@@ -119,12 +119,12 @@ pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
         status.node, status.revision
     );
     Some(match &member.start {
-        Some(start) if !start.launch.stop.is_empty() => {
+        Some(start) if !start.startup_options.stop.is_empty() => {
             let takeover = format!("{} {options}", recover(start, "takeover"));
-            LastResort::at(member, &text, [start.launch.stop.clone(), takeover, start.command()])
+            LastResort::at(member, &text, [start.startup_options.stop.clone(), takeover, start.command()])
         }
         Some(start) if start.has_etcd_flags() => format!("{text}: start it once with --force-new-cluster").into(),
-        Some(start) => match pod_of(&start.launch.client) {
+        Some(start) => match pod_of(&start.startup_options.client) {
             Some((kubectl, pod)) => {
                 let (set, id) = (pod.rsplit_once('-').map_or(&*pod, |(set, _)| set), status.node.0);
                 let force = format!("{kubectl} set env statefulset/{set} IOS_FORCE_NEW_CLUSTER={id}");
@@ -150,7 +150,7 @@ fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]
         .to_owned();
     let survivors = members.iter().filter(|member| !member.lacks_data());
     let survivors: Vec<_> = survivors.filter_map(|member| Some((member, member.start.as_ref()?))).collect();
-    if survivors.is_empty() || survivors.iter().any(|(_, start)| start.launch.stop.is_empty()) {
+    if survivors.is_empty() || survivors.iter().any(|(_, start)| start.startup_options.stop.is_empty()) {
         text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
         return finding(cause, FIND_DISKS, text.into());
     }
@@ -165,31 +165,31 @@ fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]
                 let endpoints: Vec<_> = members.iter().map(|member| member.endpoint.as_str()).collect();
                 format!("--endpoints {}", quoted(&endpoints.join(",")))
             }
-            false => format!("--config {}", quoted(&start.launch.config)),
+            false => format!("--config {}", quoted(&start.startup_options.config)),
         };
         format!("{program} recover {step} {cluster}{}", place(member))
     };
     let seal = |survivor @ (member, start): &(&PolledMember, &StartInfo)| {
-        let seal = recover(survivor, format!("seal {}", quoted(&start.launch.data)));
+        let seal = recover(survivor, format!("seal {}", quoted(&start.startup_options.data)));
         let may_run = member.is_connected || start.manager() == Manager::Systemd;
-        let stop = may_run.then(|| format!("{}{}", start.launch.stop, place(member)));
+        let stop = may_run.then(|| format!("{}{}", start.startup_options.stop, place(member)));
         stop.into_iter().chain([seal])
     };
     let mut commands: Vec<String> = survivors.iter().flat_map(seal).collect();
-    let (home, beside) = (&survivors[0].1.launch.machine, survivors[0].1.launch.data.trim_end_matches('/'));
+    let (home, beside) = (&survivors[0].1.startup_options.machine, survivors[0].1.startup_options.data.trim_end_matches('/'));
     let mut disks = Vec::new();
-    for (member, StartInfo { launch, .. }) in &survivors {
-        let is_copied = launch.machine != *home;
-        let disk = quoted(&if is_copied { format!("{beside}.{}", member.name()) } else { launch.data.clone() });
+    for (member, StartInfo { startup_options, .. }) in &survivors {
+        let is_copied = startup_options.machine != *home;
+        let disk = quoted(&if is_copied { format!("{beside}.{}", member.name()) } else { startup_options.data.clone() });
         if member.node.is_some_and(|id| lost_members.contains(id)) {
             text += &format!(" The new disk of {} has no vote, but may hold late writes.", member.name());
         }
         if is_copied {
-            let data = quoted(&launch.data);
-            text += &format!(" Without ssh, copy {}:{data} to {home}:{disk} in another way.", launch.machine);
+            let data = quoted(&startup_options.data);
+            text += &format!(" Without ssh, copy {}:{data} to {home}:{disk} in another way.", startup_options.machine);
             // Only a whole copy gets the name. gzip notices a transfer that broke off between two files.
             let pack = quoted(&format!("cd {data} && tar -czf - member"));
-            let (host, place) = (quoted(ssh_host(&member.endpoint, &launch.machine)), place(survivors[0].0));
+            let (host, place) = (quoted(ssh_host(&member.endpoint, &startup_options.machine)), place(survivors[0].0));
             let copy = format!(r#"ssh -- {host} {pack} | tar -C "$part" -xzf -"#);
             let create = format!(r#"part=$(mktemp -d -p "$(dirname {disk})")"#);
             commands.push(format!(r#"{create} && {copy} && mv -T "$part" {disk}{place}"#));
@@ -216,10 +216,10 @@ mod tests {
     fn surviving_disks_are_sealed_on_their_machines() {
         let mut members = [silent(0), member(1, |_| ()), member(2, |_| ())];
         members[0].start.as_mut().unwrap().is_blank = true;
-        members[1].start.as_mut().unwrap().launch.data.push('/');
+        members[1].start.as_mut().unwrap().startup_options.data.push('/');
         members[2].endpoint = "127.0.0.1:7200".to_owned();
         let remote = members[2].start.as_mut().unwrap();
-        (remote.is_local, remote.launch.machine) = (false, "there".to_owned());
+        (remote.is_local, remote.startup_options.machine) = (false, "there".to_owned());
         let finding = recovery_finding("", NodeSet::only(NodeId(0)), &members);
 
         let [LastResort { text, commands }] = finding.last_resorts() else { panic!("{finding:?}") };

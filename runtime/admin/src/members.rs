@@ -14,7 +14,7 @@ use iosdb_core::{
     ClusterId, Epoch, NodeId, NodeSet, Place, Nanos, Time, UnixTime,
     journal::UnsealedDisk,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, Launch, Quarantine, Rejection, Report, Role, Status, is_address,
+        Admin, Body, ClientRequest, ClientResponse, StartupOptions, Quarantine, Rejection, Report, Role, Status, is_address,
     },
 };
 use iosdb_engine_client::{
@@ -67,7 +67,7 @@ pub enum NoReport {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartInfo {
     /// The member's own description of how it was started.
-    pub launch: Launch,
+    pub startup_options: StartupOptions,
     /// Whether the member was started on this machine.
     pub is_local: bool,
     /// Whether the member was started on this machine, and its data directory is missing or empty.
@@ -84,39 +84,39 @@ pub fn time_of_day(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
 }
 
 impl StartInfo {
-    fn of(launch: &Launch, endpoint: &str) -> Self {
+    fn of(startup_options: &StartupOptions, endpoint: &str) -> Self {
         // Comparing host names is not enough, because two machines can have the same name. So this also tries to bind
         // a socket to the member's IP address, which succeeds only for a local address.
         let has_local_address =
             || names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
-        let is_local = [&machine(), names::host_of(endpoint)].contains(&launch.machine.as_str()) && has_local_address();
-        let is_blank = is_local && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
-        Self { launch: launch.clone(), is_local, is_blank }
+        let is_local = [&machine(), names::host_of(endpoint)].contains(&startup_options.machine.as_str()) && has_local_address();
+        let is_blank = is_local && Directory::is_blank(Path::new(&startup_options.data)).unwrap_or(false);
+        Self { startup_options: startup_options.clone(), is_local, is_blank }
     }
 
     pub fn manager(&self) -> Manager {
-        Manager::of(&self.launch)
+        Manager::of(&self.startup_options)
     }
 
     /// The command `systemctl` with its options, and the member's unit.
     pub fn service(&self) -> Option<(&str, &str)> {
-        self.launch.start.split_once(" restart ").filter(|_| self.manager() == Manager::Systemd)
+        self.startup_options.start.split_once(" restart ").filter(|_| self.manager() == Manager::Systemd)
     }
 
     pub fn has_etcd_flags(&self) -> bool {
-        self.launch.config == Launch::ETCD_FLAGS
+        self.startup_options.config == StartupOptions::ETCD_FLAGS
     }
 
     /// Whether the disk of this stopped member is sealed, and can be read from here.
     pub fn is_sealed(&self) -> bool {
-        let open = || Directory::open_to_read(Path::new(&self.launch.data));
+        let open = || Directory::open_to_read(Path::new(&self.startup_options.data));
         self.is_local && open().is_ok_and(|mut disk| UnsealedDisk::new(&mut disk).is_sealed())
     }
 
     /// The command that starts the member from this shell. If the current user is root, the command runs as the owner
     /// of the member's files, so that a restart gives the member no privileges.
     pub fn command(&self) -> String {
-        let Launch { start, data, .. } = &self.launch;
+        let StartupOptions { start, data, .. } = &self.startup_options;
         let owner = (self.is_local && self.manager() == Manager::Shell)
             .then(|| Owner::of_files_as_root(Path::new(data)))
             .flatten();
@@ -214,7 +214,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
             Err(Silence::NoLink) if !is_reachable_by_others(node) => Err(NoReport::NoLink(own_report.status.node)),
             Err(_) => return None,
         };
-        let launch = own_report.launches.get(&node).filter(|launch| launch.is_printable());
+        let startup_options = own_report.member_startup_options.get(&node).filter(|startup_options| startup_options.is_printable());
         Some(PolledMember {
             endpoint: own_report.client_addresses.get(&node).cloned().unwrap_or_default(),
             node: Some(node),
@@ -223,7 +223,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
             response: answer,
             latency,
             is_connected: own_report.status.reachable.contains(&node),
-            start: launch.map(|launch| StartInfo { launch: launch.clone(), is_local: false, is_blank: false }),
+            start: startup_options.map(|startup_options| StartInfo { startup_options: startup_options.clone(), is_local: false, is_blank: false }),
         })
     };
     overview.members.iter().filter_map(member).collect()
@@ -234,15 +234,15 @@ fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartIn
     let node = member.node?;
     let others = members.iter().filter_map(|other| other.response.as_ref().ok());
     let mut reports = member.response.as_ref().ok().into_iter().chain(others);
-    let launch = reports.find_map(|report| report.launches.get(&node)).filter(|launch| launch.is_printable())?;
-    Some(StartInfo::of(launch, &member.endpoint))
+    let startup_options = reports.find_map(|report| report.member_startup_options.get(&node)).filter(|startup_options| startup_options.is_printable())?;
+    Some(StartInfo::of(startup_options, &member.endpoint))
 }
 
 /// Members forget the starts of others when they restart. But those of a package or a chart all start alike.
 fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
     member.node?;
     let reports = members.iter().filter_map(|other| other.response.as_ref().ok());
-    let is_packaged = match reports.flat_map(|report| report.launches.values()).next() {
+    let is_packaged = match reports.flat_map(|report| report.member_startup_options.values()).next() {
         Some(other) => Manager::of(other) == Manager::Systemd && other.data == package::DATA,
         None => package::is_service(cluster.config.as_deref(), Path::new(package::DATA)),
     };
@@ -252,8 +252,8 @@ fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMembe
         None => return None,
     };
     let [stop, config, data, client] = [stop, package::CONFIG, package::DATA, &member.endpoint].map(str::to_owned);
-    let launch = Some(Launch { machine, start, stop, config, data, client }).filter(Launch::is_printable)?;
-    Some(StartInfo::of(&launch, &member.endpoint))
+    let startup_options = Some(StartupOptions { machine, start, stop, config, data, client }).filter(StartupOptions::is_printable)?;
+    Some(StartInfo::of(&startup_options, &member.endpoint))
 }
 
 /// The members' client addresses, collected from all reports.
@@ -267,9 +267,9 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
-    let launches = reports.flat_map(|report| &report.launches).map(|(node, launch)| (node, &launch.client));
+    let member_startup_options = reports.flat_map(|report| &report.member_startup_options).map(|(node, startup_options)| (node, &startup_options.client));
     let missing =
-        addresses(members).chain(launches.filter(|(_, address)| is_address(address))).filter(|(node, address)| {
+        addresses(members).chain(member_startup_options.filter(|(_, address)| is_address(address))).filter(|(node, address)| {
             !responders.contains(node) && members.iter().all(|member| member.endpoint != **address)
         });
     missing.map(|(_, address)| address.clone()).collect::<BTreeSet<_>>().into_iter().collect()
@@ -372,7 +372,7 @@ impl PolledMember {
     /// Where and as whom to run a command for this member, to be appended to advice. Empty if this shell will do.
     pub fn machine_suffix(&self) -> String {
         let Some(start) = &self.start else { return String::new() };
-        let Launch { machine, start: command, .. } = &start.launch;
+        let StartupOptions { machine, start: command, .. } = &start.startup_options;
         match start.manager() {
             Manager::Systemd if !command.contains(" --user ") => format!(" as root on its machine, {machine}"),
             Manager::Systemd | Manager::Shell if !start.is_local => format!(" on its machine, {machine}"),

@@ -6,15 +6,15 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, Incarnation, Index, NodeId, Revision, Nanos, Time, View,
-    message::{Host, Launch, Report, Role, Status, Utilization},
+    message::{Host, StartupOptions, Report, Role, Status, Utilization},
 };
 
 fn endpoint(id: u8) -> String {
     format!("127.0.0.1:808{id}")
 }
 
-fn launch(id: u8) -> Launch {
-    Launch {
+fn startup_options(id: u8) -> StartupOptions {
+    StartupOptions {
         machine: "here".to_owned(),
         start: format!("ios serve --id {id} --config /c/ios.toml --data /d/n{id}"),
         stop: format!("kill 10{id}"),
@@ -56,7 +56,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         disk: Utilization { used: 90 << 30, limit: 100 << 30 },
         ..Host::default()
     };
-    let launches = [(NodeId(id), launch(id))].into();
+    let member_startup_options = [(NodeId(id), startup_options(id))].into();
     let client_addresses = nodes.iter().map(|node| (*node, endpoint(node.0))).collect();
     let mut report = Report {
         quarantine: None,
@@ -76,7 +76,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         behind_for: Nanos::ZERO,
         is_catching_up: false,
         usage: Default::default(),
-        launches,
+        member_startup_options,
         host,
         ..Report::default()
     };
@@ -89,7 +89,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         latency: Nanos::millis(1),
         clock_offset_ns: 0,
         is_connected: true,
-        start: Some(StartInfo { launch: launch(id), is_local: true, is_blank: false }),
+        start: Some(StartInfo { startup_options: startup_options(id), is_local: true, is_blank: false }),
     }
 }
 
@@ -103,7 +103,7 @@ pub fn silent(id: u8) -> PolledMember {
         latency: Nanos::ZERO,
         clock_offset_ns: 0,
         is_connected: false,
-        start: Some(StartInfo { launch: launch(id), is_local: true, is_blank: false }),
+        start: Some(StartInfo { startup_options: startup_options(id), is_local: true, is_blank: false }),
     }
 }
 

@@ -128,7 +128,7 @@ fn local_data(member: &PolledMember) -> Option<&Path> {
         .start
         .as_ref()
         .filter(|start| start.is_local && !start.has_etcd_flags())
-        .map(|start| Path::new(&start.launch.data))
+        .map(|start| Path::new(&start.startup_options.data))
 }
 
 fn port_checks(

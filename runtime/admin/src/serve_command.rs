@@ -8,7 +8,7 @@ use iosdb_config::{
     Listen,
     shell_commands::{absolute_text, machine, program, quoted},
 };
-use iosdb_core::{NodeId, message::Launch};
+use iosdb_core::{NodeId, message::StartupOptions};
 use std::{env, fs, path::Path};
 
 /// The arguments of `ios serve` that a restart needs. `--init` is not among them: it is for the first start only.
@@ -69,7 +69,7 @@ impl ServeCommand<'_> {
 
     /// Describes for the other members where this process runs, and how to start and stop it. `client` is the member's
     /// client address.
-    pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
+    pub fn describe(&self, client: Option<&String>) -> Option<StartupOptions> {
         let config = self.config.map_or(Some(String::new()), absolute_text)?;
         describe(self.text()?, config, self.data, client.cloned().unwrap_or_default())
     }
@@ -77,14 +77,14 @@ impl ServeCommand<'_> {
 
 /// Like [`ServeCommand::describe`], for a member with the flags of etcd. They may have relative paths. The client
 /// address is left out, because such a member tells the cluster of a new one by itself.
-pub fn describe_etcd(data: &Path, variables: &[(String, String)]) -> Option<Launch> {
+pub fn describe_etcd(data: &Path, variables: &[(String, String)]) -> Option<StartupOptions> {
     let settings = iosdb_config::persistent_variables();
     let variables = variables.iter().chain(&settings).map(|(name, value)| quoted(&format!("{name}={value}")));
     let words = variables.chain(env::args_os().map(|word| quoted(&word.to_string_lossy())));
     // The command is offered as a safe way to start the member again, so it must not ask for a takeover.
     let words: Vec<_> = words.filter(|word| !forces_new_cluster(word)).collect();
     let command = format!("env -C {} {}", quoted(env::current_dir().ok()?.to_str()?), words.join(" "));
-    describe(command, Launch::ETCD_FLAGS.to_owned(), data, String::new())
+    describe(command, StartupOptions::ETCD_FLAGS.to_owned(), data, String::new())
 }
 
 /// Whether an argument or a variable, which may be quoted for the shell, sets etcd's flag `--force-new-cluster`.
@@ -93,7 +93,7 @@ fn forces_new_cluster(argument: &str) -> bool {
     matches!(name, "-force-new-cluster" | "--force-new-cluster" | "ETCD_FORCE_NEW_CLUSTER" | "IOS_FORCE_NEW_CLUSTER")
 }
 
-fn describe(command: String, config: String, data: &Path, client: String) -> Option<Launch> {
+fn describe(command: String, config: String, data: &Path, client: String) -> Option<StartupOptions> {
     let (machine, process) = (machine(), std::process::id());
     let (start, stop) = match (systemctl("restart").zip(systemctl("stop")), pod_of(&client)) {
         (Some(commands), _) => commands,
@@ -101,7 +101,7 @@ fn describe(command: String, config: String, data: &Path, client: String) -> Opt
         _ if process == 1 => Default::default(),
         _ => (command, format!("kill {process}")),
     };
-    Some(Launch { machine, start, stop, config, data: absolute_text(data)?, client }).filter(Launch::is_printable)
+    Some(StartupOptions { machine, start, stop, config, data: absolute_text(data)?, client }).filter(StartupOptions::is_printable)
 }
 
 /// `kubectl` with a namespace, and the name of a pod, if `address` is that of a pod in a StatefulSet.
@@ -121,8 +121,8 @@ pub enum Manager {
 }
 
 impl Manager {
-    pub fn of(launch: &Launch) -> Self {
-        match launch.start.split_whitespace().next() {
+    pub fn of(startup_options: &StartupOptions) -> Self {
+        match startup_options.start.split_whitespace().next() {
             Some("systemctl") => Self::Systemd,
             Some("kubectl") => Self::StatefulSet,
             Some(_) => Self::Shell,

@@ -52,8 +52,8 @@ fn row(setting: &Setting) -> String {
 fn page_lists_every_setting() {
     let page = include_str!("../../../docs/reference/configuration.md");
     let mut text = page.split_once(HEADING).expect("the page has the heading").0.to_owned() + HEADING;
-    for (is_advanced, introduction) in [(false, PROMISED), (true, ADVANCED)] {
-        text += introduction;
+    for (is_advanced, handshake) in [(false, PROMISED), (true, ADVANCED)] {
+        text += handshake;
         for section in sections() {
             let rows: String = in_section(section).filter(|it| it.is_advanced == is_advanced).map(row).collect();
             if rows.is_empty() {

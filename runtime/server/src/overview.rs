@@ -104,9 +104,9 @@ impl Collector {
 
     /// This member's part of a survey: its encoded [`OverviewReply`].
     pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
-        // `launches` holds the start-up settings of this member and its peers. Send only its own: the asking member
+        // `member_startup_options` holds the start-up settings of this member and its peers. Send only its own: the asking member
         // already knows those of the peers, and they would make up most of the report.
-        report.launches.retain(|node, _| *node == report.status.node);
+        report.member_startup_options.retain(|node, _| *node == report.status.node);
         postcard::to_allocvec(&OverviewReply { report, load: self.load }).expect("serializing into a vector cannot fail")
     }
 

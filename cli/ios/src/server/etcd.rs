@@ -217,7 +217,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     let file = &mut member.file;
     serve::prepare_memory(file)?;
     serve::warn_if_readable_by_all(data);
-    file.options.launch = describe_etcd(data, variables).map(Box::new);
+    file.options.startup_options = describe_etcd(data, variables).map(Box::new);
     serve::measure_disk(file, data).map_err(|error| start_error(error.into(), data))?;
     let reserved = serve::reservations(file)?;
     let quota = reserved.store.quota_bytes;

@@ -134,7 +134,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     file.options.replace_after =
         if serve.replace { Some(Nanos::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
     warn_if_readable_by_all(&data);
-    file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
+    file.options.startup_options = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
     let reserved = reservations(&file)?;
     let protocols = Protocols { faults, ..Protocols::of(&file, &reserved) };

@@ -129,8 +129,8 @@ fn watching_page_transcripts_match() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut watcher = None;
-    let (introduction, _) = include_str!("../../../../docs/recipes/watching.md").split_once("\n## ").unwrap();
-    for (command, answer) in transcript(introduction) {
+    let (handshake, _) = include_str!("../../../../docs/recipes/watching.md").split_once("\n## ").unwrap();
+    for (command, answer) in transcript(handshake) {
         let words: Vec<&str> = command.split(' ').skip(1).collect();
         match words[0] {
             "watch" => watcher = Some((WatchProcess::start(&cluster, &words[1..]), answer)),

@@ -8,7 +8,7 @@ const EFFECTS: [&str; 3] = ["exit", "wait", "quarantine"];
 
 /// Each enum with its file, and the variants that only wrap another of these enums, or are no failure.
 const ENUMS: [(&str, &str, &[&str]); 10] = [
-    ("Quarantine", "core/node/src/message/introduction.rs", &[]),
+    ("Quarantine", "core/node/src/message/handshake.rs", &[]),
     ("LinkRejection", "core/node/src/message/peer.rs", &[]),
     ("NoPlace", "core/node/src/lifecycle/startup.rs", &[]),
     ("Fault", "core/node/src/interface/fault.rs", &[]),

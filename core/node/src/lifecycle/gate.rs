@@ -1,6 +1,6 @@
 //! Decides which connections reach the node.
 //!
-//! The dialer sends its [`Introduction`], and the other end answers with its own. If [`Gate::admits`] the answer, the
+//! The dialer sends its [`Handshake`], and the other end answers with its own. If [`Gate::admits`] the answer, the
 //! dialer makes the connection its link, and its node sends `Hello`. The other end follows the [`Route`] of that.
 //!
 //! The gate only withholds connections and pauses its node. So no lost, late or false message can break agreement.
@@ -10,7 +10,7 @@ use crate::{
     configuration::address::Addresses,
     ids::{DiskNonce, NodeId},
     interface::Input,
-    message::{Ancestry, Hello, Introduction, MemberState, Quarantine, Relation, Report, Role},
+    message::{Ancestry, Hello, Handshake, MemberState, Quarantine, Relation, Report, Role},
     node::Node,
     service::Service,
     time::{Nanos, unix_time::UnixTime},
@@ -42,7 +42,7 @@ pub struct Gate {
     /// After each change, the driver stores it, and passes its quarantine to the node.
     pub metadata: Metadata,
     /// Oldest first, and one for each address.
-    foreigners: Vec<(UnixTime, Relation, Introduction)>,
+    foreigners: Vec<(UnixTime, Relation, Handshake)>,
 }
 
 impl Gate {
@@ -51,16 +51,16 @@ impl Gate {
     }
 
     /// The first message on a connection that this member has dialed to `peer`.
-    pub fn greet<S: Service>(&self, node: &Node<S>, peer: NodeId) -> Introduction {
-        self.introduce(node, &|id, _| id == peer)
+    pub fn greet<S: Service>(&self, node: &Node<S>, peer: NodeId) -> Handshake {
+        self.exchange_handshake(node, &|id, _| id == peer)
     }
 
     /// The answer to a caller, whether it is admitted or not.
-    pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Introduction) -> Introduction {
-        self.introduce(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses))
+    pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Handshake) -> Handshake {
+        self.exchange_handshake(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses))
     }
 
-    fn introduce<S: Service>(&self, node: &Node<S>, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Introduction {
+    fn exchange_handshake<S: Service>(&self, node: &Node<S>, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Handshake {
         let (Report { status, forks, .. }, mut voters) = (node.report(), node.membership().voters);
         let own = voters.remove(&status.node).filter(|_| node.votes()).map(|disk| disk.addresses);
         let has_begun = node.is_bootstrap_complete();
@@ -68,7 +68,7 @@ impl Gate {
         // An empty member must not serve at the address of one that a takeover has left behind either.
         let former = self.metadata.former_members.iter().map(|(id, addresses)| (*id, DiskNonce(0), addresses.clone()));
         let expected = voters.chain(former).find(|(id, _, addresses)| has_begun && is_receiver(*id, addresses));
-        Introduction {
+        Handshake {
             node: status.node,
             addresses: own.or_else(|| self.metadata.addresses.get(&status.node).cloned()).unwrap_or_default(),
             cluster: status.cluster,
@@ -94,7 +94,7 @@ impl Gate {
         &mut self,
         node: &Node<S>,
         now: UnixTime,
-        other: &Introduction,
+        other: &Handshake,
         dialed: Option<&str>,
         certifies: &dyn Fn(&str) -> bool,
     ) -> bool {
@@ -143,7 +143,7 @@ impl Gate {
     }
 
     /// Whether the voter at `address` has taken this cluster over. A copy of its disk elsewhere proves nothing.
-    fn is_successor<S: Service>(&self, node: &Node<S>, other: &Introduction, address: &str) -> bool {
+    fn is_successor<S: Service>(&self, node: &Node<S>, other: &Handshake, address: &str) -> bool {
         let Some(cluster) = node.status().cluster else { return false };
         let mut there = node.membership().voters.into_values().filter(|it| it.addresses.peer.as_deref() == Some(address));
         ![None, self.metadata.dismissed].contains(&other.cluster)
@@ -173,7 +173,7 @@ impl Gate {
     }
 
     /// The value of [`Report::foreigners`].
-    pub fn foreigners(&self) -> Vec<(Relation, Introduction)> {
+    pub fn foreigners(&self) -> Vec<(Relation, Handshake)> {
         self.foreigners.iter().map(|(_, relation, member)| (*relation, member.clone())).collect()
     }
 }

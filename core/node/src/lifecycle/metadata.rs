@@ -4,7 +4,7 @@ use crate::{
     configuration::{Configuration, address::Addresses, role::Role},
     ids::{ClusterId, NodeId},
     journal::Identity,
-    message::{Ancestry, Introduction, Quarantine},
+    message::{Ancestry, Handshake, Quarantine},
     time::{Nanos, unix_time::UnixTime},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
@@ -110,7 +110,7 @@ impl Metadata {
         })
     }
 
-    pub(super) fn is_displaced_by(&self, other: &Introduction, identity: &Identity, now: UnixTime) -> bool {
+    pub(super) fn is_displaced_by(&self, other: &Handshake, identity: &Identity, now: UnixTime) -> bool {
         let (Some((_, disk, expected)), Some(own)) = (&other.expected, self.addresses.get(&identity.node)) else {
             return false;
         };

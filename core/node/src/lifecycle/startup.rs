@@ -8,7 +8,7 @@ use crate::{
     configuration::membership::{Addresses, Membership},
     ids::{NodeId, View},
     journal::Identity,
-    message::{Ancestry, Introduction, Quarantine},
+    message::{Ancestry, Handshake, Quarantine},
     time::unix_time::UnixTime,
 };
 use alloc::{boxed::Box, string::String, vec::Vec};
@@ -88,7 +88,7 @@ pub struct Startup {
     /// Whether the step for an empty directory was tried, since the last wait.
     has_tried: bool,
     has_handled_force: bool,
-    callers: Option<Vec<Introduction>>,
+    callers: Option<Vec<Handshake>>,
 }
 
 impl Startup {
@@ -97,7 +97,7 @@ impl Startup {
     }
 
     /// The result of [`Step::Listen`]: the valid introductions of callers whose certificates fit their addresses.
-    pub fn heard(&mut self, callers: Vec<Introduction>) {
+    pub fn heard(&mut self, callers: Vec<Handshake>) {
         self.callers = Some(callers);
     }
 

@@ -7,7 +7,7 @@ use super::Metadata;
 use crate::{
     configuration::{Configuration, ConfigurationSpec, address::Addresses, role::Role},
     ids::{ClusterId, DiskNonce, Index, NodeId, NodeSet, View},
-    message::{Ancestry, Introduction, MemberState, Quarantine},
+    message::{Ancestry, Handshake, MemberState, Quarantine},
     quorum::{QuorumSpec, QuorumSystem},
     recover::{Recovery, RecoveryError, SurvivingDisk},
     service::{Machine, Service},
@@ -17,7 +17,7 @@ use alloc::{collections::BTreeMap, string::String, vec};
 
 #[derive(Clone, Debug)]
 pub struct Survivor<S> {
-    pub introduction: Introduction,
+    pub handshake: Handshake,
     /// `None` if the disk has every acknowledged write. Otherwise the members that may have others.
     pub missing: Option<NodeSet>,
     /// Every write up to this index is on the disk.
@@ -105,7 +105,7 @@ impl<S: Service> Survivor<S> {
         for (id, addresses) in epoch.configuration.members().iter().zip(&epoch.addresses) {
             metadata.addresses.entry(*id).or_insert_with(|| addresses.clone());
         }
-        let introduction = Introduction {
+        let handshake = Handshake {
             node: identity.node,
             addresses: metadata.addresses.get(&identity.node).cloned().unwrap_or_default(),
             cluster: Some(cluster),
@@ -113,11 +113,11 @@ impl<S: Service> Survivor<S> {
             state: MemberState::TakingOver,
             revision: state.revision(),
             last,
-            ..Introduction::default()
+            ..Handshake::default()
         };
         let (disk, latest) = ((cluster, identity.nonce), epoch.configuration.spec().clone());
         Ok(Self {
-            introduction,
+            handshake,
             missing,
             certain,
             written,
@@ -134,27 +134,27 @@ impl<S: Service> Survivor<S> {
 
     /// The peer addresses of the members to ask.
     pub fn peers(&self) -> BTreeMap<NodeId, String> {
-        let others = self.metadata.addresses.iter().filter(|(id, _)| **id != self.introduction.node);
+        let others = self.metadata.addresses.iter().filter(|(id, _)| **id != self.handshake.node);
         others.filter_map(|(id, Addresses { peer, .. })| Some((*id, peer.clone()?))).collect()
     }
 
-    fn is_of_cluster(&self, other: &Introduction) -> bool {
-        other.cluster == self.introduction.cluster || !self.is_cluster_known && other.cluster.is_some()
+    fn is_of_cluster(&self, other: &Handshake) -> bool {
+        other.cluster == self.handshake.cluster || !self.is_cluster_known && other.cluster.is_some()
     }
 
-    fn shares_log_with(&self, other: &Introduction) -> bool {
-        self.is_of_cluster(other) && !other.forks.contains(self.introduction.node)
+    fn shares_log_with(&self, other: &Handshake) -> bool {
+        self.is_of_cluster(other) && !other.forks.contains(self.handshake.node)
     }
 
     /// The members that answer and have a longer log. Combining the disks would save more.
-    pub fn fresher(&self, answers: &[Introduction]) -> NodeSet {
-        let has_more = |other: &&Introduction| self.shares_log_with(other) && other.last > self.introduction.last;
+    pub fn fresher(&self, answers: &[Handshake]) -> NodeSet {
+        let has_more = |other: &&Handshake| self.shares_log_with(other) && other.last > self.handshake.last;
         answers.iter().filter(|_| self.missing.is_some()).filter(has_more).map(|other| other.node).collect()
     }
 
     /// `dead` is `None` unless the operator accepts a loss. It never overrides what a member answers.
-    pub fn check(&self, answers: &[Introduction], dead: Option<NodeSet>) -> Result<(), TakeoverRejection> {
-        let (me, peers) = (self.introduction.node, self.peers());
+    pub fn check(&self, answers: &[Handshake], dead: Option<NodeSet>) -> Result<(), TakeoverRejection> {
+        let (me, peers) = (self.handshake.node, self.peers());
         if let Some(reason) = &self.metadata.quarantine {
             return Err(TakeoverRejection::Quarantined(reason.clone()));
         }
@@ -168,7 +168,7 @@ impl<S: Service> Survivor<S> {
         let mut on_this_side = if self.may_vote { NodeSet::only(me) } else { NodeSet::EMPTY };
         for other in answers {
             match other.state {
-                _ if other.ancestry.descends_from(self.introduction.cluster) => {
+                _ if other.ancestry.descends_from(self.handshake.cluster) => {
                     return Err(TakeoverRejection::TakenOver(other.node));
                 }
                 _ if !self.is_of_cluster(other) => {}
@@ -201,7 +201,7 @@ impl<S: Service> Survivor<S> {
 
     /// Each member's [`role_after_takeover`].
     pub fn roles_after(&self) -> BTreeMap<NodeId, Role> {
-        let (me, old) = (self.introduction.node, &self.latest);
+        let (me, old) = (self.handshake.node, &self.latest);
         let zone = |id| self.metadata.addresses.get(&id).map(|addresses| &addresses.zone);
         old.members.iter().filter_map(|&id| Some((id, role_after_takeover(old, me, id, zone)?))).collect()
     }
@@ -209,7 +209,7 @@ impl<S: Service> Survivor<S> {
     /// The cluster of one to [restore](crate::backup::Restoration). The member keeps its id.
     pub fn into_successor(self) -> (Configuration, Machine<S>, Metadata) {
         let mut former_roles = self.roles_after();
-        let Introduction { node, addresses, mut ancestry, .. } = self.introduction;
+        let Handshake { node, addresses, mut ancestry, .. } = self.handshake;
         let former_members = self.metadata.addresses.into_iter().filter(|(id, _)| *id != node).collect();
         let roles = former_roles.remove_entry(&node).into_iter().collect();
         let draft = ConfigurationSpec { members: vec![node], roles, quorum: QuorumSpec::Majority, ..self.latest };

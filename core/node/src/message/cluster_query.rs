@@ -3,7 +3,7 @@
 //! The node only checks that the client may make the request. The drivers (the code around each node that does its I/O)
 //! exchange these messages, and encode the answers.
 
-use super::{Admin, Introduction};
+use super::{Admin, Handshake};
 use crate::{caller::Caller, configuration::membership::Membership, ids::NodeId, time::Time};
 use alloc::{boxed::Box, vec::Vec};
 use core::net::IpAddr;
@@ -53,7 +53,7 @@ pub enum ClusterQueryMessage {
     Membership(Option<Box<Membership>>),
     /// The IP addresses on which the sender listens, and at which it reaches its peers.
     Hints(Vec<(NodeId, IpAddr)>),
-    Introduction(Box<Introduction>),
+    Handshake(Box<Handshake>),
     /// Measures a round trip, behind the batches that wait for the link. The time is on the sender's clock.
     Ping(Time),
     Pong(Time),

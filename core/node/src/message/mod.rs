@@ -5,7 +5,7 @@
 //! [`Bytes`](bytes::Bytes). In an encoded header, the payload is replaced by its length.
 
 mod client;
-mod introduction;
+mod handshake;
 pub(crate) mod lineage;
 mod peer;
 mod report;
@@ -24,13 +24,13 @@ pub use client::{
     ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Rejection,
     SessionOffer,
 };
-pub use introduction::{Ancestry, Introduction, MemberState, Quarantine, Relation};
+pub use handshake::{Ancestry, Handshake, MemberState, Quarantine, Relation};
 pub use peer::{
     AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRejection, PeerMessage,
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown, VoteRequest,
 };
 pub use report::{
-    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, ListenerKind, ListenerReport, Rejections,
+    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, StartupOptions, ListenerKind, ListenerReport, Rejections,
     Report, Role, ScrubStatus, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};

@@ -6,7 +6,7 @@ use crate::{
     configuration::{Change, capacity::Capacity, feature_level, program::Program, membership::Addresses},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     message::{
-        Launch, SnapshotMeta,
+        StartupOptions, SnapshotMeta,
         lineage::{Lineage, RecoveredVotes, Sighting, Start},
     },
     time::{Nanos, Time},
@@ -214,7 +214,7 @@ pub enum PeerMessage<P = Batch> {
         prefix: Prefix,
     },
     /// Reports the sender's start-up settings. Sent once on each link.
-    Launched(Box<Launch>),
+    Launched(Box<StartupOptions>),
     /// The sender's [`PeerStatus`], sent periodically on links where the sender or the receiver has no vote. A member
     /// that cannot lead also sends it in place of a pre-vote.
     Standing(Box<PeerStatus>),

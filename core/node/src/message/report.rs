@@ -1,6 +1,6 @@
 //! The status that a member reports to operators. `ios status`, `ios health` and `ios doctor` are based on it.
 
-use super::{Introduction, LinkRejection, Quarantine, Relation, tagged::tagged};
+use super::{Handshake, LinkRejection, Quarantine, Relation, tagged::tagged};
 use crate::{
     configuration::{Configuration, ConfigurationSpec, address::Addresses, layout::Layout, role::Place},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
@@ -127,7 +127,7 @@ pub struct Report {
     pub is_catching_up: bool,
     pub usage: Usage,
     /// How members were started: this member, and every peer to which this member has connected during its current run.
-    pub launches: BTreeMap<NodeId, Launch>,
+    pub member_startup_options: BTreeMap<NodeId, StartupOptions>,
     /// The quota in bytes of each voter that counts. The lowest is the quota of the cluster.
     pub quotas: BTreeMap<NodeId, u64>,
     /// Whether this voter is too small for the state, and is left out of the quota.
@@ -141,7 +141,7 @@ pub struct Report {
     /// A member that currently refuses this one.
     pub rejection: Option<(NodeId, LinkRejection)>,
     /// The members of other clusters that the driver has met in the last minute.
-    pub foreigners: Vec<(Relation, Introduction)>,
+    pub foreigners: Vec<(Relation, Handshake)>,
     /// The configuration in force.
     pub draft: Option<ConfigurationSpec>,
     /// The zones of the members that have one.
@@ -159,7 +159,7 @@ pub struct Report {
 }
 
 tagged!(Report {
-    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
+    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 member_startup_options, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreigners, 21 addresses, 30 is_left_out,
     40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program, 46 is_catching_up,
 });
@@ -255,7 +255,7 @@ impl fmt::Display for AlarmKind {
 /// How a member was started. The other members keep this, to show operators how to restart the member when it is down.
 /// The driver provides the strings, and the protocol ignores them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Launch {
+pub struct StartupOptions {
     /// The host name of the member's machine.
     pub machine: String,
     /// The full shell command that restarts the member, with absolute paths. Empty in an unknown container.
@@ -270,9 +270,9 @@ pub struct Launch {
     pub client: String,
 }
 
-tagged!(Launch { 1 machine, 2 start, 3 stop, 4 config, 5 data, 6 client });
+tagged!(StartupOptions { 1 machine, 2 start, 3 stop, 4 config, 5 data, 6 client });
 
-impl Launch {
+impl StartupOptions {
     /// The `config` of a member that is started with the flags of etcd.
     pub const ETCD_FLAGS: &str = "etcd";
     /// Maximum bytes of all texts together.
@@ -525,9 +525,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_texts_of_a_launch_share_one_limit() {
-        let launch = |length: usize| Launch { machine: "m".into(), start: "s".repeat(length), ..Launch::default() };
-        assert!(launch(Launch::BYTES_MAX - 1).is_printable());
-        assert!(!launch(Launch::BYTES_MAX).is_printable());
+    fn the_texts_of_startup_options_share_one_limit() {
+        let startup_options = |length: usize| StartupOptions { machine: "m".into(), start: "s".repeat(length), ..StartupOptions::default() };
+        assert!(startup_options(StartupOptions::BYTES_MAX - 1).is_printable());
+        assert!(!startup_options(StartupOptions::BYTES_MAX).is_printable());
     }
 }

@@ -589,7 +589,7 @@ impl<S: Service> Node<S> {
             behind_for: self.freshness.lag.behind_for(self.now),
             is_catching_up: self.unavailable_reason() == Some(Unavailable::CatchingUp),
             usage: self.machine.service().usage(),
-            launches: self.replica.member.launches(),
+            member_startup_options: self.replica.member.member_startup_options(),
             quotas: self.machine.capacities().quotas(),
             is_left_out: self.machine.capacities().leaves_out(self.id()),
             scrub: self.scrub_status(),

@@ -7,7 +7,7 @@ use crate::{
     configuration::{Configuration, capacity::Capacity, feature_level, membership::Addresses},
     ids::NodeId,
     limits::{Durations, Limits},
-    message::Launch,
+    message::StartupOptions,
     quorum::MEMBERS_MAX,
     time::Nanos,
 };
@@ -132,7 +132,7 @@ pub struct Options {
     pub opening_bytes_max: u64,
     /// How this node was started. The driver may omit this information. If it is present, other members receive it and
     /// show it to operators.
-    pub launch: Option<Box<Launch>>,
+    pub startup_options: Option<Box<StartupOptions>>,
 }
 
 /// Which members run phase 2 for a leader.
@@ -248,7 +248,7 @@ impl Default for Options {
             replace_after: None,
             is_successor: false,
             opening_bytes_max: u64::MAX,
-            launch: None,
+            startup_options: None,
         }
     }
 }
@@ -317,7 +317,7 @@ impl Options {
             ),
             (
                 "launch",
-                self.launch.as_ref().is_none_or(|launch| launch.is_printable()),
+                self.startup_options.as_ref().is_none_or(|startup_options| startup_options.is_printable()),
                 "must be at most 8 KiB, without control characters",
             ),
         ];

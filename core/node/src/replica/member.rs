@@ -13,7 +13,7 @@ use crate::{
     configuration::role,
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     log::Log,
-    message::{self, Launch, Rejection},
+    message::{self, StartupOptions, Rejection},
     options::Options,
     paxos::Paxos,
     quorum::QuorumSystem,
@@ -108,9 +108,9 @@ impl Member {
     }
 
     /// The start-up settings of the members, as far as this node knows them.
-    pub fn launches(&self) -> BTreeMap<NodeId, Launch> {
-        let own_launch = self.options.launch.iter().map(|launch| (self.id, &**launch));
-        own_launch.chain(self.links.launches()).map(|(id, launch)| (id, launch.clone())).collect()
+    pub fn member_startup_options(&self) -> BTreeMap<NodeId, StartupOptions> {
+        let own_launch = self.options.startup_options.iter().map(|startup_options| (self.id, &**startup_options));
+        own_launch.chain(self.links.member_startup_options()).map(|(id, startup_options)| (id, startup_options.clone())).collect()
     }
 
     /// The leader to which clients are referred, as far as it is known.

@@ -217,7 +217,7 @@ impl Replica {
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_) => unreachable!("the caller handles these"),
             PeerMessage::Progress(seen) => self.witness.progress_received(context, &self.member, from, *seen),
-            PeerMessage::Launched(launch) => self.launch_received(context, from, launch),
+            PeerMessage::Launched(startup_options) => self.startup_options_received(context, from, startup_options),
             PeerMessage::Standing(status) => self.status_received(context, from, status),
             PeerMessage::Ping(ping) => self.ping_received(context, from, ping),
             PeerMessage::Pong { ping, pause, sync } => self.pong_received(context, from, ping, pause, sync),

@@ -173,7 +173,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::ReadIndex { nonce, index, time, prefix } => {
                 PeerMessage::ReadIndex { nonce, index, time, prefix }
             }
-            PeerMessage::Launched(ref launch) => PeerMessage::Launched(launch.clone()),
+            PeerMessage::Launched(ref startup_options) => PeerMessage::Launched(startup_options.clone()),
             PeerMessage::Standing(ref status) => PeerMessage::Standing(status.clone()),
             PeerMessage::AcceptDigest(ref accept) => PeerMessage::AcceptDigest(accept.clone()),
             PeerMessage::Missing { view, index, attempt } => PeerMessage::Missing { view, index, attempt },

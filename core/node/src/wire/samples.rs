@@ -25,8 +25,8 @@ pub(super) fn batch(payload_len: usize) -> Batch {
     builder.finish(Stamp::without_leader(Time(1)))
 }
 
-fn launch() -> Launch {
-    Launch { machine: "db1".into(), start: "ios serve".into(), data: "/var/lib/ios".into(), ..Launch::default() }
+fn startup_options() -> StartupOptions {
+    StartupOptions { machine: "db1".into(), start: "ios serve".into(), data: "/var/lib/ios".into(), ..StartupOptions::default() }
 }
 
 fn promise() -> Promise {
@@ -183,7 +183,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::ReadIndexAsk { nonce: request_id, promised: VIEW, prefix: PREFIX },
         PeerMessage::ReadIndex { nonce: request_id, index: Some(Index(6)), time: Time(3), prefix: PREFIX },
         PeerMessage::ReadIndex { nonce: request_id, index: None, time: Time::ZERO, prefix: PREFIX },
-        PeerMessage::Launched(Box::new(launch())),
+        PeerMessage::Launched(Box::new(startup_options())),
         PeerMessage::Standing(Box::new(peer_status())),
         PeerMessage::AcceptDigest(Box::new(AcceptDigest { view: VIEW, index, digest, commit_index, attempt: 2 })),
         PeerMessage::Missing { view: VIEW, index, attempt: 2 },
@@ -398,7 +398,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         behind_for: Nanos::secs(3),
         is_catching_up: true,
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
-        launches: [(NodeId(2), Launch::default())].into(),
+        member_startup_options: [(NodeId(2), StartupOptions::default())].into(),
         quotas: [(NodeId(2), 1000)].into(),
         is_left_out: true,
         scrub: Default::default(),

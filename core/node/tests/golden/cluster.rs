@@ -114,7 +114,7 @@ impl Cluster {
                 "length_bytes" => options.length_bytes = value.parse().map_err(|_| bad())?,
                 "segment_records" => options.journal.segment_records = value.parse().map_err(|_| bad())?,
                 "seal" => options.journal.seal = if value == "eager" { Seal::Eager } else { Seal::Lazy },
-                "launch" => options.launch = (value == "on").then(Box::default),
+                "launch" => options.startup_options = (value == "on").then(Box::default),
                 "hello" => manual_hello = value == "manual",
                 "client" => client = if value == "local" { LOCAL_CLIENT } else { return Err(bad()) },
                 _ => return Err(format!("a cluster has no `{key}`")),
@@ -185,8 +185,8 @@ impl Cluster {
         }
         // The machine's name identifies the member and its incarnation.
         let machine = format!("{id}/{}", self.member(id)?.starts + 1);
-        if let Some(launch) = &mut self.options.launch {
-            launch.machine = machine;
+        if let Some(startup_options) = &mut self.options.startup_options {
+            startup_options.machine = machine;
         }
         if let Err(error) = self.ram.start(id) {
             self.show(format!("{id} does not open: {error}"));

@@ -540,9 +540,9 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
         Some(0) => {}
         Some(lag) => line += &format!(" lag={lag}"),
     }
-    let launches: Vec<String> = node.report().launches.into_values().map(|launch| launch.machine).collect();
-    if !launches.is_empty() {
-        line += &format!(" launched={}", launches.join(","));
+    let member_startup_options: Vec<String> = node.report().member_startup_options.into_values().map(|startup_options| startup_options.machine).collect();
+    if !member_startup_options.is_empty() {
+        line += &format!(" launched={}", member_startup_options.join(","));
     }
     for pair in node.service().iter() {
         line += &format!(" {}={}", String::from_utf8_lossy(pair.key), String::from_utf8_lossy(pair.value));

@@ -3,7 +3,7 @@
 use iosdb_core::{
     Addresses, ClusterId, DiskNonce, NodeId, RamCluster, Nanos, UnixTime,
     lifecycle::{Gate, Metadata},
-    message::{Ancestry, Introduction, MemberState},
+    message::{Ancestry, Handshake, MemberState},
 };
 use iosdb_store::Store;
 
@@ -13,7 +13,7 @@ const N1: NodeId = NodeId(1);
 #[derive(Clone)]
 struct Call {
     metadata: Metadata,
-    other: Introduction,
+    other: Handshake,
     dialed: Option<&'static str>,
     is_certified: bool,
     now: UnixTime,
@@ -34,14 +34,14 @@ fn cluster_and_call(size: u8) -> (RamCluster<Store>, Call) {
     let ancestry = Ancestry { token: Some("token".into()), ancestors: Vec::new() };
     let metadata = Metadata { ancestry: ancestry.clone(), founded_at: Some(UnixTime(1)), ..Metadata::default() };
     let metadata = metadata.of_cluster(&cluster.configuration, cluster.options.addresses.clone());
-    let other = Introduction {
+    let other = Handshake {
         node: N1,
         addresses: addresses(N1),
         cluster: Some(ClusterId(7)),
         ancestry,
         state: MemberState::Voter,
         expected: Some((N0, DiskNonce(99), addresses(N0))),
-        ..Introduction::default()
+        ..Handshake::default()
     };
     (cluster, Call { metadata, other, dialed: None, is_certified: true, now: UnixTime(2) })
 }
@@ -110,7 +110,7 @@ fn a_few_foreign_members_are_reported_for_a_minute() {
     let (cluster, Call { metadata, other, now, .. }) = cluster_and_call(3);
     let (mut gate, node) = (Gate::new(metadata), cluster.node(N0).unwrap());
     for id in (1..=9).map(NodeId) {
-        gate.admits(node, now, &Introduction { node: id, addresses: addresses(id), ..other.clone() }, None, &|_| true);
+        gate.admits(node, now, &Handshake { node: id, addresses: addresses(id), ..other.clone() }, None, &|_| true);
     }
     for (seconds, expected) in [(59, 2..10), (60, 0..0)] {
         gate.observe(node, now + Nanos::secs(seconds));
@@ -119,11 +119,11 @@ fn a_few_foreign_members_are_reported_for_a_minute() {
 }
 
 #[test]
-fn the_token_and_the_ancestors_of_an_introduction_are_bounded() {
+fn the_token_and_the_ancestors_of_a_handshake_are_bounded() {
     let is_valid = |(token_bytes, ancestors)| {
         let ancestors = vec![(ClusterId(1), DiskNonce(1)); ancestors];
         let ancestry = Ancestry { token: Some("t".repeat(token_bytes)), ancestors };
-        Introduction { ancestry, ..Introduction::default() }.is_valid()
+        Handshake { ancestry, ..Handshake::default() }.is_valid()
     };
     assert_eq!([(512, 8), (513, 8), (512, 9)].map(is_valid), [true, false, false]);
 }

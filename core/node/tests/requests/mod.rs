@@ -23,11 +23,11 @@ fn clusters() -> impl Iterator<Item = Cluster> {
     ];
     cases.into_iter().map(|case @ (size, participant, delegate, explicit_commit)| {
         println!("{case:?}");
-        let launch = Some(Box::default());
-        let options = Options { participant, delegate, explicit_commit, participant_read: true, launch, ..options() };
+        let startup_options = Some(Box::default());
+        let options = Options { participant, delegate, explicit_commit, participant_read: true, startup_options, ..options() };
         let mut cluster = started(size, options);
         write(&mut cluster, Operation::put(b"key", b"value"));
-        assert!(cluster.nodes().all(|node| node.report().launches.len() == usize::from(size)));
+        assert!(cluster.nodes().all(|node| node.report().member_startup_options.len() == usize::from(size)));
         if participant == Participant::Forward {
             join(&mut cluster, NodeId(size));
             run_timeouts(&mut cluster, 1);

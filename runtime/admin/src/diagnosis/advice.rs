@@ -54,7 +54,7 @@ impl Advice {
 /// Advice to start a stopped member.
 pub fn start(member: &PolledMember, all: &[PolledMember]) -> Advice {
     match (&member.start, member.node) {
-        (Some(start), _) => match (start.manager(), pod_of(&start.launch.client)) {
+        (Some(start), _) => match (start.manager(), pod_of(&start.startup_options.client)) {
             (Manager::Container, _) => "start its container; if that stops again, its log says why".into(),
             (Manager::StatefulSet, Some((kubectl, pod))) => {
                 let commands = [format!("{kubectl} describe pod {pod}"), format!("{kubectl} logs {pod} --tail 20")];
@@ -81,7 +81,7 @@ pub fn restart(member: &PolledMember) -> Advice {
     let command = match start.manager() {
         Manager::Container => return "restart its container".into(),
         Manager::Systemd | Manager::StatefulSet => start.command(),
-        Manager::Shell => format!("{} && {}", start.launch.stop, start.command()),
+        Manager::Shell => format!("{} && {}", start.startup_options.stop, start.command()),
     };
     Advice::at(member, "restart it", [command])
 }
@@ -89,7 +89,7 @@ pub fn restart(member: &PolledMember) -> Advice {
 /// Advice to run `ios` with these arguments. The host of a package and the pod of a chart have an operator's
 /// certificate, so the command runs there.
 pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Advice {
-    match member.start.as_ref().map(|start| (start.manager(), &*start.launch.config, pod_of(&start.launch.client))) {
+    match member.start.as_ref().map(|start| (start.manager(), &*start.startup_options.config, pod_of(&start.startup_options.client))) {
         Some((Manager::Systemd, package::CONFIG, _)) => Advice::at(member, text, [format!("ios {arguments}")]),
         Some((Manager::StatefulSet, _, Some((kubectl, pod)))) => {
             Advice::at(member, text, [format!("{kubectl} exec {pod} -- ios {arguments}")])
@@ -101,7 +101,7 @@ pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Advice {
 /// The command that runs `ios recover` on the data directory of a member.
 pub fn recover(start: &StartInfo, step: &str) -> String {
     let program = if start.is_local { quoted(&program()) } else { "ios".to_owned() };
-    format!("{program} recover {step} {}", quoted(&start.launch.data))
+    format!("{program} recover {step} {}", quoted(&start.startup_options.data))
 }
 
 /// Whether members answer, and all of them wait for the first start of the others.
@@ -120,7 +120,7 @@ fn prepare(member: &PolledMember, all: &[PolledMember]) -> Advice {
         has never run, format its directory";
     match &member.start {
         Some(start) if start.manager() == Manager::StatefulSet => operate(member, text, "init"),
-        Some(start) if start.manager() == Manager::Systemd && start.launch.data == package::DATA => {
+        Some(start) if start.manager() == Manager::Systemd && start.startup_options.data == package::DATA => {
             Advice::at(member, text, [format!("ios init --id {id} && {}", package::ENABLE)])
         }
         _ => format!("{text}: `ios init --id {id} --config FILE --data DIRECTORY`").into(),
@@ -184,7 +184,7 @@ fn replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
         Manager::Systemd => {
             let vote = operate(member, "", &format!("member replace {id} --timeout 10m")).commands.concat();
             let text = format!("{text} (that needs `replace = \"auto\"`, as in the package)");
-            LastResort::at(member, &text, [start.launch.start.clone(), vote])
+            LastResort::at(member, &text, [start.startup_options.start.clone(), vote])
         }
         Manager::StatefulSet | Manager::Container => {
             "if its data is lost, start it with an empty volume: with `replace = \"auto\"`, it joins by itself".into()
@@ -195,9 +195,9 @@ fn replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
 /// Like [`replace`], for a member that still runs, and whose directory may have files.
 pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
     let mut last_resort = replace(member, all);
-    if let Some(StartInfo { launch, .. }) = member.start.as_ref().filter(|_| !last_resort.commands.is_empty()) {
-        let empty = format!("[ ! -e {}/member ] || {}", quoted(&launch.data), move_aside(&launch.data));
-        last_resort.commands.splice(0..0, [launch.stop.clone(), empty]);
+    if let Some(StartInfo { startup_options, .. }) = member.start.as_ref().filter(|_| !last_resort.commands.is_empty()) {
+        let empty = format!("[ ! -e {}/member ] || {}", quoted(&startup_options.data), move_aside(&startup_options.data));
+        last_resort.commands.splice(0..0, [startup_options.stop.clone(), empty]);
     }
     last_resort
 }

@@ -29,8 +29,8 @@ impl LastResort {
     }
 
     /// Puts a condition or an earlier step in front of the text.
-    pub fn introduced_by(mut self, introduction: &str) -> Self {
-        self.text = format!("{introduction} {}", self.text);
+    pub fn handshake_of(mut self, handshake: &str) -> Self {
+        self.text = format!("{handshake} {}", self.text);
         self
     }
 }

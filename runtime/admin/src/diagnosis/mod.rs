@@ -244,7 +244,7 @@ impl Subject<'_> {
         match &self.member.start {
             Some(start) if start.has_etcd_flags() => "its flags or IOS_ variables".to_owned(),
             Some(start) if start.manager() == Manager::StatefulSet => "the values of its chart".to_owned(),
-            Some(start) if !start.launch.config.is_empty() => quoted(&start.launch.config),
+            Some(start) if !start.startup_options.config.is_empty() => quoted(&start.startup_options.config),
             _ => "its configuration".to_owned(),
         }
     }
@@ -256,7 +256,7 @@ impl Subject<'_> {
     /// The member's data directory, worded for use in a sentence.
     fn data_directory(&self) -> String {
         let start = self.member.start.as_ref();
-        start.map_or_else(|| "its data directory".to_owned(), |start| quoted(&start.launch.data))
+        start.map_or_else(|| "its data directory".to_owned(), |start| quoted(&start.startup_options.data))
     }
 
     /// Compares one property across all reports. If another value is more common than this member's, returns the report
@@ -307,7 +307,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     }
     if let Some(start_info) = member.start.as_ref().filter(|start| start.is_blank) {
         let description =
-            format!("it does not run, and its data directory {} is missing or empty", start_info.launch.data);
+            format!("it does not run, and its data directory {} is missing or empty", start_info.startup_options.data);
         let first_step = "if the directory was moved or its disk is not mounted, put it back and start the member";
         return (description, or_without_data(first_step.into(), member, all));
     }
@@ -362,12 +362,12 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The examined member may be listening at an address that the other cluster has assigned to one of its own members.
     // If so, the report `other` has the command that starts that member.
     let expected_launch = other
-        .launches
+        .member_startup_options
         .get(&subject.status.node)
         .filter(|_| other.client_addresses.get(&subject.status.node) == Some(&subject.member.endpoint));
     match (expected_launch, &subject.member.start) {
         // A restart would bring the same data back.
-        (Some(expected), Some(own)) if expected.start == own.launch.start || own.launch.stop.is_empty() => {
+        (Some(expected), Some(own)) if expected.start == own.startup_options.start || own.startup_options.stop.is_empty() => {
             let file = subject.config_file();
             let text = format!("make {file} equal to that of {}, and put its own directory back", other.status.node);
             problem(description, Advice::from(text).with_last_resort(stop_and_replace(subject.member, subject.members)))
@@ -377,7 +377,7 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
                 "stop it, and start the member that should listen at this address{}",
                 subject.member.machine_suffix()
             );
-            let command = format!("{} && {}", own_start.launch.stop, expected_launch.start);
+            let command = format!("{} && {}", own_start.startup_options.stop, expected_launch.start);
             problem(description, Advice::with_commands(text, [command]))
         }
         _ => problem(description, "pass only endpoints of one cluster to --endpoints"),

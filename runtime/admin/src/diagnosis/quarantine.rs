@@ -12,7 +12,7 @@ use iosdb_config::shell_commands::{move_aside, quoted};
 use iosdb_core::{
     Addresses, DiskNonce, NodeId,
     lifecycle::role_after_takeover,
-    message::{Introduction, LinkRejection, Quarantine, Relation, Report},
+    message::{Handshake, LinkRejection, Quarantine, Relation, Report},
 };
 
 const SAVE_WRITES: &str = "`ios recover --help` says how to save the writes of the side that is given up";
@@ -43,7 +43,7 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
                 other.revision
             );
             Advice::from(text)
-                .with_last_resort(join(subject, other).introduced_by(&abandon_own))
+                .with_last_resort(join(subject, other).handshake_of(&abandon_own))
                 .with_last_resort(resume(&abandon_older))
         }
         Quarantine::TakenOver(other) => {
@@ -52,7 +52,7 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
                  have writes that the new cluster lacks: {SAVE_WRITES}"
             );
             Advice::from(text)
-                .with_last_resort(join(subject, other).introduced_by("to continue with the new cluster,"))
+                .with_last_resort(join(subject, other).handshake_of("to continue with the new cluster,"))
                 .with_last_resort(resume(
                     "only to abandon the new cluster with its writes, stop that cluster, and resume this member",
                 ))
@@ -61,7 +61,7 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
 }
 
 /// Makes the member a member of the cluster of `other`, with a new disk.
-fn join(subject: &Subject<'_>, other: &Introduction) -> LastResort {
+fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
     let (member, id) = (subject.member, subject.status.node);
     let peer = subject.report.addresses.peer.as_deref().unwrap_or("HOST:PORT");
     let Some(start) = member.start.as_ref() else { return "let it join with an empty directory".into() };
@@ -85,11 +85,11 @@ fn join(subject: &Subject<'_>, other: &Introduction) -> LastResort {
             return format!("run `{reserve}`, and start it with an empty volume").into();
         }
     };
-    LastResort::at(member, "let it join", [reserve, start.launch.stop.clone(), move_aside(&start.launch.data), restart])
+    LastResort::at(member, "let it join", [reserve, start.startup_options.stop.clone(), move_aside(&start.startup_options.data), restart])
 }
 
 /// The member that the cluster of `other` has at this address. One that a takeover has left behind has no disk.
-fn old_id(other: &Introduction) -> Option<NodeId> {
+fn old_id(other: &Handshake) -> Option<NodeId> {
     other.expected.as_ref().filter(|(_, disk, _)| *disk != DiskNonce(0)).map(|(id, ..)| *id)
 }
 
@@ -101,7 +101,7 @@ pub(super) fn is_split(report: &Report) -> bool {
         .any(|(it, other)| matches!(it, Relation::Ancestor | Relation::Rival) && other.leader.is_some())
 }
 
-fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Introduction, own: &Addresses) -> LastResort {
+fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Handshake, own: &Addresses) -> LastResort {
     let etcdctl =
         format!("etcdctl --endpoints={}", quoted(other.addresses.client_urls.first().map_or("URL", String::as_str)));
     let remove = old_id(other).map(|id| format!("{etcdctl} member remove {:x}", iosdb_server::member_id(id)));
@@ -109,7 +109,7 @@ fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Introductio
     let add = format!("{etcdctl} member add {name} --peer-urls={urls}");
     let empty = match member.quarantine() {
         Some(Quarantine::Displaced(_)) => String::new(),
-        _ => format!(" run `{}`,", move_aside(&start.launch.data)),
+        _ => format!(" run `{}`,", move_aside(&start.startup_options.data)),
     };
     let text = format!(
         "check with `etcdctl member list` that the endpoint and the id below are still right, and announce it with the \

@@ -192,7 +192,7 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
     // Indexing cannot fail: this condition is raised only if the report has both the configured and the recorded
     // address.
     let node = subject.status.node;
-    let (configured, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
+    let (configured, recorded) = (&subject.report.member_startup_options[&node].client, &subject.report.client_addresses[&node]);
     let text = format!(
         "if that is a mistake, write {recorded} into {}, and restart the member; if it has moved, tell the cluster \
          (with --peer, if that address has changed too)",

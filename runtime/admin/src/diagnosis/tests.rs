@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, DiskNonce, Epoch, Index, NodeId, UnixTime, View,
-    message::{Introduction, LastBackup, Launch, LinkRejection, Quarantine, Utilization},
+    message::{Handshake, LastBackup, StartupOptions, LinkRejection, Quarantine, Utilization},
 };
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
@@ -78,8 +78,8 @@ fn every_finding_with_a_command_has_a_case_on_packaged_hosts() {
     let script = include_str!("../../../../deploy/debian/findings");
     let list = script.split_once("without_command=(").unwrap().1.split_once(')').unwrap().0;
     let mut members = [member(0, |_| ()), member(1, |_| ())];
-    let launch = &mut members[1].start.as_mut().unwrap().launch;
-    (launch.start, launch.config, launch.data) =
+    let startup_options = &mut members[1].start.as_mut().unwrap().startup_options;
+    (startup_options.start, startup_options.config, startup_options.data) =
         (package::RESTART.into(), package::CONFIG.into(), package::DATA.into());
     let report = members[1].response.as_ref().unwrap();
     let subject = Subject { position: 1, member: &members[1], report, status: &report.status, members: &members };
@@ -96,27 +96,27 @@ fn every_finding_with_a_command_has_a_case_on_packaged_hosts() {
 
 /// The ways in which a member can have been started, including an unknown one.
 fn all_starts() -> Vec<Option<StartInfo>> {
-    let shell = member(1, |_| ()).start.unwrap().launch;
-    let launch = |start: &str, stop: &str, config: &str| Launch {
+    let shell = member(1, |_| ()).start.unwrap().startup_options;
+    let startup_options = |start: &str, stop: &str, config: &str| StartupOptions {
         start: start.into(),
         stop: stop.into(),
         config: config.into(),
         data: package::DATA.into(),
         ..shell.clone()
     };
-    let pod = launch("kubectl -n db delete pod ios-1", "", package::CONFIG);
-    let launches = [
+    let pod = startup_options("kubectl -n db delete pod ios-1", "", package::CONFIG);
+    let member_startup_options = [
         shell.clone(),
-        launch(package::RESTART, package::STOP, package::CONFIG),
-        launch("etcd --name a", "kill 101", Launch::ETCD_FLAGS),
-        launch("", "", Launch::ETCD_FLAGS),
-        launch("", "", package::CONFIG),
-        Launch { client: "ios-1.ios-members.db.svc:8080".into(), ..pod },
+        startup_options(package::RESTART, package::STOP, package::CONFIG),
+        startup_options("etcd --name a", "kill 101", StartupOptions::ETCD_FLAGS),
+        startup_options("", "", StartupOptions::ETCD_FLAGS),
+        startup_options("", "", package::CONFIG),
+        StartupOptions { client: "ios-1.ios-members.db.svc:8080".into(), ..pod },
     ];
     let mut starts = vec![None];
-    for launch in launches {
+    for startup_options in member_startup_options {
         for (is_local, is_blank) in [(true, false), (true, true), (false, false)] {
-            starts.push(Some(StartInfo { launch: launch.clone(), is_local, is_blank }));
+            starts.push(Some(StartInfo { startup_options: startup_options.clone(), is_local, is_blank }));
         }
     }
     starts
@@ -124,7 +124,7 @@ fn all_starts() -> Vec<Option<StartInfo>> {
 
 /// Reports that reach each branch of the remedies. They all have the fields that some remedies expect.
 fn troubled_reports() -> Vec<Report> {
-    let older = |expected| Box::new(Introduction { expected, ..Introduction::default() });
+    let older = |expected| Box::new(Handshake { expected, ..Handshake::default() });
     let with_old_id = Some((NodeId(1), DiskNonce(1), Default::default()));
     let mut base = member(1, |_| ()).response.unwrap();
     base.quarantine = Some(Quarantine::OldCopy);
@@ -174,8 +174,8 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
     for start in all_starts() {
         for set_state in CLUSTER_STATES {
             let mut other = member(0, |report| set_state(&mut report.status));
-            let launches = &mut other.response.as_mut().unwrap().launches;
-            launches.extend(start.iter().map(|start| (NodeId(1), start.launch.clone())));
+            let member_startup_options = &mut other.response.as_mut().unwrap().member_startup_options;
+            member_startup_options.extend(start.iter().map(|start| (NodeId(1), start.startup_options.clone())));
             for mut report in troubled_reports() {
                 set_state(&mut report.status);
                 let troubled = PolledMember { start: start.clone(), ..member(1, |own| *own = report.clone()) };
@@ -212,12 +212,12 @@ fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_advice_for_ios_serve() {
     for (start, config, expected) in [
         (pod, package::CONFIG, "kubectl -n db logs ios-1"),
         ("", package::CONFIG, "start its container"),
-        ("", Launch::ETCD_FLAGS, "`etcdctl member add`"),
+        ("", StartupOptions::ETCD_FLAGS, "`etcdctl member add`"),
     ] {
         let mut members = [member(0, |report| report.status.reachable = vec![NodeId(0)]), silent(1)];
         let (start, config, client) = (start.into(), config.into(), "ios-1.ios-members.db.svc:8080".into());
-        let launch = Launch { start, config, client, ..Launch::default() };
-        members[1].start = Some(StartInfo { launch, is_local: false, is_blank: false });
+        let startup_options = StartupOptions { start, config, client, ..StartupOptions::default() };
+        members[1].start = Some(StartInfo { startup_options, is_local: false, is_blank: false });
         let advice = findings_for(&members).remove(0).1;
         assert!(advice.contains(expected) && !advice.contains("ios serve") && !advice.contains("--join"), "{advice}");
     }
@@ -395,7 +395,7 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
     assert!(blank.ends_with(&format!("{command} --join 127.0.0.1:8080 --replace")), "{blank}");
     let service = advice_after(|member| {
         let start = member.start.as_mut().unwrap();
-        (start.is_blank, start.launch.start) = (true, "systemctl restart ios".to_owned());
+        (start.is_blank, start.startup_options.start) = (true, "systemctl restart ios".to_owned());
     });
     assert!(
         service.contains(": systemctl restart ios; ios member replace 1 --timeout 10m --endpoints 127.0.0.1:8081"),
@@ -420,11 +420,11 @@ fn advice_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands(
     let other_cluster = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
     // A member of another cluster answers at member 1's address. Member 0 knows how the real member 1 was launched.
     let mut members = [member(0, |_| ()), member(1, other_cluster)];
-    let expected_launch = members[1].start.clone().unwrap().launch;
-    members[0].response.as_mut().unwrap().launches.insert(NodeId(1), expected_launch);
-    members[1].start.as_mut().unwrap().launch.stop = "kill 999".to_owned();
+    let expected_launch = members[1].start.clone().unwrap().startup_options;
+    members[0].response.as_mut().unwrap().member_startup_options.insert(NodeId(1), expected_launch);
+    members[1].start.as_mut().unwrap().startup_options.stop = "kill 999".to_owned();
     assert!(findings_for(&members)[0].1.ends_with("--replace"), "the same command would bring the same data back");
-    members[1].start.as_mut().unwrap().launch.start = "ios serve --data /other".to_owned();
+    members[1].start.as_mut().unwrap().startup_options.start = "ios serve --data /other".to_owned();
     let findings = findings_for(&members);
     assert!(findings[0].1.ends_with("kill 999 && ios serve --id 1 --config /c/ios.toml --data /d/n1"), "{findings:?}");
 }
@@ -491,6 +491,6 @@ fn refused_connection_is_not_reported_as_a_hang() {
     let advice = findings_for(&members).remove(0).1;
     assert!(advice.contains("`getent hosts db1`") && !advice.contains("restart"), "{advice}");
     members[1].is_connected = true;
-    members[1].start.as_mut().unwrap().launch.start = "systemctl restart ios".to_owned();
+    members[1].start.as_mut().unwrap().startup_options.start = "systemctl restart ios".to_owned();
     assert!(findings_for(&members)[0].1.ends_with("restart it as root on its machine, here: systemctl restart ios"));
 }

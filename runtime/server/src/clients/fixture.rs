@@ -201,7 +201,7 @@ impl Fixture {
             client_addresses: BTreeMap::new(),
             queued: Utilization { used: 6, limit: 10 },
             kept: Utilization { used: 7, limit: 100 },
-            launches: BTreeMap::new(),
+            member_startup_options: BTreeMap::new(),
             kept_bytes: Utilization::default(),
             lag: self.lag,
             behind_for: self.behind_for,

@@ -12,7 +12,7 @@ pub(crate) use monitor::Monitor;
 use iosdb_core::{
     NodeId, Nanos,
     message::{
-        Certificate, Expiry, Host, Introduction, MemberState, Relation, Report, Role, Status, Storage, Utilization,
+        Certificate, Expiry, Host, Handshake, MemberState, Relation, Report, Role, Status, Storage, Utilization,
     },
 };
 
@@ -223,7 +223,7 @@ fn refused(report: &Report) -> Option<String> {
 }
 
 fn foreign_member(report: &Report) -> Option<String> {
-    let describe = |(relation, other): &(Relation, Introduction)| {
+    let describe = |(relation, other): &(Relation, Handshake)| {
         let cluster = match relation {
             Relation::Ancestor => "the old cluster, which this one has taken over".to_owned(),
             Relation::Rival => "a second cluster from a takeover".to_owned(),
@@ -312,7 +312,7 @@ fn many_elections(report: &Report) -> Option<String> {
 /// Clients are sent to the address that the cluster has recorded, but the member's configuration file has a different
 /// address.
 fn address_changed(report: &Report) -> Option<String> {
-    let configured = Some(&report.launches.get(&report.status.node)?.client).filter(|client| !client.is_empty())?;
+    let configured = Some(&report.member_startup_options.get(&report.status.node)?.client).filter(|client| !client.is_empty())?;
     let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != configured)?;
     Some(format!("the cluster knows it as {recorded}, but its configuration says {configured}"))
 }

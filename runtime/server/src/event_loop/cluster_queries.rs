@@ -165,7 +165,7 @@ impl<S: Service> EventLoop<S> {
         match message {
             ClusterQueryMessage::Query { .. } if self.pending_queries.len() == QUERIES_MAX => {}
             // The links handle these.
-            ClusterQueryMessage::Introduction(_)
+            ClusterQueryMessage::Handshake(_)
             | ClusterQueryMessage::MembershipRequest
             | ClusterQueryMessage::Membership(_)
             | ClusterQueryMessage::Hints(_) => {}

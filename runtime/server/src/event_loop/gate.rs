@@ -9,7 +9,7 @@ use crate::{
 use iosdb_core::{
     Input, Node, NodeId, Time, UnixTime,
     lifecycle::{Gate, Metadata},
-    message::Introduction,
+    message::Handshake,
     service::Service,
 };
 use iosdb_net::clock::unix_ns;
@@ -34,15 +34,15 @@ impl GateDriver {
 }
 
 impl<S: Service> Greeter for (&mut Gate, &Node<S>) {
-    fn greet(&self, peer: NodeId) -> Option<Introduction> {
+    fn greet(&self, peer: NodeId) -> Option<Handshake> {
         Some(self.0.greet(self.1, peer))
     }
 
-    fn respond(&self, caller: &Introduction) -> Option<Introduction> {
+    fn respond(&self, caller: &Handshake) -> Option<Handshake> {
         Some(self.0.respond(self.1, caller))
     }
 
-    fn admits(&mut self, other: &Introduction, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
+    fn admits(&mut self, other: &Handshake, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
         self.0.admits(self.1, UnixTime::from_nanos(unix_ns()), other, dialed, certifies)
     }
 }
@@ -70,8 +70,8 @@ impl<S: Service> EventLoop<S> {
             self.gate.writer.store(metadata.clone());
             // No request that has arrived meanwhile may be served first.
             self.state.inputs.push_front(Input::Quarantine(metadata.quarantine.clone()));
-            if self.peers.introductions.probes != metadata.former_peers() {
-                self.peers.introductions.probes = metadata.former_peers();
+            if self.peers.handshakes.probes != metadata.former_peers() {
+                self.peers.handshakes.probes = metadata.former_peers();
                 self.update_members();
             }
         }
@@ -80,7 +80,7 @@ impl<S: Service> EventLoop<S> {
     /// Gives up all links while the node is in quarantine.
     pub(super) fn follow_quarantine(&mut self, now: Time) {
         let is_isolated = self.node.quarantine().is_some();
-        if std::mem::replace(&mut self.peers.introductions.is_isolated, is_isolated) != is_isolated {
+        if std::mem::replace(&mut self.peers.handshakes.is_isolated, is_isolated) != is_isolated {
             self.peers.close_links(now, |_| true, &mut self.state.inputs);
             self.update_members();
         }

@@ -325,7 +325,7 @@ impl<S: Service> EventLoop<S> {
         self.state.has_skipped_clients = self.state.has_backlog;
         let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
-        let has_introductions = self.peers.introduce(now, &mut (&mut self.gate.gate, &self.node), inputs);
+        let has_introductions = self.peers.exchange_handshake(now, &mut (&mut self.gate.gate, &self.node), inputs);
         if self.peers.needs_membership() {
             self.peers.send_membership(&self.node.membership());
         }

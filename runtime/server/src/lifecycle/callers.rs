@@ -2,11 +2,11 @@
 
 use crate::{
     ServerConfig, ServerError,
-    links::peers::{Greeter, Introductions, Peers},
+    links::peers::{Greeter, Handshakes, Peers},
     server::{listen, new_poll, system_error},
     source::Source,
 };
-use iosdb_core::{NodeId, Nanos, Time, message::Introduction};
+use iosdb_core::{NodeId, Nanos, Time, message::Handshake};
 use iosdb_net::{BoundSocket, clock::Clock, names::is_loopback, tls::Certificates};
 use mio::Poll;
 use std::collections::BTreeMap;
@@ -25,21 +25,21 @@ pub(super) struct Callers {
 }
 
 pub(super) struct Exchange {
-    own: Option<Introduction>,
+    own: Option<Handshake>,
     /// In the order of arrival.
-    pub(super) heard: Vec<Introduction>,
+    pub(super) heard: Vec<Handshake>,
 }
 
 impl Greeter for Exchange {
-    fn greet(&self, _: NodeId) -> Option<Introduction> {
+    fn greet(&self, _: NodeId) -> Option<Handshake> {
         self.own.clone()
     }
 
-    fn respond(&self, _: &Introduction) -> Option<Introduction> {
+    fn respond(&self, _: &Handshake) -> Option<Handshake> {
         self.own.clone()
     }
 
-    fn admits(&mut self, other: &Introduction, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
+    fn admits(&mut self, other: &Handshake, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
         let has_room = dialed.is_some() || self.heard.len() < CALLERS_MAX;
         if has_room
             && other.is_valid()
@@ -64,7 +64,7 @@ impl Callers {
     pub(super) fn meet(
         config: &ServerConfig,
         sockets: Vec<BoundSocket>,
-        own: Option<Introduction>,
+        own: Option<Handshake>,
         probes: BTreeMap<NodeId, String>,
     ) -> Result<Self, ServerError> {
         let certificates =
@@ -76,19 +76,19 @@ impl Callers {
             .map_err(system_error("poll a listening socket"))?;
         let me = own.as_ref().map_or(config.node, |own| own.node);
         let mut peers = Peers::new(me, &[].into(), &config.options, listener, &waker, &Default::default(), start);
-        peers.introductions.probes = probes;
+        peers.handshakes.probes = probes;
         peers.set_members(start, &[].into(), [].into(), true);
         let is_local = own.is_none() && local_addresses(config).is_some();
         let end = start + if is_local { LISTENING_TIME_ON_LOOPBACK } else { LISTENING_TIME };
-        let is_done = |Introductions { probes, tried, .. }: &Introductions, now: Time| {
+        let is_done = |Handshakes { probes, tried, .. }: &Handshakes, now: Time| {
             now >= end && probes.keys().all(|peer| tried.contains(*peer)) || now >= start + DIALING_TIME_MAX
         };
         let mut exchange = Exchange { own, heard: Vec::new() };
-        peers.introduce_until(&mut poll, &mut exchange, is_done).map_err(system_error("listen for peers"))?;
+        peers.exchange_handshakes_until(&mut poll, &mut exchange, is_done).map_err(system_error("listen for peers"))?;
         Ok(Self { peers, poll, exchange })
     }
 
-    pub(super) fn into_heard(self) -> Vec<Introduction> {
+    pub(super) fn into_heard(self) -> Vec<Handshake> {
         self.exchange.heard
     }
 
@@ -97,7 +97,7 @@ impl Callers {
         std::thread::scope(|scope| {
             let worker = scope.spawn(work);
             if let Err(error) =
-                self.peers.introduce_until(&mut self.poll, &mut self.exchange, |_, _| worker.is_finished())
+                self.peers.exchange_handshakes_until(&mut self.poll, &mut self.exchange, |_, _| worker.is_finished())
             {
                 tracing::warn!(%error, "cannot answer other members");
             }

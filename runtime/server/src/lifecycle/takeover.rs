@@ -59,19 +59,19 @@ impl<S: Service + Default + Send> Takeover<S> {
         let mut config = config.clone();
         config.options.addresses.clone_from(&metadata.addresses);
         let survivor = Survivor::new(disk, &genesis, metadata)?;
-        let callers = Callers::meet(&config, sockets, Some(survivor.introduction.clone()), survivor.peers())?;
+        let callers = Callers::meet(&config, sockets, Some(survivor.handshake.clone()), survivor.peers())?;
         Ok(Self { survivor, data, directory, callers })
     }
 
     /// Like [`Survivor::check`], but a member with which TLS fails also counts as running.
     pub fn check(&self, dead: Option<NodeSet>) -> Result<(), TakeoverError> {
         self.survivor.check(&self.callers.exchange.heard, dead)?;
-        self.callers.peers.introductions.tls_failure.clone().map_or(Ok(()), |why| Err(TakeoverError::Tls(why)))
+        self.callers.peers.handshakes.tls_failure.clone().map_or(Ok(()), |why| Err(TakeoverError::Tls(why)))
     }
 
     /// Sentences about what may be lost, and whether other disks would save more.
     pub fn describe_loss(&self) -> Vec<String> {
-        let Survivor { missing, certain, written, introduction, is_damaged, .. } = &self.survivor;
+        let Survivor { missing, certain, written, handshake, is_damaged, .. } = &self.survivor;
         if missing.is_none() {
             return vec!["this disk has every acknowledged write".to_owned()];
         }
@@ -80,7 +80,7 @@ impl<S: Service + Default + Send> Takeover<S> {
             format!("{members} may have later writes. Take over there, or combine the disks: see `ios recover --help`")
         });
         let time = written.map(|time| format!(", and those after {time} certainly are")).unwrap_or_default();
-        let revision = introduction.revision;
+        let revision = handshake.revision;
         let damage = is_damaged.then(|| "this disk is damaged, so a backup or another disk may have more".to_owned());
         combine
             .into_iter()
@@ -92,7 +92,7 @@ impl<S: Service + Default + Send> Takeover<S> {
     /// `is_forced` says whether this start has `--force-new-cluster`.
     pub fn commit(self, is_forced: bool, add_ancestor: fn(&mut S, ClusterId)) -> Result<(), TakeoverError> {
         let Self { survivor, data, mut directory, callers } = self;
-        let node = survivor.introduction.node;
+        let node = survivor.handshake.node;
         Ok(callers.respond_during(|| {
             let (configuration, mut state, metadata) = survivor.into_successor();
             add_ancestor(state.service_mut(), metadata.ancestry.ancestors[0].0);

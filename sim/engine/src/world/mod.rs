@@ -311,7 +311,7 @@ impl World {
         let mut options = self.scenario.cluster.options.clone();
         // In the simulator, the address of a member is its name.
         options.addresses = self.scenario.cluster.members().into_iter().map(|id| (id, addresses_of(id))).collect();
-        options.launch = Some(Box::default());
+        options.startup_options = Some(Box::default());
         let machines = self.scenario.cluster.nodes;
         self.ghost = Some(Ghost::new(&configuration, machines, &options, max_clock_skew(&self.scenario)));
         if self.subject.as_ref().is_some_and(|subject| subject.old.is_some()) {

@@ -56,7 +56,7 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
         Err(_) => {}
     }
     checked.map_err(refused)?;
-    let (id, revision) = (takeover.survivor.introduction.node, takeover.survivor.introduction.revision);
+    let (id, revision) = (takeover.survivor.handshake.node, takeover.survivor.handshake.revision);
     let is_complete = takeover.survivor.missing.is_none();
     let report = json!({ "id": id.0, "taken_over": true, "revision": revision.0, "complete": is_complete });
     let former_roles = takeover.survivor.roles_after();

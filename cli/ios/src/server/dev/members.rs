@@ -31,7 +31,7 @@ const RESPONSE_TIMEOUT: Nanos = Nanos::millis(500);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How the members are run.
-pub struct Launch {
+pub struct MemberOptions {
     pub log: String,
     /// The faults of calls.
     pub faults: Option<String>,
@@ -51,7 +51,7 @@ struct Outage {
 
 pub struct Members {
     pub cluster: LocalCluster,
-    launch: Launch,
+    startup_options: MemberOptions,
     peers: Vec<SocketAddr>,
     relay: Relay,
     outages: BTreeMap<u8, Outage>,
@@ -64,19 +64,19 @@ pub struct Members {
 
 impl Members {
     /// `peers` has the peer address of each member of `cluster`.
-    pub fn start(cluster: LocalCluster, peers: Vec<SocketAddr>, launch: Launch) -> Result<Self, CommandError> {
+    pub fn start(cluster: LocalCluster, peers: Vec<SocketAddr>, startup_options: MemberOptions) -> Result<Self, CommandError> {
         let relay = Relay::start(&peers, Ipv4Addr::LOCALHOST, 0);
         let relay = relay.map_err(|error| CommandError::system("start the relay", error))?;
         let (outages, cuts, first_failed, clock) = Default::default();
-        let mut members = Self { cluster, launch, peers, relay, outages, cuts, first_failed, clock };
+        let mut members = Self { cluster, startup_options, peers, relay, outages, cuts, first_failed, clock };
         members.cluster.ids().try_for_each(|id| members.spawn(id))?;
         Ok(members)
     }
 
     fn spawn(&mut self, id: u8) -> Result<(), CommandError> {
         let mut command = self.cluster.get(id).serve_command();
-        let mut log = self.launch.log.clone();
-        if let Some(faults) = &self.launch.faults {
+        let mut log = self.startup_options.log.clone();
+        if let Some(faults) = &self.startup_options.faults {
             command.env(fault_variable::VARIABLE, faults);
             log += &format!(",{LOG_TARGET}=warn");
         }
@@ -84,7 +84,7 @@ impl Members {
         for (other, peer) in (0..).zip(&self.peers).filter(|(other, _)| *other != id) {
             command.arg(format!("--detour={peer}={}", self.relay.address(id, other)));
         }
-        if !self.launch.shares_terminal {
+        if !self.startup_options.shares_terminal {
             command.process_group(0);
         }
         self.cluster.get_mut(id).spawn(&mut command)?;
@@ -159,7 +159,7 @@ impl Members {
             }
             let is_hopeless =
                 self.running().next().is_none() && self.outages.values().all(|it| it.until == Time::NEVER);
-            if is_hopeless || self.launch.has_stop_signal.load(Ordering::Acquire) || self.clock.now() > deadline {
+            if is_hopeless || self.startup_options.has_stop_signal.load(Ordering::Acquire) || self.clock.now() > deadline {
                 return Err(failure.to_owned());
             }
             #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]

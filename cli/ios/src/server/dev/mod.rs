@@ -30,7 +30,7 @@ use iosdb_config::{
 };
 use iosdb_harness::{Addresses, LocalCluster, ReservedPorts, configuration};
 use iosdb_server::{DirectoryError, Owner};
-use members::{Launch, Members};
+use members::{MemberOptions, Members};
 use rustix::process::Pid;
 use scratch::Scratch;
 use std::{
@@ -273,13 +273,13 @@ impl Run<'_> {
         let control = &Control::listen(self.scratch, launcher.is_some())?;
         let log = self.global.log.as_deref().unwrap_or("info").to_owned();
         let peers = self.cluster.addresses.iter().map(|member| member.peer).collect();
-        let launch = Launch {
+        let startup_options = MemberOptions {
             log,
             faults: self.faults.as_ref().and_then(Faults::variable),
             shares_terminal: launcher.is_none(),
             has_stop_signal: events.has_stop_signal.clone(),
         };
-        let members = self.members.insert(Members::start(local, peers, launch)?);
+        let members = self.members.insert(Members::start(local, peers, startup_options)?);
         self.faults.iter_mut().try_for_each(|faults| faults.open_logs(&members.cluster))?;
         let mut supervisor = Supervisor { started_at: None, members, control, events, faults: self.faults.as_mut() };
         let local = &supervisor.members.cluster;

@@ -90,7 +90,7 @@ impl Protocol {
     /// Sends the opening message, and returns the first byte of the response. A peer introduces itself before that.
     fn open(&self, stream: &mut (impl Read + Write)) -> std::io::Result<u8> {
         if self.0 == "ios-peer" {
-            stream.write_all(&frame(&PeerMessage::ClusterQuery(Box::new(ClusterQueryMessage::Introduction(Box::default())))))?;
+            stream.write_all(&frame(&PeerMessage::ClusterQuery(Box::new(ClusterQueryMessage::Handshake(Box::default())))))?;
             _ = stream.read(&mut [0; 4096])?;
         }
         let mut first = [0];

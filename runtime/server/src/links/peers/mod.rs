@@ -17,10 +17,10 @@
 //! tolerates loss, whereas a reconnect would lose the whole queue and cost another exchange of Hellos. Reading needs no
 //! bound, because each message is consumed at once and at most one incomplete frame of each lane is kept.
 
-mod introductions;
+mod handshakes;
 mod hints;
 
-pub(crate) use introductions::{Greeter, Introductions};
+pub(crate) use handshakes::{Greeter, Handshakes};
 
 use super::{
     admission::Admission,
@@ -112,7 +112,7 @@ pub(crate) struct Peers {
     hints: hints::Hints,
     /// Connections of [new members](super::joining) that have asked for the membership.
     askers: BTreeSet<u64>,
-    pub(crate) introductions: Introductions,
+    pub(crate) handshakes: Handshakes,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     /// Counts the messages that did not fit into a send queue.
@@ -156,7 +156,7 @@ enum LinkState {
 enum Stage {
     Connecting,
     Handshaking,
-    Introducing,
+    ExchangingHandshakes,
 }
 
 /// State of the connection attempts to one peer.
@@ -206,7 +206,7 @@ impl Peers {
             resolver: Resolver::new(waker.clone()),
             hints: hints::Hints::default(),
             askers: BTreeSet::new(),
-            introductions: Introductions::default(),
+            handshakes: Handshakes::default(),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             traffic: Traffic::new(metrics),
@@ -289,7 +289,7 @@ impl Peers {
                 );
             }
         }
-        for (peer, address) in self.introductions.probes.iter().filter(|(peer, _)| **peer != self.me) {
+        for (peer, address) in self.handshakes.probes.iter().filter(|(peer, _)| **peer != self.me) {
             let (addresses, next_at) = (vec![Address::from(address.as_str())], Some(now));
             let probe = Dial {
                 addresses,
@@ -302,10 +302,10 @@ impl Peers {
             };
             self.dials.entry(*peer).or_insert(probe);
         }
-        if self.introductions.is_isolated {
+        if self.handshakes.is_isolated {
             self.dials.clear();
         }
-        if !is_voter || self.introductions.is_isolated {
+        if !is_voter || self.handshakes.is_isolated {
             // A learner logs no member as unreachable, because it cannot tell which members still exist.
             self.reachability.retain(NodeSet::EMPTY);
         }
@@ -595,7 +595,7 @@ impl Peers {
 
     /// Records a failed attempt and schedules the next.
     fn dial_failed(&mut self, now: Time, peer: NodeId, why: &str) {
-        self.introductions.tried.insert(peer);
+        self.handshakes.tried.insert(peer);
         if self.links.contains_key(&peer) {
             // The peer has connected meanwhile.
             return;
@@ -693,7 +693,7 @@ impl Peers {
             // Try to send the queued TLS alert. If that fails, the peer just sees the connection close.
             let (_, remote) = (socket.stream.pipe.flush(), socket.remote);
             if let Some(address) = &socket.dialed {
-                self.introductions.tls_failure = Some(format!("{address}: {why}"));
+                self.handshakes.tls_failure = Some(format!("{address}: {why}"));
             }
             self.log_rejection(now, remote, &why.to_string());
         }
@@ -720,7 +720,7 @@ impl Peers {
             && self.https.contains(*peer) != stream.pipe.tls().is_some()
         {
             let why = || format!("{address}: only one of its URL and this member's asks for TLS");
-            self.introductions.tls_failure.get_or_insert_with(why);
+            self.handshakes.tls_failure.get_or_insert_with(why);
         }
     }
 
@@ -741,15 +741,15 @@ impl Peers {
             self.hints.are_due |= socket.hello.replace(hello.clone()).is_none();
         }
         let (state, has_hello) = (socket.state, socket.hello.is_some());
-        if let Some(ClusterQueryMessage::Introduction(other)) = event.as_cluster_query()
+        if let Some(ClusterQueryMessage::Handshake(other)) = event.as_cluster_query()
             && socket.is_admitted.is_none()
             && !has_hello
         {
             socket.is_admitted = Some(false);
-            self.introductions.received.push((number, other.clone()));
+            self.handshakes.received.push((number, other.clone()));
             return Ok(());
         }
-        if self.introductions.is_isolated || socket.is_admitted == Some(false) {
+        if self.handshakes.is_isolated || socket.is_admitted == Some(false) {
             return Err("it may not have a link".to_owned());
         }
         if event.as_cluster_query() == Some(&ClusterQueryMessage::MembershipRequest) {

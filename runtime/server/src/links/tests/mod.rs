@@ -7,7 +7,7 @@ use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
     DiskNonce, Incarnation, Input, NodeId, NodeSet, Options, Nanos, Time, View,
-    message::{Body, ClientRequest, Hello, Introduction, PeerMessage},
+    message::{Body, ClientRequest, Hello, Handshake, PeerMessage},
     wire::{Encoder, Framed, Piece},
 };
 use iosdb_net::{Listener, PipeError, ReadBuffer};
@@ -73,15 +73,15 @@ struct PeerSide {
 }
 
 impl Greeter for NodeId {
-    fn greet(&self, _: NodeId) -> Option<Introduction> {
-        Some(Introduction { node: *self, ..Introduction::default() })
+    fn greet(&self, _: NodeId) -> Option<Handshake> {
+        Some(Handshake { node: *self, ..Handshake::default() })
     }
 
-    fn respond(&self, caller: &Introduction) -> Option<Introduction> {
+    fn respond(&self, caller: &Handshake) -> Option<Handshake> {
         self.greet(caller.node)
     }
 
-    fn admits(&mut self, _: &Introduction, _: Option<&str>, _: &dyn Fn(&str) -> bool) -> bool {
+    fn admits(&mut self, _: &Handshake, _: Option<&str>, _: &dyn Fn(&str) -> bool) -> bool {
         true
     }
 }
@@ -115,7 +115,7 @@ impl PeerSide {
         }
         let first_new = self.inputs.len();
         self.peers.connect_and_receive(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
-        self.peers.introduce(now, &mut self.id, &mut self.inputs);
+        self.peers.exchange_handshake(now, &mut self.id, &mut self.inputs);
         for index in first_new..self.inputs.len() {
             if let Input::Link { peer, up: true } = self.inputs[index] {
                 self.send(peer, &hello(self.id));

@@ -262,10 +262,10 @@ impl World {
         if let Stage::Requesting(survivor) = stage_at(at)? {
             let is_asked = survivor.peers().values().any(|it| *it == other.to_string());
             let cluster = match stage_at(other)? {
-                Stage::Requesting(rival) => rival.introduction.cluster,
+                Stage::Requesting(rival) => rival.handshake.cluster,
                 _ => self.processes[usize::from(other.0)].leading.and(self.cluster_at(other)),
             };
-            let objects = is_asked && cluster == survivor.introduction.cluster && !self.has_broken_socket(at, other);
+            let objects = is_asked && cluster == survivor.handshake.cluster && !self.has_broken_socket(at, other);
             return objects.then_some("leads or takes over");
         }
         let (own, theirs) = (self.cluster_at(at), self.node_at(other)?.status());

@@ -13,7 +13,7 @@ use crate::{
 use iosdb_core::{
     Input, Node, NodeId, Nanos, Start, Time,
     lifecycle::{Gate, Route},
-    message::{Hello, Introduction, PeerMessage},
+    message::{Hello, Handshake, PeerMessage},
 };
 use std::mem;
 
@@ -23,7 +23,7 @@ const DIAL_BACK: Nanos = Nanos::secs(1);
 
 #[derive(Clone, Debug)]
 pub enum Frame {
-    Introduction(Box<Introduction>),
+    Handshake(Box<Handshake>),
     Message(PeerMessage),
     Close,
 }
@@ -141,7 +141,7 @@ impl World {
             return;
         }
         let greeting = match &self.driver(at).start.stage {
-            Stage::Requesting(survivor) => survivor.introduction.clone(),
+            Stage::Requesting(survivor) => survivor.handshake.clone(),
             _ => self.with_gate(at, |gate, node| gate.greet(node, peer)).expect("the node is open"),
         };
         let socket = self.fleet.sockets.len();
@@ -149,7 +149,7 @@ impl World {
             self.fleet.sockets.push(Socket { machine, is_open: true, peer, ..Socket::default() });
             self.driver(machine).sockets.insert(number);
         }
-        self.send_frame(socket, Frame::Introduction(Box::new(greeting)));
+        self.send_frame(socket, Frame::Handshake(Box::new(greeting)));
     }
 
     pub(super) fn send_frame(&mut self, number: usize, frame: Frame) {
@@ -164,7 +164,7 @@ impl World {
             let handshake = Subject { kind: MessageKind::Hello, view: None, index: None };
             let (subject, text) = match &frame {
                 Frame::Message(message) => (Subject::of(message), message.to_string()),
-                Frame::Introduction(it) => (handshake, format!("Introduction of {it}, {:?}", it.state)),
+                Frame::Handshake(it) => (handshake, format!("Handshake of {it}, {:?}", it.state)),
                 Frame::Close => (handshake, "Close".into()),
             };
             let (from, to) = (Endpoint::Node(from), Endpoint::Node(to));
@@ -181,7 +181,7 @@ impl World {
         self.trace(TraceEvent::Delivered { message_id });
         match (frame, peer) {
             (Frame::Close, _) => self.close_socket(socket, true),
-            (Frame::Introduction(other), _) => self.introduce(socket, &other),
+            (Frame::Handshake(other), _) => self.exchange_handshake(socket, &other),
             (Frame::Message(message), Some(from)) if self.linked_socket(at, from) == Some(socket) => {
                 self.feed(at, Input::Peer { from, message });
             }
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    fn introduce(&mut self, socket: usize, other: &Introduction) {
+    fn exchange_handshake(&mut self, socket: usize, other: &Handshake) {
         let (now, (at, from), is_dialer) = (self.unix_time(), self.ends(socket), socket.is_multiple_of(2));
         let dialed = is_dialer.then(|| from.to_string());
         let verdict = self.with_gate(at, |gate, node| {
@@ -211,10 +211,10 @@ impl World {
                 let start = &mut self.driver(at).start;
                 start.heard.insert(from, other.clone());
                 let Stage::Requesting(survivor) = &start.stage else { return self.close_socket(socket, false) };
-                (false, (!is_dialer).then(|| survivor.introduction.clone()))
+                (false, (!is_dialer).then(|| survivor.handshake.clone()))
             }
         };
-        answer.into_iter().for_each(|answer| self.send_frame(socket, Frame::Introduction(Box::new(answer))));
+        answer.into_iter().for_each(|answer| self.send_frame(socket, Frame::Handshake(Box::new(answer))));
         if admits && !is_dialer {
             self.fleet.sockets[socket].peer = Some(other.node);
         } else if admits

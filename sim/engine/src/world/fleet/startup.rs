@@ -14,7 +14,7 @@ use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     journal::{self, UnsealedDisk},
     lifecycle::{Contents, Gate, Intent, Joiner, Metadata, Startup, Step, Survivor, WhenEmpty},
-    message::Introduction,
+    message::Handshake,
     recover::{SurvivingDisk, identity_in},
     service::Machine,
 };
@@ -29,7 +29,7 @@ pub(super) struct Start {
     startup: Startup,
     pub stage: Stage,
     /// The latest introduction from each machine in this stage.
-    pub heard: BTreeMap<NodeId, Introduction>,
+    pub heard: BTreeMap<NodeId, Handshake>,
 }
 
 #[derive(Default)]
@@ -234,7 +234,7 @@ impl World {
         LISTEN_TIME
     }
 
-    fn decide_takeover(&mut self, at: NodeId, survivor: Box<Survivor<AnyService>>, answers: &[Introduction]) {
+    fn decide_takeover(&mut self, at: NodeId, survivor: Box<Survivor<AnyService>>, answers: &[Handshake]) {
         if let Err(rejection) = survivor.check(answers, survivor.missing) {
             self.outcome.marks.insert(Mark::TakeoverRefused);
             self.driver(at).observed = Default::default();
@@ -248,7 +248,7 @@ impl World {
     }
 
     fn commit_takeover(&mut self, at: NodeId, survivor: Survivor<AnyService>) {
-        let (Introduction { node, cluster, .. }, warns) = (survivor.introduction.clone(), survivor.missing.is_some());
+        let (Handshake { node, cluster, .. }, warns) = (survivor.handshake.clone(), survivor.missing.is_some());
         let (genesis, state, metadata) = survivor.into_successor();
         let past = self.check_takeover(at, cluster.expect("a survivor has a cluster"), &state, warns);
         let was_forced = self.machine(at).image.command.is_forced;

@@ -45,7 +45,7 @@ use crate::{
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, NodeEvent},
     journal::Identity,
-    message::{BootstrapInfo, Hello, Launch, LinkRejection, PeerMessage, PeerStatus, Quarantine, lineage::Start},
+    message::{BootstrapInfo, Hello, StartupOptions, LinkRejection, PeerMessage, PeerStatus, Quarantine, lineage::Start},
     options::NodeConfig,
     paxos::AfterSync,
     replica::{
@@ -116,7 +116,7 @@ struct Peer {
     capacity: Option<(DiskNonce, Capacity)>,
     /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
     /// because that is when operators need them.
-    launch: Option<Box<Launch>>,
+    startup_options: Option<Box<StartupOptions>>,
     /// The addresses in the latest `Hello`, with the disk that sent it.
     addresses: Option<(DiskNonce, Box<Addresses>)>,
     /// The latest status report from the disk on the link, and when it arrived.
@@ -133,7 +133,7 @@ static UNKNOWN: Peer = Peer {
     level: None,
     program: None,
     capacity: None,
-    launch: None,
+    startup_options: None,
     addresses: None,
     status: None,
 };
@@ -400,8 +400,8 @@ impl Links {
     }
 
     /// The start-up settings of the other members that have reported theirs.
-    pub(crate) fn launches(&self) -> impl Iterator<Item = (NodeId, &Launch)> {
-        self.members.iter().filter_map(|id| Some((id, self.peer(id).launch.as_deref()?)))
+    pub(crate) fn member_startup_options(&self) -> impl Iterator<Item = (NodeId, &StartupOptions)> {
+        self.members.iter().filter_map(|id| Some((id, self.peer(id).startup_options.as_deref()?)))
     }
 
     /// The reason to refuse `hello`, if there is one.
@@ -602,18 +602,18 @@ impl Replica {
         }
         // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
         // peer's `Hello` arrived, or just now in reply.
-        if is_newly_bound && let Some(launch) = &self.member.options.launch {
-            context.send_to(from, PeerMessage::Launched(launch.clone()));
+        if is_newly_bound && let Some(startup_options) = &self.member.options.startup_options {
+            context.send_to(from, PeerMessage::Launched(startup_options.clone()));
         }
     }
 
     /// Stores a peer's start-up settings. The protocol does not depend on them, so a lost message only means that
     /// operators miss some advice.
-    pub(crate) fn launch_received(&mut self, context: &mut StepContext, from: NodeId, launch: Box<Launch>) {
-        if !launch.is_printable() {
+    pub(crate) fn startup_options_received(&mut self, context: &mut StepContext, from: NodeId, startup_options: Box<StartupOptions>) {
+        if !startup_options.is_printable() {
             return context.ignore(Ignored::OutOfRange);
         }
-        self.member.links.peer_mut(from).launch = Some(launch);
+        self.member.links.peer_mut(from).startup_options = Some(startup_options);
     }
 
     /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless all are connected,

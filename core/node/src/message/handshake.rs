@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// The first message of both ends of a connection.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Introduction {
+pub struct Handshake {
     pub node: NodeId,
     pub addresses: Addresses,
     /// `None` until the sender has stored a bootstrap.
@@ -66,7 +66,7 @@ impl Ancestry {
     }
 }
 
-impl Introduction {
+impl Handshake {
     /// Whether it is short and printable, so that it may be stored and shown.
     pub fn is_valid(&self) -> bool {
         self.node.0 < NodeId::LIMIT
@@ -83,7 +83,7 @@ impl Introduction {
 }
 
 /// Names the sender.
-impl fmt::Display for Introduction {
+impl fmt::Display for Handshake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.node)?;
         self.addresses.peer.iter().try_for_each(|address| write!(f, " at {address}"))
@@ -98,9 +98,9 @@ pub enum Quarantine {
     #[error("its log has forked from that of other members, and may hold the only copy of acknowledged writes")]
     Forked,
     #[error("it began empty, but {0} belongs to an older cluster that has a member at this address")]
-    Displaced(Box<Introduction>),
+    Displaced(Box<Handshake>),
     #[error("{0} has taken its cluster over")]
-    TakenOver(Box<Introduction>),
+    TakenOver(Box<Handshake>),
 }
 
 impl Quarantine {

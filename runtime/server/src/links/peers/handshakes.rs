@@ -4,7 +4,7 @@ use super::{HELLO_TIMEOUT, LinkState, Peers, Stage};
 use crate::source::{Source, poll};
 use iosdb_core::{
     Input, NodeId, NodeSet, Nanos, Time,
-    message::{Introduction, ClusterQueryMessage},
+    message::{Handshake, ClusterQueryMessage},
 };
 use iosdb_net::{ReadBuffer, clock::Clock, enqueue_once, names::host_of};
 use mio::{Events, Poll};
@@ -15,13 +15,13 @@ use std::{
 
 /// The methods of [`Gate`](iosdb_core::lifecycle::Gate), which a member also needs before its node is open.
 pub(crate) trait Greeter {
-    fn greet(&self, peer: NodeId) -> Option<Introduction>;
-    fn respond(&self, caller: &Introduction) -> Option<Introduction>;
-    fn admits(&mut self, other: &Introduction, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool;
+    fn greet(&self, peer: NodeId) -> Option<Handshake>;
+    fn respond(&self, caller: &Handshake) -> Option<Handshake>;
+    fn admits(&mut self, other: &Handshake, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool;
 }
 
 #[derive(Default)]
-pub(crate) struct Introductions {
+pub(crate) struct Handshakes {
     /// Further addresses to dial, only for their introductions. Takes effect with [`Peers::set_members`].
     pub(crate) probes: BTreeMap<NodeId, String>,
     /// Whether this member only answers introductions. Takes effect in the same way.
@@ -32,7 +32,7 @@ pub(crate) struct Introductions {
     pub(crate) tls_failure: Option<String>,
     /// Dialed connections that are ready for the first message.
     unsent: Vec<(u64, NodeId)>,
-    pub(super) received: Vec<(u64, Box<Introduction>)>,
+    pub(super) received: Vec<(u64, Box<Handshake>)>,
 }
 
 impl Peers {
@@ -41,18 +41,18 @@ impl Peers {
             && let LinkState::Dialing { peer, stage: Stage::Handshaking, .. } = socket.state
             && !socket.stream.pipe.is_handshaking()
         {
-            socket.state = LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::Introducing };
-            self.introductions.unsent.push((number, peer));
+            socket.state = LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::ExchangingHandshakes };
+            self.handshakes.unsent.push((number, peer));
         }
     }
 
     /// Call this after each [`Peers::connect_and_receive`]. Returns whether an introduction has arrived.
-    pub(crate) fn introduce(&mut self, now: Time, greeter: &mut dyn Greeter, inputs: &mut VecDeque<Input>) -> bool {
-        while let Some((number, peer)) = self.introductions.unsent.pop() {
-            self.send_introduction(number, greeter.greet(peer));
+    pub(crate) fn exchange_handshake(&mut self, now: Time, greeter: &mut dyn Greeter, inputs: &mut VecDeque<Input>) -> bool {
+        while let Some((number, peer)) = self.handshakes.unsent.pop() {
+            self.send_handshake(number, greeter.greet(peer));
         }
-        let has_news = !self.introductions.received.is_empty();
-        while let Some((number, other)) = self.introductions.received.pop() {
+        let has_news = !self.handshakes.received.is_empty();
+        while let Some((number, other)) = self.handshakes.received.pop() {
             let Some(socket) = self.sockets.get_mut(number) else { continue };
             let tls = socket.stream.pipe.tls().filter(|tls| tls.identifies());
             let certifies = |address: &str| tls.as_ref().is_none_or(|tls| tls.is_valid_for(host_of(address)));
@@ -63,7 +63,7 @@ impl Peers {
                 match greeter.respond(&other) {
                     // The caller must dial again soon, because its cluster may begin while this member still listens.
                     None => self.close(now, number, "this member does not answer yet", inputs),
-                    answer => self.send_introduction(number, answer),
+                    answer => self.send_handshake(number, answer),
                 }
                 continue;
             };
@@ -92,9 +92,9 @@ impl Peers {
         has_news
     }
 
-    fn send_introduction(&mut self, number: u64, own: Option<Introduction>) {
+    fn send_handshake(&mut self, number: u64, own: Option<Handshake>) {
         if let (Some(socket), Some(own)) = (self.sockets.get_mut(number), own) {
-            socket.stream.push_cluster_query(ClusterQueryMessage::Introduction(Box::new(own)));
+            socket.stream.push_cluster_query(ClusterQueryMessage::Handshake(Box::new(own)));
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
         }
     }
@@ -106,14 +106,14 @@ impl Peers {
     }
 
     /// Exchanges introductions without a node, until `is_done`. Blocks.
-    pub(crate) fn introduce_until<G: Greeter>(
+    pub(crate) fn exchange_handshakes_until<G: Greeter>(
         &mut self,
         poller: &mut Poll,
         greeter: &mut G,
-        is_done: impl Fn(&Introductions, Time) -> bool,
+        is_done: impl Fn(&Handshakes, Time) -> bool,
     ) -> io::Result<()> {
         let (mut events, mut buffer, mut clock) = (Events::with_capacity(64), ReadBuffer::default(), Clock::default());
-        while !is_done(&self.introductions, clock.now()) {
+        while !is_done(&self.handshakes, clock.now()) {
             let wait = if self.is_ready() { Nanos::ZERO } else { Nanos::millis(20) };
             poll(poller, &mut events, Some(wait.into()))?;
             for event in &events {
@@ -124,7 +124,7 @@ impl Peers {
             }
             let (now, unused) = (clock.now(), &mut VecDeque::new());
             self.connect_and_receive(now, poller.registry(), &mut buffer, unused);
-            self.introduce(now, greeter, unused);
+            self.exchange_handshake(now, greeter, unused);
             self.flush(now, unused);
         }
         Ok(())
