@@ -35,14 +35,14 @@ const BATCH_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Caller {
-    Stranger,
+    Unauthenticated,
     /// The user `eve`, who has one prefix and a quota.
     Limited,
     Root,
 }
 
 impl Caller {
-    pub const ALL: [Self; 3] = [Self::Stranger, Self::Limited, Self::Root];
+    pub const ALL: [Self; 3] = [Self::Unauthenticated, Self::Limited, Self::Root];
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -125,7 +125,7 @@ impl Sender {
     pub fn new(caller: Caller, member: Ports) -> io::Result<Self> {
         let stranger = Self { login: None };
         let name = match caller {
-            Caller::Stranger => return Ok(stranger),
+            Caller::Unauthenticated => return Ok(stranger),
             Caller::Limited => "eve",
             Caller::Root => "root",
         };

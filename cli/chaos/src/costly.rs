@@ -163,7 +163,7 @@ fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) 
     let (end, lease, is_over) = (now() + options.length, encode_list(&[LEASE]), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let (members, is_over) = (&members, &is_over);
-        let attackers = [Caller::Limited, Caller::Stranger]
+        let attackers = [Caller::Limited, Caller::Unauthenticated]
             .map(|caller| scope.spawn(move || Attacker::run(caller, members, options, is_over)));
         while now() < end && report.observe(cluster) {
             let start = now();
@@ -248,7 +248,7 @@ impl<'a> Attacker<'a> {
 
 #[derive(Default)]
 struct Report {
-    /// Of the limited user, and of the stranger.
+    /// Of the limited user, and of the unauthenticated client.
     loads: [Load; 2],
     /// Resident memory of each member. The cgroup's own peak says little, because the page cache fills it.
     peak_mib: [u64; 3],
@@ -277,13 +277,13 @@ impl Report {
         let refresh_ms = refresh.0 / 1_000_000;
         if global.output == Some(Format::Json) {
             line(json!({
-                "user_batches": user.batches, "user_successes": user.successes, "stranger_batches": stranger.batches,
+                "user_batches": user.batches, "user_successes": user.successes, "unauthenticated_batches": stranger.batches,
                 "peak_mib": peak_mib, "step_us": step_us, "refresh_ms": refresh_ms, "violations": violations,
             }))?;
         } else {
             let step = step_us.map_or("not known".to_owned(), |us| format!("{} ms of processor time", us / 1000));
             line(format!(
-                "batches: {} of the limited user, with {} successful answers; {} of the stranger\n\
+                "batches: {} of the limited user, with {} successful answers; {} of the unauthenticated client\n\
                  peak memory of the members: {peak_mib:?} MiB\n\
                  longest step: {step}\n\
                  slowest refresh of another user's lease: {refresh_ms} ms",

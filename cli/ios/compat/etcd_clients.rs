@@ -64,7 +64,7 @@ impl Trial {
         let mut cluster = Cluster::prepare(3, "");
         let tls = |arguments: &[&str]| require(cluster.command(arguments).current_dir(&cluster.root));
         cluster.edit_config(|text| text + &tls(&["tls", "init"]));
-        ["app", "stranger"].iter().for_each(|name| _ = tls(&["tls", "issue", name]));
+        ["app", "outsider"].iter().for_each(|name| _ = tls(&["tls", "issue", name]));
         cluster.use_tls(ROOT_FILES);
         let endpoints = (0..3).map(|id| format!("https://{}", cluster.client_address(id))).collect();
         let mut trial = Self { members: Vec::new(), cluster, setup, endpoints };
@@ -156,7 +156,7 @@ impl Trial {
         clean(&mut command);
         let mut user = "tls/users/app";
         if self.setup != Setup::Certificate {
-            user = "tls/users/stranger";
+            user = "tls/users/outsider";
             command.env("IOS_USER", "app").env("IOS_PASSWORD", "secret");
         }
         command.env("IOS_ENDPOINTS", self.endpoints.join(",")).env("IOS_CACERT", ROOT_FILES[0]);

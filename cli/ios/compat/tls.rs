@@ -137,7 +137,7 @@ fn invalid_certificates_are_rejected() {
     member.issue_version_1("by-a-client", "good", 30);
     member.issue("only-server", "ca", P256, 30, "extendedKeyUsage=serverAuth");
     member.issue("expired", "ca", P256, -1, "");
-    member.self_sign("stranger", P256);
+    member.self_sign("outsider", P256);
     member.start("good", "ca.crt good.crt only-server.crt expired.crt");
     // A poll during the start may have timed out in its handshake.
     let before = member.metric("ios_tls_handshake_failures_total");
@@ -146,7 +146,7 @@ fn invalid_certificates_are_rejected() {
         ("by-a-client", "has X.509 version 1"),
         ("only-server", "lacks the extended key usage clientAuth"),
         ("expired", "the certificate has expired at"),
-        ("stranger", "belongs to an authority"),
+        ("outsider", "belongs to an authority"),
     ] {
         assert_eq!(member.accepts_client(client), [false; 2], "{client}");
         member.wait_for_log(why);

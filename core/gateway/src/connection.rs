@@ -86,13 +86,13 @@ impl Connection {
     }
 
     /// Whether neither a certificate nor a request has shown a user.
-    pub fn is_stranger(&self) -> bool {
+    pub fn has_no_user(&self) -> bool {
         !self.has_had_user && self.caller.borrowed().user().is_none()
     }
 
     /// Whether the limits for unauthenticated clients apply.
     pub fn is_unauthenticated(&self, is_auth_enabled: bool) -> bool {
-        self.scope == Scope::Monitoring || is_auth_enabled && self.is_stranger()
+        self.scope == Scope::Monitoring || is_auth_enabled && self.has_no_user()
     }
 
     /// Received bytes that have not been parsed yet.

@@ -9,7 +9,7 @@ use crate::{
     error::{self, Code, Error},
     grpc::CallOptions,
     json::{self, Encoder, Method},
-    limits::{STRANGER_BYTES_MAX, pop_and_shrink},
+    limits::{UNAUTHENTICATED_BYTES_MAX, pop_and_shrink},
     rejections::Limit,
     services,
     transport::{Event, ReplyPart},
@@ -57,13 +57,13 @@ pub(crate) struct PartialBody {
 }
 
 impl PartialBody {
-    /// Returns an [`Event::LongBody`] when the body passes [`STRANGER_BYTES_MAX`].
+    /// Returns an [`Event::LongBody`] when the body passes [`UNAUTHENTICATED_BYTES_MAX`].
     pub fn push(&mut self, stream: u32, head: &http::request::Parts, data: &[u8]) -> Option<Event> {
-        let was_short = self.bytes.len() <= STRANGER_BYTES_MAX;
+        let was_short = self.bytes.len() <= UNAUTHENTICATED_BYTES_MAX;
         if self.rejection.is_none() {
             self.bytes.extend_from_slice(data);
         }
-        (was_short && self.bytes.len() > STRANGER_BYTES_MAX).then(|| Event::LongBody {
+        (was_short && self.bytes.len() > UNAUTHENTICATED_BYTES_MAX).then(|| Event::LongBody {
             stream,
             credentials: credentials_of(&head.headers),
             is_json: json::find(&head.uri).is_some(),
@@ -311,7 +311,7 @@ fn respond_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Respo
 }
 
 /// The method and the messages of a request to the JSON gateway. The messages are `None` if the body has more than
-/// [`SIMPLE_ELEMENTS_MAX`] elements or [`STRANGER_BYTES_MAX`] bytes: the call then decodes the body itself.
+/// [`SIMPLE_ELEMENTS_MAX`] elements or [`UNAUTHENTICATED_BYTES_MAX`] bytes: the call then decodes the body itself.
 fn decode(
     method: Result<&'static Method, Error>,
     request: &Request<Bytes>,
@@ -325,7 +325,7 @@ fn decode(
     }
     let refuse = |why| rejection(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
     browsers::check(request, http_rules, Access::Write).map_err(refuse)?;
-    let is_long = request.body().len() > STRANGER_BYTES_MAX;
+    let is_long = request.body().len() > UNAUTHENTICATED_BYTES_MAX;
     if is_long && services::is_public(&method.path) {
         return Err(rejection(StatusCode::BAD_REQUEST, &error::REQUEST_TOO_LARGE));
     }
@@ -350,7 +350,7 @@ pub(crate) fn rejection(status: StatusCode, error: &Error) -> Response<Bytes> {
 }
 
 /// The response to a long request whose caller has not passed the check. It has the status that a short one gets.
-pub(crate) fn rejection_of_stranger(error: &Error, is_json: bool) -> Response<Bytes> {
+pub(crate) fn rejection_of_unauthenticated(error: &Error, is_json: bool) -> Response<Bytes> {
     if is_json || !error.is_denial() {
         return rejection(error.code.http_status(), error);
     }

@@ -8,7 +8,7 @@ use crate::{
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
-    exchange::rejection_of_stranger,
+    exchange::rejection_of_unauthenticated,
     faults::{Decider, Plan},
     grpc::CallOptions,
     http2::STREAM_OVERHEAD_BYTES,
@@ -251,14 +251,14 @@ impl Gateway {
     }
 
     /// The bytes that a connection holds while none of its calls has passed the check of its caller.
-    pub fn memory_of_stranger(&self, connection: ConnectionId) -> usize {
+    pub fn memory_of_unauthenticated(&self, connection: ConnectionId) -> usize {
         let Some(open) = self.connections.get(&connection) else { return 0 };
         open.memory + open.checks.len() * STREAM_OVERHEAD_BYTES + open.protocol().map_or(0, Protocol::retained_bytes)
     }
 
     /// A stranger's connection takes no input from now until `call` has checked its caller.
     fn begin_check(&mut self, connection: ConnectionId, call: CallId) {
-        if let Some(open) = self.connections.get_mut(&connection).filter(|open| open.is_stranger()) {
+        if let Some(open) = self.connections.get_mut(&connection).filter(|open| open.has_no_user()) {
             open.checks.insert(call);
         }
     }
@@ -594,7 +594,7 @@ impl Gateway {
             (Unverified::LongBody { stream, .. }, Ok(caller)) => self.record_login(stream.connection, caller),
             (Unverified::LongBody { stream, is_json }, Err(error)) => {
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
-                    protocol.reject_body(stream.number, rejection_of_stranger(&error, is_json));
+                    protocol.reject_body(stream.number, rejection_of_unauthenticated(&error, is_json));
                 }
             }
             (Unverified::Request(request), Ok(caller)) => {
@@ -889,7 +889,7 @@ impl Gateway {
                 self.accept_request(connection, HttpRequest { id, scope, caller, request });
             }
             Event::LongBody { stream, credentials, is_json } => {
-                if self.is_auth_enabled() && self.connections[&connection].is_stranger() {
+                if self.is_auth_enabled() && self.connections[&connection].has_no_user() {
                     self.check_long_body(stream_id(stream), credentials, is_json);
                 }
             }

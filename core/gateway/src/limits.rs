@@ -18,7 +18,7 @@ pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
 /// The most bytes of a request that are decoded or decompressed before its caller is known. The longest password fits,
 /// even if JSON escapes each of its bytes.
-pub(crate) const STRANGER_BYTES_MAX: usize = 8 << 10;
+pub(crate) const UNAUTHENTICATED_BYTES_MAX: usize = 8 << 10;
 
 /// A queue frees spare capacity once it uses less than this part.
 const SHRINK_DIVISOR: usize = 4;

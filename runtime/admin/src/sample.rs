@@ -63,7 +63,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         addresses: Default::default(),
         forks: Vec::new(),
         rejection: None,
-        foreigners: Vec::new(),
+        foreign_members: Vec::new(),
         quotas: Default::default(),
         is_left_out: false,
         scrub: Default::default(),

@@ -252,7 +252,7 @@ mod tests {
         let refused = |peer| NodeEvent::LinkRejected { peer: NodeId(peer), why: LinkRejection::Cluster };
         for ms in 0..5000 {
             log.record(Time(1) + Nanos::millis(ms), &refused(1), true);
-            log.record(Time(1) + Nanos::millis(ms), &NodeEvent::Ignored(Ignored::Stranger), true);
+            log.record(Time(1) + Nanos::millis(ms), &NodeEvent::Ignored(Ignored::NotAMember), true);
         }
         log.record(Time(1) + Nanos::secs(5), &refused(2), true);
         let suppressed: Vec<u64> = log.limiters.values().map(LogLimiter::suppressed).collect();
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn events_are_counted_by_name() {
         let mut log = NodeEventLogger::new(&Registry::default());
-        for note in [NodeEvent::Whole, NodeEvent::Ignored(Ignored::Stranger), NodeEvent::Ignored(Ignored::OldView)] {
+        for note in [NodeEvent::Whole, NodeEvent::Ignored(Ignored::NotAMember), NodeEvent::Ignored(Ignored::OldView)] {
             log.record(Time(1), &note, true);
         }
         assert_eq!(log.summary(), "ignored=2 repair_complete=1");

@@ -141,7 +141,7 @@ pub trait Gateway {
         BTreeMap::new()
     }
     /// The bytes held for a connection that has shown no user.
-    fn memory_of_stranger(&self, _id: ConnectionId) -> usize {
+    fn memory_of_unauthenticated(&self, _id: ConnectionId) -> usize {
         0
     }
     /// Aborts requests to free about `bytes`, and returns how many it has freed. If the requests hold less than

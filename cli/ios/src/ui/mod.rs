@@ -32,7 +32,7 @@ use std::{
 use subtle::ConstantTimeEq;
 
 /// Of more connections that have not shown the secret, the oldest is closed. So idle ones cannot lock the user out.
-const STRANGERS_MAX: usize = 64;
+const UNAUTHENTICATED_MAX: usize = 64;
 
 #[derive(Args, Debug)]
 pub struct Ui {
@@ -115,7 +115,7 @@ impl Console {
                 accepted => accepted?.0,
             };
             strangers.retain(|stranger| stranger.strong_count() > 0);
-            if strangers.len() == STRANGERS_MAX
+            if strangers.len() == UNAUTHENTICATED_MAX
                 && let Some(oldest) = strangers.pop_front().and_then(|oldest| oldest.upgrade())
             {
                 _ = oldest.shutdown(Shutdown::Both);

@@ -98,9 +98,9 @@ fn the_archive_goes_on_after_a_restore() {
 
 #[test]
 fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_newest() {
-    let ((cluster, archive), (stranger, elsewhere)) = (start(""), start(""));
+    let ((cluster, archive), (outsider, elsewhere)) = (start(""), start(""));
     // High revisions, as after a restore or an import, do not make a cluster a successor.
-    elsewhere.expect(&stranger, "backup TARGET/", 0, "");
+    elsewhere.expect(&outsider, "backup TARGET/", 0, "");
     let other = elsewhere.restore(1, "");
     let (plant, restore) = ("backup TARGET/ios-21000101T000000Z.backup", "restore TARGET --data new");
     archive.expect(&cluster, "backup TARGET/", 0, "");

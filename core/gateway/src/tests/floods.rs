@@ -90,7 +90,7 @@ fn memory_that_h2_keeps_counts_toward_the_limit_for_unauthenticated_connections(
         assert_eq!(send(world, FLOOD, &input), input.len(), "{name}");
         world.gateway.take_output(FLOOD);
         assert!(world.gateway.take_closed().is_empty(), "{name}");
-        assert!(world.gateway.memory_of_stranger(FLOOD) >= bytes_min, "{name}");
+        assert!(world.gateway.memory_of_unauthenticated(FLOOD) >= bytes_min, "{name}");
     }
 }
 

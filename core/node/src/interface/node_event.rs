@@ -270,7 +270,7 @@ pub enum Ignored {
     /// The sender has not sent a valid `Hello` on this link.
     Unverified,
     /// The sender is not a member, or is this node itself.
-    Stranger,
+    NotAMember,
     /// The message answers a request that is no longer pending.
     Unsolicited,
     /// The message belongs to an old view.

@@ -17,9 +17,9 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 
-const FOREIGNERS_MAX: usize = 8;
+const FOREIGN_MEMBERS_MAX: usize = 8;
 /// A foreign member is reported for this long after its last connection.
-const FOREIGNER_MEMORY: Nanos = Nanos::secs(60);
+const FOREIGN_MEMBER_MEMORY: Nanos = Nanos::secs(60);
 
 /// What becomes of a `Hello` on an accepted connection that is no link.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,12 +42,12 @@ pub struct Gate {
     /// After each change, the driver stores it, and passes its quarantine to the node.
     pub metadata: Metadata,
     /// Oldest first, and one for each address.
-    foreigners: Vec<(UnixTime, Relation, Handshake)>,
+    foreign_members: Vec<(UnixTime, Relation, Handshake)>,
 }
 
 impl Gate {
     pub fn new(metadata: Metadata) -> Self {
-        Self { metadata, foreigners: Vec::new() }
+        Self { metadata, foreign_members: Vec::new() }
     }
 
     /// The first message on a connection that this member has dialed to `peer`.
@@ -124,9 +124,9 @@ impl Gate {
         } else {
             cluster.and(other.cluster).and(Some(Relation::Unrelated))
         };
-        self.foreigners.retain(|(.., known)| known.address() != other.address());
-        self.foreigners.extend(relation.map(|relation| (now, relation, other.clone())));
-        self.foreigners.drain(..self.foreigners.len().saturating_sub(FOREIGNERS_MAX));
+        self.foreign_members.retain(|(.., known)| known.address() != other.address());
+        self.foreign_members.extend(relation.map(|relation| (now, relation, other.clone())));
+        self.foreign_members.drain(..self.foreign_members.len().saturating_sub(FOREIGN_MEMBERS_MAX));
 
         if node.quarantine().is_some() || self.metadata.quarantine.is_some() {
             return false;
@@ -153,7 +153,7 @@ impl Gate {
     /// Follows the members of the node. Call it at least once a second. Returns a link to close: an empty disk that is
     /// refused introduces itself again, because the other cluster may have begun meanwhile.
     pub fn observe<S: Service>(&mut self, node: &Node<S>, now: UnixTime) -> Option<NodeId> {
-        self.foreigners.retain(|(at, ..)| now.since(*at) < FOREIGNER_MEMORY);
+        self.foreign_members.retain(|(at, ..)| now.since(*at) < FOREIGN_MEMBER_MEMORY);
         let Report { status, rejection, .. } = node.report();
         // A learner passes through old epochs, and is not among the members.
         if node.votes() && status.cluster.is_some() {
@@ -172,8 +172,8 @@ impl Gate {
         rejection.filter(|_| status.cluster.is_none() && status.role == Role::Bootstrapping).map(|(by, _)| by)
     }
 
-    /// The value of [`Report::foreigners`].
-    pub fn foreigners(&self) -> Vec<(Relation, Handshake)> {
-        self.foreigners.iter().map(|(_, relation, member)| (*relation, member.clone())).collect()
+    /// The value of [`Report::foreign_members`].
+    pub fn foreign_members(&self) -> Vec<(Relation, Handshake)> {
+        self.foreign_members.iter().map(|(_, relation, member)| (*relation, member.clone())).collect()
     }
 }

@@ -594,7 +594,7 @@ pub enum LinkRejection {
     /// The node belongs to another cluster.
     Cluster,
     /// No member has this id.
-    Stranger,
+    NotAMember,
     /// The id is known to belong to another disk: the directory was emptied or replaced.
     Disk,
     /// A later incarnation of the same disk is known: the node runs on an old copy, or a clone has taken its place.
@@ -620,7 +620,7 @@ impl fmt::Display for LinkRejection {
             }
             LinkRejection::Outdated(_) => "its program is older than the version of the cluster's service",
             LinkRejection::Cluster => "it belongs to another cluster",
-            LinkRejection::Stranger => "no member has its id",
+            LinkRejection::NotAMember => "no member has its id",
             LinkRejection::Disk => {
                 "it was in this cluster before, with other data; an empty or replaced data directory cannot vote again"
             }

@@ -141,7 +141,7 @@ pub struct Report {
     /// A member that currently refuses this one.
     pub rejection: Option<(NodeId, LinkRejection)>,
     /// The members of other clusters that the driver has met in the last minute.
-    pub foreigners: Vec<(Relation, Handshake)>,
+    pub foreign_members: Vec<(Relation, Handshake)>,
     /// The configuration in force.
     pub draft: Option<ConfigurationSpec>,
     /// The zones of the members that have one.
@@ -160,7 +160,7 @@ pub struct Report {
 
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 member_startup_options, 9 host, 10 quotas,
-    15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreigners, 21 addresses, 30 is_left_out,
+    15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
     40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program, 46 is_catching_up,
 });
 

@@ -596,7 +596,7 @@ impl<S: Service> Node<S> {
             quarantine: self.quarantine().cloned(),
             forks: self.replica.witness.known_forks.iter().collect(),
             rejection: self.replica.member.rejection(self.now),
-            foreigners: Vec::new(),
+            foreign_members: Vec::new(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
             draft: Some(self.configuration().spec().clone()),
             zones: self.addresses().into_iter().map(|(id, it)| (id, it.zone)).filter(|it| !it.1.is_empty()).collect(),

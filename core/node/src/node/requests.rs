@@ -33,7 +33,7 @@ use bytes::Bytes;
 const URGENT_BYTES_MAX: usize = 128 << 10;
 /// The read of an unknown user waits for the state that answers it, which may know the user. A read of more bytes than
 /// this is denied at once, and is neither parsed nor kept.
-const STRANGER_READ_BYTES_MAX: usize = 1 << 10;
+const UNAUTHENTICATED_READ_BYTES_MAX: usize = 1 << 10;
 const CHECK_INTERVAL: Nanos = Nanos::millis(200);
 
 /// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
@@ -317,7 +317,7 @@ impl<S: Service> Node<S> {
         if !is_ready || !self.has_own_state() {
             return Err(Rejection::NotReady);
         }
-        if read.payload.len() > STRANGER_READ_BYTES_MAX
+        if read.payload.len() > UNAUTHENTICATED_READ_BYTES_MAX
             && let Err(denial) = self.machine.service().identify(read.caller.borrowed())
         {
             let summary = self.machine.service().summarize(Action::Request(&read.payload));

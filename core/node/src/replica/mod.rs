@@ -149,7 +149,7 @@ impl Replica {
     /// are processed.
     pub fn receive(&mut self, context: &mut StepContext, from: NodeId, mut message: PeerMessage) {
         if !self.member.is_peer(from) {
-            return context.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::NotAMember);
         }
         if self.witness.has_fork_with(from) {
             return self.receive_across_fork(context, from, &message);

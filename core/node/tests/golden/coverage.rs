@@ -38,7 +38,7 @@ names!(NOTES, NodeEvent {
 });
 
 names!(REASONS, Ignored {
-    NotRunning {}, Unverified {}, Stranger {}, Unsolicited {}, OldView {}, NotProposed {}, Impostor {}, OutOfRange {},
+    NotRunning {}, Unverified {}, NotAMember {}, Unsolicited {}, OldView {}, NotProposed {}, Impostor {}, OutOfRange {},
     Duplicate {}, OtherIncarnation {}, UnknownOp {}, Incomplete {}, Leased {}
 });
 

@@ -114,7 +114,7 @@ fn a_few_foreign_members_are_reported_for_a_minute() {
     }
     for (seconds, expected) in [(59, 2..10), (60, 0..0)] {
         gate.observe(node, now + Nanos::secs(seconds));
-        assert!(gate.foreigners().iter().map(|(_, member)| member.node.0).eq(expected), "after {seconds} s");
+        assert!(gate.foreign_members().iter().map(|(_, member)| member.node.0).eq(expected), "after {seconds} s");
     }
 }
 

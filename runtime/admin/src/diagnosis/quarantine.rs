@@ -96,7 +96,7 @@ fn old_id(other: &Handshake) -> Option<NodeId> {
 /// Whether another cluster with the same past takes writes.
 pub(super) fn is_split(report: &Report) -> bool {
     report
-        .foreigners
+        .foreign_members
         .iter()
         .any(|(it, other)| matches!(it, Relation::Ancestor | Relation::Rival) && other.leader.is_some())
 }
@@ -136,7 +136,7 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
     match subject.report.rejection.expect("the condition holds").1 {
         LinkRejection::Version => "install the same version of Ios for all members".into(),
         LinkRejection::Outdated(version) => format!("run a program that has version {version} of the service").into(),
-        LinkRejection::Genesis | LinkRejection::Stranger => {
+        LinkRejection::Genesis | LinkRejection::NotAMember => {
             let compare = format!(
                 "all members of a new cluster need the same {settings} and the same backup: find the one that \
                  differs, and stop it"
@@ -164,7 +164,7 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn foreign_member(subject: &Subject<'_>) -> Advice {
-    let is_related = subject.report.foreigners.iter().any(|(it, _)| matches!(it, Relation::Ancestor | Relation::Rival));
+    let is_related = subject.report.foreign_members.iter().any(|(it, _)| matches!(it, Relation::Ancestor | Relation::Rival));
     let text = match is_related {
         true => {
             "keep clients away from it, and stop it: its writes never reach this cluster. Its log says how to \

@@ -286,7 +286,7 @@ fn revocation_lists_are_read_as_pem_and_as_der_and_damage_is_rejected() {
 
 #[test]
 fn authorities_of_clients_and_members_must_be_unrelated() {
-    let (fixture, stranger) = (Fixture::new(), Fixture::new());
+    let (fixture, outsider) = (Fixture::new(), Fixture::new());
     let child =
         CertifiedIssuer::signed_by(ca_params("child"), KeyPair::generate().unwrap(), &fixture.authority).unwrap();
     let [own, other] = ["ca", "other"].map(|name| fixture.files.key.with_file_name(name));
@@ -295,9 +295,9 @@ fn authorities_of_clients_and_members_must_be_unrelated() {
         let files = TlsSettings { unrelated_ca: Some(other.clone()), ..fixture.files.clone() };
         Certificates::watch(files, None).is_err_and(|error| error.why.contains("peer_names"))
     };
-    let (root, stranger) = (|| fixture.authority.pem(), || stranger.authority.pem());
-    assert!(!is_rejected(root(), stranger()), "authorities with the same name but different keys are unrelated");
-    assert!(is_rejected(root(), stranger() + &root()));
+    let (root, outsider) = (|| fixture.authority.pem(), || outsider.authority.pem());
+    assert!(!is_rejected(root(), outsider()), "authorities with the same name but different keys are unrelated");
+    assert!(is_rejected(root(), outsider() + &root()));
     assert!(is_rejected(root(), child.pem()) && is_rejected(child.pem(), root()));
 }
 

@@ -56,7 +56,7 @@ pub(super) struct Connection {
     pub(super) active_at: Time,
     /// The client has closed its sending direction, and all its data has been read.
     pub(super) is_at_eof: bool,
-    /// Whether the connection is listed in `Clients::readable` or `Strangers::readable`.
+    /// Whether the connection is listed in `Clients::readable` or `UnauthenticatedClients::readable`.
     pub(super) is_in_read_queue: bool,
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,

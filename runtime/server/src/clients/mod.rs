@@ -19,7 +19,7 @@ mod native;
 mod pressure;
 mod receive;
 mod send;
-mod strangers;
+mod unauthenticated;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -52,7 +52,7 @@ use iosdb_net::{
 use mio::{Events, Poll, event::Event};
 use prometheus_client::metrics::counter::ConstCounter;
 use std::{collections::VecDeque, io, time::Duration};
-use strangers::Strangers;
+use unauthenticated::UnauthenticatedClients;
 use table::Table;
 
 /// Number of failed handshakes that are logged before rate limiting begins. The number is above one, because the
@@ -100,7 +100,7 @@ pub(crate) struct Clients {
     pub(crate) lacks_data: bool,
     /// Connections to read from. Some may be closed already.
     readable: ReadQueue,
-    strangers: Strangers,
+    unauthenticated: UnauthenticatedClients,
     /// Connections with unsent responses, oldest response first. Some may be closed already.
     unsent: Vec<ConnectionId>,
     read_buffer: ReadBuffer,
@@ -129,7 +129,7 @@ impl Clients {
             is_open: false,
             lacks_data: false,
             readable: ReadQueue::default(),
-            strangers: Strangers::while_opening(),
+            unauthenticated: UnauthenticatedClients::while_opening(),
             unsent: Vec::new(),
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
@@ -171,7 +171,7 @@ impl Clients {
 
     /// Says whether clients without a user are [strangers] in the next [`Clients::receive`].
     pub(crate) fn set_auth_enabled(&mut self, is_enabled: bool) {
-        self.strangers.is_auth_enabled = is_enabled;
+        self.unauthenticated.is_auth_enabled = is_enabled;
     }
 
     /// Passes the accepted connections to `workers`, if there are any. From then on, all new connections go to the
@@ -208,7 +208,7 @@ impl Clients {
     /// The time at which the next loop iteration is due, even without an event. Requests that wait for the node's
     /// diagnostics are not considered, so check [`Clients::needs_diagnostics`] as well.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let has_work = !self.readable.is_empty() || !self.strangers.readable.is_empty() || self.gateway.is_active();
+        let has_work = !self.readable.is_empty() || !self.unauthenticated.readable.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
         // Ignore the gateway's timers until the node is open: a gateway turn needs the node's status.
         let gateway = self.gateway.deadline().filter(|_| self.is_open);
@@ -366,7 +366,7 @@ impl Clients {
     /// Closes a connection at once.
     fn close(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
         self.report_handshake(now, id);
-        self.strangers.release(id);
+        self.unauthenticated.release(id);
         let Some(connection) = self.table.remove(id) else { return };
         self.end_requests(id, &connection.protocol, inputs);
         let address = connection.address;

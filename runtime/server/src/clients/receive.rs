@@ -5,7 +5,7 @@ use super::{
     connection::{Accepted, Connection, Protocol},
     mark_readable, mark_unsent,
     native::{Admission, announce_version},
-    strangers,
+    unauthenticated,
     table::tenant_of,
 };
 use crate::{
@@ -56,9 +56,9 @@ impl Clients {
         self.check_certificates(now, inputs);
         let first_request = inputs.len();
         self.read_round_robin(now, inputs);
-        let mut budget = strangers::BYTES_PER_ITERATION;
-        let mut cpu_budget = CpuBudget::new(strangers::CPU_TIME_PER_ITERATION);
-        while let Some(id) = self.strangers.readable.pop_front_if(|_| budget > 0 && cpu_budget.begin_step()) {
+        let mut budget = unauthenticated::BYTES_PER_ITERATION;
+        let mut cpu_budget = CpuBudget::new(unauthenticated::CPU_TIME_PER_ITERATION);
+        while let Some(id) = self.unauthenticated.readable.pop_front_if(|_| budget > 0 && cpu_budget.begin_step()) {
             if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);
             }
@@ -110,8 +110,8 @@ impl Clients {
         // A connection that has more data returns to the end of its tenant's queue.
         while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
             let before = budget;
-            if let Some(connection) = self.table.get(id).filter(|it| self.strangers.include(id, it, &*self.gateway)) {
-                self.strangers.readable.push_back(tenant_of(connection.address), strangers::READ_BYTES, id);
+            if let Some(connection) = self.table.get(id).filter(|it| self.unauthenticated.include(id, it, &*self.gateway)) {
+                self.unauthenticated.readable.push_back(tenant_of(connection.address), unauthenticated::READ_BYTES, id);
             } else if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);
             }
@@ -147,8 +147,8 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        let result = match self.strangers.include(id, connection, &*self.gateway) {
-            true => self.read_stranger(now, id, budget, inputs),
+        let result = match self.unauthenticated.include(id, connection, &*self.gateway) {
+            true => self.read_unauthenticated(now, id, budget, inputs),
             false => self.read_user(now, id, budget, inputs),
         };
         match result {
@@ -169,7 +169,7 @@ impl Clients {
             Protocol::Http { is_paused } => *is_paused = !self.gateway.takes_input(id),
             Protocol::Unknown(_) | Protocol::Closing { .. } => {}
         }
-        self.strangers.charge(id, connection, &*self.gateway);
+        self.unauthenticated.charge(id, connection, &*self.gateway);
         mark_readable(&mut self.readable, id, connection, &*self.gateway);
         if connection.pipe.queued() > 0 || connection.is_at_eof {
             mark_unsent(&mut self.unsent, id, connection);
@@ -200,7 +200,7 @@ impl Clients {
     }
 
     /// Reads one small piece, and subtracts its cost from `budget`.
-    fn read_stranger(
+    fn read_unauthenticated(
         &mut self,
         now: Time,
         id: ConnectionId,
@@ -208,21 +208,21 @@ impl Clients {
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
         let was_handshaking = self.table.get(id).is_some_and(|connection| connection.pipe.is_handshaking());
-        let mut unread = strangers::READ_BYTES;
-        let result = self.read_socket(now, id, (&mut unread, strangers::READ_BYTES), inputs);
-        let least = if was_handshaking { strangers::READ_BYTES } else { strangers::READ_BYTES_MIN };
+        let mut unread = unauthenticated::READ_BYTES;
+        let result = self.read_socket(now, id, (&mut unread, unauthenticated::READ_BYTES), inputs);
+        let least = if was_handshaking { unauthenticated::READ_BYTES } else { unauthenticated::READ_BYTES_MIN };
         // One byte can complete a TLS record, so the plaintext counts.
-        let (received, plaintext) = (strangers::READ_BYTES - unread, *result.as_ref().unwrap_or(&0));
+        let (received, plaintext) = (unauthenticated::READ_BYTES - unread, *result.as_ref().unwrap_or(&0));
         *budget = budget.saturating_sub(least.max(received).max(plaintext));
         result?;
         let connection = self.table.get_mut(id).expect("reading closes no connection");
         connection.handshake_bytes =
             if connection.pipe.is_handshaking() { connection.handshake_bytes + received } else { 0 };
         if self.is_open
-            && self.strangers.include(id, connection, &*self.gateway)
+            && self.unauthenticated.include(id, connection, &*self.gateway)
             && let Protocol::Native(native) = &mut connection.protocol
         {
-            self.strangers.check_length(now, native, &connection.caller)?;
+            self.unauthenticated.check_length(now, native, &connection.caller)?;
         }
         Ok(())
     }

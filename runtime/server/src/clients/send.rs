@@ -69,7 +69,7 @@ impl Clients {
             }
         }
         self.unsent = unsent;
-        while let Some(id) = self.strangers.next_eviction(self.table.memory(&*self.gateway).limit as usize) {
+        while let Some(id) = self.unauthenticated.next_eviction(self.table.memory(&*self.gateway).limit as usize) {
             self.close(now, id, "it holds too much memory for a connection without a user", inputs);
         }
         for id in self.table.evictions_for_memory(now, &mut *self.gateway) {
@@ -112,7 +112,7 @@ impl Clients {
             }
             Protocol::Closing { .. } | Protocol::Unknown(_) => {}
         }
-        self.strangers.charge(id, connection, &*self.gateway);
+        self.unauthenticated.charge(id, connection, &*self.gateway);
         mark_readable(&mut self.readable, id, connection, &*self.gateway);
         if !matches!(connection.protocol, Protocol::Native(_)) {
             if !connection.has_http_head && self.gateway.is_identified(id) {

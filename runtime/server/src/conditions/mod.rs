@@ -240,7 +240,7 @@ fn foreign_member(report: &Report) -> Option<String> {
         format!("{other} belongs to {cluster}, and {state}")
     };
     report
-        .foreigners
+        .foreign_members
         .iter()
         .filter(|_| report.quarantine.is_none())
         .map(describe)

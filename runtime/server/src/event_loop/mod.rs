@@ -507,7 +507,7 @@ impl<S: Service> EventLoop<S> {
             round_trips: self.round_trips.iter().map(|(peer, times)| (*peer, times.median())).collect(),
             ..self.host_info.report(now, self.disk.times(), self.disk.storage(now))
         };
-        Report { host, foreigners: self.gate.gate.foreigners(), ..report }
+        Report { host, foreign_members: self.gate.gate.foreign_members(), ..report }
     }
 
     /// The resource usage of the client side, with the node's own refusals added.

@@ -247,7 +247,7 @@ impl Gateway for StoreGateway {
         fn abort_stalled(&mut; now: Time, id: ConnectionId) -> bool;
         fn memory(&;) -> usize;
         fn memory_by_connection(&;) -> BTreeMap<ConnectionId, usize>;
-        fn memory_of_stranger(&; id: ConnectionId) -> usize;
+        fn memory_of_unauthenticated(&; id: ConnectionId) -> usize;
         fn shed(&mut; id: ConnectionId, bytes: usize, held_min: usize) -> Option<usize>;
         fn rejected_calls(&;) -> u64;
     }

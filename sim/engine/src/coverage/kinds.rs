@@ -60,7 +60,7 @@ kinds! {
     } never { ClusterQuery };
     ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
     // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
-    LinkRejection { Incarnation Disk OldCopy } never { Version Genesis Cluster Stranger Taken Clone Outdated };
+    LinkRejection { Incarnation Disk OldCopy } never { Version Genesis Cluster NotAMember Taken Clone Outdated };
     Quarantine { OldCopy Forked Displaced TakenOver };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
@@ -130,7 +130,7 @@ kinds! {
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
         NotRunning Unverified Unsolicited OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
-    } never { Stranger Impostor UnknownOp };
+    } never { NotAMember Impostor UnknownOp };
     // `State` is not a goal: a leader whose state has diverged stops only if so many members differ
     // from it that no majority can agree with it. A simulated learner is never `TooSmall`.
     // An old copy usually meets the evidence for its quarantine before it is `Superseded`.

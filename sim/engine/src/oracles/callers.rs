@@ -24,13 +24,13 @@ pub fn user_of(client_id: u8) -> &'static str {
 }
 
 /// A caller without credentials. Its port is the number of the client.
-pub fn stranger(client_id: u8) -> Caller {
+pub fn anonymous_caller(client_id: u8) -> Caller {
     Caller::from_address(SocketAddr::from(([10, 0, 0, 1], u16::from(client_id))))
 }
 
 /// The caller of a client that presents a certificate for its user.
 pub fn certified(client_id: u8) -> Caller {
-    stranger(client_id).with_user(user_of(client_id)).expect("the name is valid")
+    anonymous_caller(client_id).with_user(user_of(client_id)).expect("the name is valid")
 }
 
 /// A session keeps each caller for two consecutive writes, so that some adjacent commands in a batch share a caller.

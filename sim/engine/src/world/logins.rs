@@ -8,7 +8,7 @@ use super::World;
 use crate::{
     choice::Stream,
     oracles::{
-        callers::{caller_of, certified, stranger, user_of},
+        callers::{caller_of, certified, anonymous_caller, user_of},
         view::OPERATOR,
     },
 };
@@ -52,14 +52,14 @@ impl World {
     fn log_in(&mut self, connection: ConnectionId) -> Caller {
         let client_id = self.connections[connection.0 as usize].client.0;
         let name = user_of(client_id);
-        let stranger = stranger(client_id);
+        let anonymous_caller = anonymous_caller(client_id);
         let user = self.oracles.model.model.state().users.users.get(name);
         let log_in = || match (self.choose.between(0, 15, Stream::Request, &[connection.0]), user) {
             _ if client_id == 0 => certified(client_id),
             (0..5, _) => certified(client_id),
-            (5, _) => stranger,
-            (6, _) | (_, None) => stranger.rejected(),
-            (_, Some(user)) => stranger.logged_in(name, user.version).expect("the name is valid"),
+            (5, _) => anonymous_caller,
+            (6, _) | (_, None) => anonymous_caller.rejected(),
+            (_, Some(user)) => anonymous_caller.logged_in(name, user.version).expect("the name is valid"),
         };
         self.connections[connection.0 as usize].caller.get_or_insert_with(log_in).clone()
     }

@@ -22,7 +22,7 @@ impl Driver<'_> {
     /// Tells a gateway who is at the other end of a new connection.
     pub(super) fn identify_etcd_connection(&mut self, node: NodeId, connection: ConnectionId, client: u8) {
         if self.world.scenario.workload.users {
-            let caller = if client == 0 { callers::certified(client) } else { callers::stranger(client) };
+            let caller = if client == 0 { callers::certified(client) } else { callers::anonymous_caller(client) };
             self.gateway(node).set_caller(connection, caller);
             self.gateway(node).set_confidential(connection);
         }

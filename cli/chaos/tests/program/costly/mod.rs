@@ -122,7 +122,7 @@ impl Search {
         // The very worst is often refused at the next size.
         chosen.extend(worst(trials, |cost| cost.kept_bytes, 2, |case| case.shape == Shape::Once));
         if self.step_time_max.is_some() {
-            let door = |case: Case| (case.caller != Caller::Stranger).then_some(case.request.door);
+            let door = |case: Case| (case.caller != Caller::Unauthenticated).then_some(case.request.door);
             chosen.extend(worst(trials, |cost| cost.step_time, 1, door));
         }
         chosen.into_iter().map(|index| trials[index]).collect()
@@ -161,7 +161,7 @@ fn no_request_allocates_too_much() {
         }
         (Caller::Root, Shape::Once)
         | (Caller::Limited, Shape::Logged)
-        | (Caller::Stranger, Shape::Long | Shape::Repeated) => state.name == "many locks",
+        | (Caller::Unauthenticated, Shape::Long | Shape::Repeated) => state.name == "many locks",
         _ => false,
     });
     // A request that is always refused measures only its refusal.

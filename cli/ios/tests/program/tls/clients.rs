@@ -146,7 +146,7 @@ fn commands_verify_the_server_certificate_and_explain_tls_errors() {
     let files = format!("CERTIFICATE={root}/cert IOS_TLS_KEY={root}/key IOS_TLS_CLIENT_CA={root}/ca");
     cluster.use_tls(["ca", "cert", "key"]);
     cluster.start_member_with_setup(0, &format!("export IOS_TLS_{files}"));
-    run(&cluster, "ios tls init --dir stranger");
+    run(&cluster, "ios tls init --dir outsider");
     let without_tls = Cluster::start(1, "");
     // The certificate is not valid for the host of this address.
     let other_name = SocketAddr::from((unique_loopback_address(), 7200));
@@ -158,7 +158,7 @@ fn commands_verify_the_server_certificate_and_explain_tls_errors() {
         (format!("https://{endpoint}"), (2, "needs --cacert")),
         (format!("{endpoint}"), (6, "it speaks only TLS")),
         (format!("{endpoint} --cacert ca"), (6, "it requires a client certificate")),
-        (format!("{endpoint} --cacert stranger/trust/ca.crt"), (6, "is not in this client's CA file")),
+        (format!("{endpoint} --cacert outsider/trust/ca.crt"), (6, "is not in this client's CA file")),
         (format!("{other_name} --cacert ca --cert cert --cert-key key"), (6, "not valid for name")),
         (format!("{plain} --cacert ca"), (6, "it does not speak TLS")),
     ] {

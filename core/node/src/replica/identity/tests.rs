@@ -136,7 +136,7 @@ fn false_prefix(cluster: &mut Cluster) -> Prefix {
 fn only_a_voter_stops_a_member_by_rejecting_its_hello() {
     use LinkRejection as Why;
     let mut successes: Vec<String> = Vec::new();
-    let harmless = [Why::Version, Why::Genesis, Why::Cluster, Why::Stranger, Why::Disk, Why::Taken(Epoch(9))];
+    let harmless = [Why::Version, Why::Genesis, Why::Cluster, Why::NotAMember, Why::Disk, Why::Taken(Epoch(9))];
     for why in harmless.into_iter().chain([Why::OldCopy, Why::Clone, Why::Incarnation, Why::Outdated(9)]) {
         let accusers = successful_accusers(|cluster, accuser| {
             let node = cluster.member(VICTIM).node.as_mut().unwrap();

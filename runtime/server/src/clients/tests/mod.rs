@@ -1,7 +1,7 @@
 //! Tests of the client side of a member that speaks only the native protocol.
 
 mod native;
-mod strangers;
+mod unauthenticated;
 
 use super::{fixture::*, *};
 use crate::gateway::NativeOnly;

@@ -31,7 +31,7 @@ pub(super) enum Route {
 const OPENAPI: &str = include_str!("../../../openapi.json");
 
 /// The longest path of a command that is parsed for a caller without a login, so that the audit log can name its key.
-const STRANGER_PATH_BYTES_MAX: usize = 256;
+const UNAUTHENTICATED_PATH_BYTES_MAX: usize = 256;
 /// The limits for the query of a page. Anyone may ask for health, and each check searches the query.
 const QUERY_BYTES_MAX: usize = 1024;
 const PARAMETERS_MAX: usize = 16;
@@ -63,7 +63,7 @@ pub(super) fn route(
         let check_browser =
             |access| browsers::check(request, http_rules, access).map_err(|why| Response::text(403, why));
         // Refusals come before the parser, whose work grows with the body.
-        let is_long = !request.body().is_empty() || path.len() > STRANGER_PATH_BYTES_MAX;
+        let is_long = !request.body().is_empty() || path.len() > UNAUTHENTICATED_PATH_BYTES_MAX;
         let command = check_scope(scope).and_then(|()| check_browser(Access::Read)).and_then(|()| match is_key {
             _ if lacks_login && is_long => Ok(command::UNAUTHENTICATED),
             true => keys::read(request),

@@ -245,7 +245,7 @@ fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
 }
 
 #[test]
-fn strangers_share_a_sixteenth_of_the_memory_and_the_largest_gives_way() {
+fn unauthenticated_clients_share_a_sixteenth_of_the_memory_and_the_largest_is_closed() {
     let mut fixture = fixture_with(ClientLimits { memory: 1 << 20, ..ClientLimits::default() });
     fixture.enable_auth();
     let mut sockets = [9000, 15_000, 9000, 9000, 9000, 9000, 9000].map(|length| {

@@ -420,7 +420,7 @@ impl Links {
         } else if hello.genesis != self.genesis {
             Some(LinkRejection::Genesis)
         } else if hello.node != from || !self.members.contains(from) && hello.bootstrapped.is_none() {
-            Some(LinkRejection::Stranger)
+            Some(LinkRejection::NotAMember)
         } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRejection::Cluster)
         } else if hello.bootstrapped.is_some() && hello.program.as_ref().is_some_and(|it| it.version < self.version) {
@@ -524,7 +524,7 @@ impl Replica {
     /// itself.
     pub fn link(&mut self, context: &mut StepContext, peer: NodeId, up: bool, sends_hello: bool) {
         if !self.member.is_peer(peer) {
-            return context.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::NotAMember);
         }
         // The peer may have restarted.
         self.witness.link_reset(context, &self.member, peer);
@@ -631,7 +631,7 @@ impl Replica {
         if let Some((claimed, _)) = received
             && claimed != cluster
         {
-            return context.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::NotAMember);
         }
         self.member.links.enter(self.member.members(), &nonces);
         self.member.links.bootstrap = Some((cluster, nonces.clone()));
@@ -677,7 +677,7 @@ impl Replica {
         // Operators act on a reported rejection. Only a learner expects one from an id that it does not know, because
         // its list of members may be outdated.
         if self.member.votes() && !self.member.members().contains(by) && !self.member.links.is_known(by) {
-            return context.ignore(Ignored::Stranger);
+            return context.ignore(Ignored::NotAMember);
         }
         let is_from_voter = self.member.is_accepted_voter(by);
         let lacks_version = |version| self.member.links.program.as_ref().is_some_and(|own| own.version < version);

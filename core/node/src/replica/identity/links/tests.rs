@@ -68,7 +68,7 @@ fn hello_is_rejected_with_its_reason() {
         (Hello { levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
         (Hello { levels: (1, 1), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
         (Hello { genesis: 1, ..hello(VOTER, 5) }, Some(LinkRejection::Genesis)),
-        (Hello { node: NodeId(2), ..hello(VOTER, 5) }, Some(LinkRejection::Stranger)),
+        (Hello { node: NodeId(2), ..hello(VOTER, 5) }, Some(LinkRejection::NotAMember)),
         (Hello { bootstrapped: Some((ClusterId(8), vec![])), ..hello(VOTER, 5) }, Some(LinkRejection::Cluster)),
         (hello(VOTER, 4), Some(LinkRejection::Incarnation)),
         (hello(3, 1), Some(LinkRejection::Taken(Epoch::ZERO))),

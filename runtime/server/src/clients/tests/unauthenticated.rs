@@ -1,7 +1,7 @@
 //! The limits for connections without a user, while authentication is on.
 
 use super::*;
-use crate::clients::strangers::{BYTES_PER_ITERATION, READ_BYTES};
+use crate::clients::unauthenticated::{BYTES_PER_ITERATION, READ_BYTES};
 use iosdb_core::{
     message::{ReadMode, Rejection, RequestKey},
     rights::Denial,
@@ -14,7 +14,7 @@ fn fixture() -> Fixture {
 }
 
 #[test]
-fn one_iteration_reads_little_from_all_strangers_together() {
+fn one_iteration_reads_little_from_all_unauthenticated_clients_together() {
     let (mut fixture, request, mut total) = (fixture(), frame(&ClientRequest::new(1, Body::Members)), 0);
     let mut sockets = [(); 8].map(|()| fixture.connect());
     sockets.iter_mut().for_each(|socket| socket.write_all(&request.repeat(1000)).unwrap());

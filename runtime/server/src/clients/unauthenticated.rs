@@ -32,7 +32,7 @@ const MEMORY_DIVISOR: usize = 16;
 const CONNECTION_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
-pub(super) struct Strangers {
+pub(super) struct UnauthenticatedClients {
     pub(super) is_auth_enabled: bool,
     /// The connections that wait to be read. IP addresses take turns.
     pub(super) readable: FairQueue<ConnectionId>,
@@ -43,7 +43,7 @@ pub(super) struct Strangers {
     rejection_log: LogLimiter,
 }
 
-impl Strangers {
+impl UnauthenticatedClients {
     /// Until the node has read its state, authentication may be on.
     pub(super) fn while_opening() -> Self {
         Self { is_auth_enabled: true, ..Self::default() }
@@ -72,7 +72,7 @@ impl Strangers {
     pub(super) fn charge(&mut self, id: ConnectionId, connection: &Connection, gateway: &dyn Gateway) {
         self.release(id);
         if self.include(id, connection, gateway)
-            && let bytes @ 1.. = connection.memory() + connection.handshake_bytes + gateway.memory_of_stranger(id)
+            && let bytes @ 1.. = connection.memory() + connection.handshake_bytes + gateway.memory_of_unauthenticated(id)
         {
             self.held.insert(id, bytes);
             self.by_size.insert((bytes, id));
