@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use iosdb_core::{Nanos, UnixTime};
 
 /// A clock that has run this long since its step is taken to be right from then on.
-const PROBATION: Nanos = Nanos::secs(3600);
+const SETTLING_PERIOD: Nanos = Nanos::secs(3600);
 /// Beyond this number, the smallest step is forgotten.
 const STEPS_MAX: usize = 64;
 /// The year 2100. Steady time does not follow a clock to a later date, where it would soon outgrow a stamp.
@@ -25,7 +25,7 @@ struct Step {
     at: UnixTime,
     /// The time of day minus steady time, in milliseconds.
     shift: i64,
-    /// The first time that the calendar has seen after the [`PROBATION`]; unknown until then.
+    /// The first time that the calendar has seen after the [`SETTLING_PERIOD`]; unknown until then.
     trusted_from: UnixTime,
 }
 
@@ -89,7 +89,7 @@ impl Calendar {
             self.step(shift);
         }
         if let Some(last) = self.steps.last_mut().filter(|last| !last.trusted_from.is_known())
-            && self.now.since(last.at) >= PROBATION
+            && self.now.since(last.at) >= SETTLING_PERIOD
         {
             last.trusted_from = self.now;
         }
@@ -125,7 +125,7 @@ impl Calendar {
             return Ok(by(&last));
         }
         // Nobody means a time long before the cluster began, or far in its future.
-        let lifetime = self.since - PROBATION..=self.now + PROBATION;
+        let lifetime = self.since - SETTLING_PERIOD..=self.now + SETTLING_PERIOD;
         let mut clocks: Vec<_> = self.clocks().filter(|(step, _)| lifetime.contains(&by(step))).collect();
         clocks.sort_by_key(|(step, _)| by(step));
         match &clocks[..] {
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_stays_leaves_doubt_until_the_end_of_its_probation() {
+    fn a_step_that_stays_leaves_doubt_until_the_end_of_its_settling_period() {
         let mut calendar = stepped(0, 145);
         calendar.set(at(4045), None);
         assert_eq!([99, 100].map(|steady| calendar.time_of_day(at(steady))), [at(99), at(145)]);

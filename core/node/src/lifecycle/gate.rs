@@ -133,8 +133,8 @@ impl Gate {
         }
         if dialed.is_some_and(|address| self.is_successor(node, other, address)) {
             self.metadata.quarantine = Some(Quarantine::TakenOver(Box::new(other.clone())));
-        } else if certifies(other.address()) && self.metadata.is_displaced_by(other, node.identity(), now) {
-            self.metadata.quarantine = Some(Quarantine::Displaced(Box::new(other.clone())));
+        } else if certifies(other.address()) && self.metadata.conflicts_with_existing_cluster(other, node.identity(), now) {
+            self.metadata.quarantine = Some(Quarantine::ClusterConflict(Box::new(other.clone())));
         }
         let wants_link = matches!(other.state, MemberState::Bootstrapping | MemberState::Voter | MemberState::Learner);
         // Nobody dials a learner. If an empty disk held the link for a voter's id, the two would never meet.

@@ -11,7 +11,7 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// For how long after its bootstrap a founder gives way to an older cluster.
-const PROBATION: Nanos = Nanos::secs(24 * 3600);
+const YIELD_PERIOD: Nanos = Nanos::secs(24 * 3600);
 
 /// A driver keeps two copies, and replaces each atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -94,30 +94,30 @@ impl Metadata {
 
     /// Lifts the quarantine. The cluster that has caused it cannot do so again.
     pub fn resume(&mut self) {
-        if let Some(Quarantine::Displaced(other) | Quarantine::TakenOver(other)) = self.quarantine.take() {
+        if let Some(Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) = self.quarantine.take() {
             self.dismissed = other.cluster;
         }
     }
 
     /// Whether this disk gives way to an older cluster. The limits keep strangers from stopping a cluster in use.
-    pub(super) fn is_on_probation(&self, identity: &Identity, now: UnixTime) -> bool {
+    pub(super) fn yields_to_older_cluster(&self, identity: &Identity, now: UnixTime) -> bool {
         let is_alone = identity.entered.as_ref().is_none_or(|epoch| epoch.draft.members.len() == 1);
         self.founded_at.is_some_and(|founded_at| match &identity.bootstrapped {
             None => true,
             Some((_, disks)) => {
-                disks.len() == 1 && is_alone && self.ancestry.token.is_some() && now.since(founded_at) < PROBATION
+                disks.len() == 1 && is_alone && self.ancestry.token.is_some() && now.since(founded_at) < YIELD_PERIOD
             }
         })
     }
 
-    pub(super) fn is_displaced_by(&self, other: &Handshake, identity: &Identity, now: UnixTime) -> bool {
+    pub(super) fn conflicts_with_existing_cluster(&self, other: &Handshake, identity: &Identity, now: UnixTime) -> bool {
         let (Some((_, disk, expected)), Some(own)) = (&other.expected, self.addresses.get(&identity.node)) else {
             return false;
         };
         let cluster = identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster);
         // After `etcdctl member update`, the flags may still have the address of the first start.
         let is_called_by_name = own.name.is_some() && expected.name == own.name;
-        self.is_on_probation(identity, now)
+        self.yields_to_older_cluster(identity, now)
             && !self.ancestry.has_other_token_than(&other.ancestry)
             && ![None, cluster, self.dismissed].contains(&other.cluster)
             && *disk != identity.nonce

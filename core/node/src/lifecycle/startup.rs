@@ -142,7 +142,7 @@ impl Startup {
         match when_empty {
             _ if self.has_tried => {}
             WhenEmpty::Bootstrap if is_unused && is_corrected => return self.install(when_empty, now),
-            WhenEmpty::Join if is_unused || matches!(stored.quarantine, Some(Quarantine::Displaced(_))) => {
+            WhenEmpty::Join if is_unused || matches!(stored.quarantine, Some(Quarantine::ClusterConflict(_))) => {
                 return self.install(when_empty, now);
             }
             _ if !is_first_start => {}
@@ -166,10 +166,10 @@ impl Startup {
         }
         // etcd's flags keep saying "new" after the disk is lost, and may list no member that could object.
         let may_have_lost_disk = metadata.ancestry.token.is_some() && metadata.quarantine.is_none();
-        if let Some(identity) = identity.filter(|it| may_have_lost_disk && metadata.is_on_probation(it, now)) {
+        if let Some(identity) = identity.filter(|it| may_have_lost_disk && metadata.yields_to_older_cluster(it, now)) {
             let Some(callers) = &self.callers else { return Ok(Step::Listen) };
-            let older = callers.iter().find(|caller| metadata.is_displaced_by(caller, identity, now));
-            metadata.quarantine = older.map(|caller| Quarantine::Displaced(Box::new(caller.clone())));
+            let older = callers.iter().find(|caller| metadata.conflicts_with_existing_cluster(caller, identity, now));
+            metadata.quarantine = older.map(|caller| Quarantine::ClusterConflict(Box::new(caller.clone())));
         }
         Ok(if metadata == *stored { Step::Start } else { Step::Store(metadata) })
     }

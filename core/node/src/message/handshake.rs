@@ -98,7 +98,7 @@ pub enum Quarantine {
     #[error("its log has forked from that of other members, and may hold the only copy of acknowledged writes")]
     Forked,
     #[error("it began empty, but {0} belongs to an older cluster that has a member at this address")]
-    Displaced(Box<Handshake>),
+    ClusterConflict(Box<Handshake>),
     #[error("{0} has taken its cluster over")]
     TakenOver(Box<Handshake>),
 }
@@ -109,7 +109,7 @@ impl Quarantine {
         match self {
             Self::OldCopy => Some(Incarnation::RETIRED),
             Self::Forked => Some(Incarnation::FORKED),
-            Self::Displaced(_) | Self::TakenOver(_) => None,
+            Self::ClusterConflict(_) | Self::TakenOver(_) => None,
         }
     }
 

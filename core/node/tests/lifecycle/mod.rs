@@ -67,7 +67,7 @@ fn assert_needs_all(cluster: &RamCluster<Store>, call: &Call, changes: &[Change]
 }
 
 #[test]
-fn only_a_founder_on_probation_is_displaced() {
+fn only_a_recent_single_member_bootstrap_yields_to_an_existing_cluster() {
     let (cluster, mut call) = cluster_and_call(1);
     assert_needs_all(
         &cluster,

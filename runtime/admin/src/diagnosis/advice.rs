@@ -205,7 +205,7 @@ pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> LastReso
 /// The client address of the member to join, quoted for a shell.
 fn other_endpoint(member: &PolledMember, all: &[PolledMember]) -> String {
     let cause = match member.quarantine() {
-        Some(Quarantine::Displaced(other) | Quarantine::TakenOver(other)) => other.addresses.client.as_ref(),
+        Some(Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) => other.addresses.client.as_ref(),
         _ => None,
     };
     let others = all.iter().filter(|other| {

@@ -32,7 +32,7 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
         }
         Quarantine::Forked => Advice::from(format!("keep its files: {SAVE_WRITES}"))
             .with_last_resort(stop_and_replace(member, subject.members)),
-        Quarantine::Displaced(other) => {
+        Quarantine::ClusterConflict(other) => {
             let mut text = "check whether its disk is mounted".to_owned();
             if other.leader.is_none() {
                 text += ". If the older cluster has lost its quorum, first follow `ios doctor` there";
@@ -108,7 +108,7 @@ fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Handshake, 
     let (name, urls) = (quoted(own.name.as_deref().unwrap_or("NAME")), quoted(&own.peer_urls.join(",")));
     let add = format!("{etcdctl} member add {name} --peer-urls={urls}");
     let empty = match member.quarantine() {
-        Some(Quarantine::Displaced(_)) => String::new(),
+        Some(Quarantine::ClusterConflict(_)) => String::new(),
         _ => format!(" run `{}`,", move_aside(&start.startup_options.data)),
     };
     let text = format!(

@@ -137,7 +137,7 @@ fn troubled_reports() -> Vec<Report> {
         reports.push(report);
     };
     for other in [older(None), older(with_old_id)] {
-        add(&|report| report.quarantine = Some(Quarantine::Displaced(other.clone())));
+        add(&|report| report.quarantine = Some(Quarantine::ClusterConflict(other.clone())));
         add(&|report| report.quarantine = Some(Quarantine::TakenOver(other.clone())));
     }
     for why in [LinkRejection::Version, LinkRejection::Outdated(2), LinkRejection::Genesis, LinkRejection::Taken(Epoch(1))] {

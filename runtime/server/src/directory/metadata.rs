@@ -47,7 +47,7 @@ impl Folder {
 
 /// The id of the cluster that has caused the quarantine.
 fn cause_of(metadata: &Metadata) -> Option<String> {
-    let (Quarantine::Displaced(other) | Quarantine::TakenOver(other)) = metadata.quarantine.as_ref()? else {
+    let (Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) = metadata.quarantine.as_ref()? else {
         return None;
     };
     Some(format!("{:x}\n", other.cluster?.0))

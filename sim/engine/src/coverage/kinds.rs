@@ -61,7 +61,7 @@ kinds! {
     ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
     // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
     LinkRejection { Incarnation Disk OldCopy } never { Version Genesis Cluster NotAMember Taken Clone Outdated };
-    Quarantine { OldCopy Forked Displaced TakenOver };
+    Quarantine { OldCopy Forked ClusterConflict TakenOver };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
         Hello Members Register RequestOffer KeepAlive Close Write Read Inquire Watch WatchCredit Unwatch Admin

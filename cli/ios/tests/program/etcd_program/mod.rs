@@ -370,7 +370,7 @@ fn a_member_with_its_name_in_its_certificate_moves_and_then_updates_its_own_url(
 }
 
 #[test]
-fn a_displaced_member_resumes_or_joins() {
+fn a_member_that_conflicts_with_an_existing_cluster_resumes_or_joins() {
     let hosts = Hosts::new();
     let (first, _others) = (hosts.start(0, &[0], ""), [1, 2].map(|member| hosts.add(0, member)));
     hosts.write(0);

@@ -149,7 +149,7 @@ impl World {
             operator.done.insert(task);
             self.advise(format!("lets {at} join the cluster of {leader}"));
             let quarantine = reports.get(&at).and_then(|it| it.quarantine.as_ref());
-            if replaces || !matches!(quarantine, Some(Quarantine::Displaced(_))) {
+            if replaces || !matches!(quarantine, Some(Quarantine::ClusterConflict(_))) {
                 self.wipe_directory(at);
             }
             let mode = if replaces { Mode::Auto } else { Mode::Existing };

@@ -170,7 +170,7 @@ impl World {
         let (oracle, has_cause) = match reason {
             Quarantine::OldCopy => (Oracle::Copies, self.fleet.truth.copied_disks.contains(&self.disk_at(at))),
             Quarantine::Forked => (Oracle::Copies, self.has_copy(cluster)),
-            Quarantine::Displaced(other) => {
+            Quarantine::ClusterConflict(other) => {
                 let has_token = other.ancestry.token.as_ref().is_none_or(|token| Some(token) == self.token_at(at));
                 (Oracle::Lifecycle, self.past(at).began_empty && other.cluster != cluster && has_token)
             }
