@@ -29,7 +29,7 @@ use std::{
 /// The maximum number of attempts to flip a bit that `ios fsck` detects.
 const FLIP_ATTEMPTS: usize = 30;
 /// A snapshot may replace a damaged file before anything reads it. The damage is then repeated, at most this often.
-const DAMAGE_ATTEMPTS: usize = 12;
+const CORRUPTION_ATTEMPTS: usize = 12;
 /// How long a member may take to react to a bad directory: to refuse a wrong one, or to report damage in it.
 const REACTION_TIMEOUT: Nanos = Nanos::secs(20);
 /// What a member writes to its process log (its text output, not the replicated log) when its disk lacks records.
@@ -51,7 +51,7 @@ pub fn flip_bits(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
             break;
         }
     }
-    restart_damaged(cluster, id)?;
+    restart_corrupted(cluster, id)?;
     match found_problems.first() {
         Some(problem) => took_effect(format!("n{id}, {flipped_bits} bits flipped: {problem}")),
         None => no_effect(format!("n{id}, {flipped_bits} bits flipped, none of them in data that is still needed")),
@@ -93,7 +93,7 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
         // The member does not need this segment, so restore it and try the next one.
         fs::write(&segment, bytes).map_err(|error| system_error("put a segment back", error))?;
     }
-    restart_damaged(cluster, id)?;
+    restart_corrupted(cluster, id)?;
     match proof {
         Some(proof) => took_effect(proof),
         None => no_effect(format!("no segment of n{id} held records that are still needed")),
@@ -104,7 +104,7 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
 pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
-    for _ in 0..DAMAGE_ATTEMPTS {
+    for _ in 0..CORRUPTION_ATTEMPTS {
         let earlier = read_files(&Directory::disk_path(&data).join("log"))?;
         cluster.await_recovery()?;
         cluster.stop(id)?;
@@ -116,7 +116,7 @@ pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
             zeros += offsets.len();
         }
         let problem = problems(&data)?.into_iter().next();
-        restart_damaged(cluster, id)?;
+        restart_corrupted(cluster, id)?;
         if let Some(problem) = problem {
             return took_effect(format!("n{id}, {zeros} bytes zeroed: {problem}"));
         }
@@ -130,7 +130,7 @@ pub fn rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let (victim, data) = (cluster.describe(id), cluster.members.get(id).data.clone());
     let reports = |cluster: &TestCluster| cluster.members.get(id).log().matches("a file is damaged").count();
     let reports_before = reports(cluster);
-    for _ in 0..DAMAGE_ATTEMPTS {
+    for _ in 0..CORRUPTION_ATTEMPTS {
         let earlier = read_files(&Directory::disk_path(&data).join("log"))?;
         cluster.await_recovery()?;
         let target = match cluster.rng.random_bool(0.5) {
@@ -192,8 +192,8 @@ pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
 
 /// Starts a damaged member and checks that it answers a status request. If `ios fsck` finds damage in the replicated
 /// log, the member must also report missing records in its process log.
-fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
-    let is_log_damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
+fn restart_corrupted(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
+    let is_log_corrupted = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;
     cluster.require(RECOVERY_TIMEOUT, &format!("n{id} opens its damaged directory"), |cluster| {
         cluster.members.get_mut(id).exit_status().is_some() || cluster.members.get(id).status().is_some()
@@ -206,7 +206,7 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     }
     // Another thread writes the process log, so the member may answer before the message appears there.
     let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_RECORDS_MESSAGE);
-    if is_log_damaged && !cluster.wait_until(REACTION_TIMEOUT, has_reported)? {
+    if is_log_corrupted && !cluster.wait_until(REACTION_TIMEOUT, has_reported)? {
         return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
     }
     Ok(())

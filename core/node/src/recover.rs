@@ -169,7 +169,7 @@ impl<S: Service> SurvivingDisk<S> {
     }
 
     /// Whether the disk lacks a snapshot or records that it once had, or cannot show that it has them all.
-    pub fn is_damaged(&self) -> bool {
+    pub fn is_corrupted(&self) -> bool {
         let PromiseReply { has_lost_state, lost_through, compacted_through, entries, .. } = &self.answer;
         *has_lost_state || lost_through > compacted_through || entries.values().any(|entry| entry.unknown.is_some())
     }
@@ -461,15 +461,15 @@ fn is_uncontested(disks: &BTreeMap<DiskNonce, PromiseReply>, index: Index, diges
     let Some(view) = acceptances.filter(|(_, batch)| batch.digest() == digest).map(|(view, _)| *view).max() else {
         return false;
     };
-    let damaged_records = || entries_at_index().filter_map(|entry| entry.unknown);
-    if let Some(committed) = damaged_records().find(|record| record.committed) {
+    let corrupted_records = || entries_at_index().filter_map(|entry| entry.unknown);
+    if let Some(committed) = corrupted_records().find(|record| record.committed) {
         return committed.digest == digest;
     }
     let may_be_newer = |entry: &PromiseEntry| {
         let other_view = entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
         other_view > view || entry.committed && other_view == View::ZERO
     };
-    damaged_records().all(|record| record.digest == digest)
+    corrupted_records().all(|record| record.digest == digest)
         && !disks.values().flat_map(|answer| answer.entries.range(index..)).any(|(_, entry)| may_be_newer(entry))
 }
 
@@ -519,14 +519,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_contests_or_confirms_an_acceptance() {
-        let damaged = |digest, committed| {
+    fn a_corrupted_record_contests_or_confirms_an_acceptance() {
+        let corrupted = |digest, committed| {
             let unknown = Some(Unknown { view: View::ZERO, digest, committed });
             PromiseEntry { accepted: None, unknown, ..entry(1, View::ZERO, false) }
         };
         let (same, other, fetched) = (Batch::noop().digest(), Digest(7), || entry(2, View::ZERO, true));
-        assert!(contests(&[damaged(other, false)]) && contests(&[damaged(other, true)]));
-        assert!(!contests(&[damaged(same, false)]) && contests(&[damaged(same, false), fetched()]));
-        assert!(!contests(&[damaged(same, true), fetched()]));
+        assert!(contests(&[corrupted(other, false)]) && contests(&[corrupted(other, true)]));
+        assert!(!contests(&[corrupted(same, false)]) && contests(&[corrupted(same, false), fetched()]));
+        assert!(!contests(&[corrupted(same, true), fetched()]));
     }
 }

@@ -93,7 +93,7 @@ impl Display for NodeEvent {
             NodeEvent::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
             NodeEvent::SnapshotTaken { index, state_hash } => write!(f, "SnapshotTaken {index} state={state_hash:016x}"),
             NodeEvent::BatchUnreadable { index } => write!(f, "BatchUnreadable {index}"),
-            NodeEvent::Damaged { file } => write!(f, "Damaged {file}"),
+            NodeEvent::Corrupted { file } => write!(f, "Corrupted {file}"),
             NodeEvent::SnapshotLost { index } => write!(f, "SnapshotLost {index}"),
             NodeEvent::Restored { index, state_hash } => write!(f, "Restored {index} state={state_hash:016x}"),
             NodeEvent::Receiving { from, index, number } => write!(f, "Receiving {index} from={from} number={number}"),

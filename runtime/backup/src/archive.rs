@@ -196,7 +196,7 @@ impl Archive {
         for segment in &plan.segments {
             let file = self.location.join(&Object::Segment(*segment).name(plan.cluster));
             let apply =
-                |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| file.defective(Defect::Damaged));
+                |content: Vec<u8>| replay.apply(*segment, &content).map_err(|_| file.defective(Defect::Corrupted));
             self.read_segment(&file)
                 .and_then(apply)
                 .map_err(|error| BackupError::Segment { error: error.into(), period: *segment })?;

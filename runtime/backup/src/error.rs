@@ -147,7 +147,7 @@ pub enum S3Mistake {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Defect {
     #[error("is damaged: its content does not match its checksum")]
-    Damaged,
+    Corrupted,
     #[error("is cut off: its end is missing")]
     CutOff,
     #[error("is not a backup, or its beginning is damaged")]

@@ -88,7 +88,7 @@ pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, Ba
     let (mut input, mut line) = (BufReader::new(input), Vec::new());
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(file.unreadable())?;
     let is_intact = ends_with_checksum(line.as_slice().chain(input)).map_err(file.unreadable())?;
-    Head::parse(&line).filter(|_| is_intact).ok_or_else(|| file.defective(Defect::Damaged))
+    Head::parse(&line).filter(|_| is_intact).ok_or_else(|| file.defective(Defect::Corrupted))
 }
 
 /// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.
@@ -131,7 +131,7 @@ fn decode<S: Service>(
     let Restored { head, bytes, state, configuration } =
         backup::read(input, configuration, service).map_err(|error| match error {
             ReadError::Io(error) => file.unreadable()(error),
-            ReadError::Damaged => file.defective(Defect::Damaged),
+            ReadError::Corrupted => file.defective(Defect::Corrupted),
             ReadError::NotABackup { first_line } if first_line.contains(export::FORMAT) => {
                 file.defective(Defect::Export)
             }

@@ -18,7 +18,7 @@ pub struct Inspection {
     pub backups: Vec<PlainBackup>,
     /// For each archived cluster, oldest first: all its objects, and the undamaged ones.
     pub timelines: Vec<(Catalog, Catalog)>,
-    pub damage: Vec<BackupError>,
+    pub corruption: Vec<BackupError>,
 }
 
 pub struct PlainBackup {
@@ -30,36 +30,36 @@ pub struct PlainBackup {
 impl Archive {
     /// Checks all files of the folder. Damage is part of the result, and no error.
     pub fn inspect(&self) -> Result<Inspection, BackupError> {
-        let (mut damage, mut backups) = (Damage::default(), Vec::new());
+        let (mut corruption, mut backups) = (Corruption::default(), Vec::new());
         for Dated { name, .. } in &self.backups {
-            if let Some(Backup { head, state, .. }) = damage.check(self.read_backup(&self.location.join(name)))? {
+            if let Some(Backup { head, state, .. }) = corruption.check(self.read_backup(&self.location.join(name)))? {
                 backups.push(PlainBackup { name: name.clone(), head, keys: Contents::of(&state).keys });
             }
         }
         let mut timelines = Vec::new();
         for catalog in &self.timelines {
-            timelines.push((catalog.clone(), intact_objects(self, catalog, &mut damage)?));
+            timelines.push((catalog.clone(), intact_objects(self, catalog, &mut corruption)?));
         }
         if timelines.last().is_some_and(|(_, intact)| intact.covered().is_empty()) {
-            damage.0.push(self.location.defective(Defect::NoBase));
+            corruption.0.push(self.location.defective(Defect::NoBase));
         }
         // A restore also refuses intact files that do not belong together.
-        if damage.0.is_empty() {
+        if corruption.0.is_empty() {
             let is_readable = self.timelines.last().is_some_and(|last| last.plan(None).is_ok());
-            damage.check(match self.timelines.len() > 1 && is_readable {
+            corruption.check(match self.timelines.len() > 1 && is_readable {
                 true => self.state_at(None).map(drop),
                 false => self.newest_backup().map(drop),
             })?;
         }
-        Ok(Inspection { backups, timelines, damage: damage.0 })
+        Ok(Inspection { backups, timelines, corruption: corruption.0 })
     }
 }
 
 /// The errors about damaged files.
 #[derive(Default)]
-struct Damage(Vec<BackupError>);
+struct Corruption(Vec<BackupError>);
 
-impl Damage {
+impl Corruption {
     /// If `result` reports a damaged file, records it and returns `None`. Passes on every other error, such as
     /// a wrong key or a broken connection.
     fn check<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
@@ -83,19 +83,19 @@ fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), B
             let file = archive.location.join(&object.name(cluster));
             Replay::verify(cluster, segment, &archive.read_segment(&file)?)
                 .map(drop)
-                .map_err(|_| file.defective(Defect::Damaged))
+                .map_err(|_| file.defective(Defect::Corrupted))
         }
     }
 }
 
 /// Returns a catalog of the archive's undamaged objects, that is, its bases and segments. `ios backup --follow` may
 /// delete an old object before this function reads it. That is not an error; the object is left out.
-fn intact_objects(archive: &Archive, catalog: &Catalog, damage: &mut Damage) -> Result<Catalog, BackupError> {
+fn intact_objects(archive: &Archive, catalog: &Catalog, corruption: &mut Corruption) -> Result<Catalog, BackupError> {
     let (bases, segments) = (catalog.bases.iter().copied(), catalog.segments.iter().copied());
     let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();
     let mut intact = Vec::new();
     while let Some(object) = unread.pop_first() {
-        match damage.check(verify(archive, catalog.cluster, object)) {
+        match corruption.check(verify(archive, catalog.cluster, object)) {
             Ok(verified) => intact.extend(verified.map(|()| object)),
             Err(error) => {
                 let names = archive.location.list()?;
@@ -119,9 +119,9 @@ mod tests {
     use std::{fs, sync::Arc};
 
     #[test]
-    fn an_object_that_is_pruned_meanwhile_is_neither_an_error_nor_damage() {
-        let (root, mut damage) = (tempfile::tempdir().unwrap(), Damage::default());
-        let [pruned, damaged] = [1, 2].map(|position| {
+    fn an_object_that_is_pruned_meanwhile_is_neither_an_error_nor_corruption() {
+        let (root, mut corruption) = (tempfile::tempdir().unwrap(), Corruption::default());
+        let [pruned, corrupted] = [1, 2].map(|position| {
             let name =
                 Object::Base(Point { position, time: UnixTime(1), revision: Revision(1), shift: 0 }).name(ClusterId(7));
             fs::write(root.path().join(&name), b"").unwrap();
@@ -129,7 +129,7 @@ mod tests {
         });
         let archive = Archive::open(root.path(), None, Default::default(), Arc::new(|_| ())).unwrap();
         fs::remove_file(root.path().join(pruned)).unwrap();
-        intact_objects(&archive, &archive.timelines[0], &mut damage).unwrap();
-        assert!(matches!(&damage.0[..], [error] if error.to_string().contains(&damaged)), "{:?}", damage.0);
+        intact_objects(&archive, &archive.timelines[0], &mut corruption).unwrap();
+        assert!(matches!(&corruption.0[..], [error] if error.to_string().contains(&corrupted)), "{:?}", corruption.0);
     }
 }

@@ -91,6 +91,6 @@ pub fn decrypt(
         Ok(reader) => Ok(Box::new(reader)),
         Err(DecryptError::NoMatchingKeys) => Err(Mistake::WrongIdentity(file.input_name()).into()),
         Err(DecryptError::Io(error)) => Err(file.unreadable()(error)),
-        Err(_) => Err(file.defective(Defect::Damaged)),
+        Err(_) => Err(file.defective(Defect::Corrupted)),
     }
 }

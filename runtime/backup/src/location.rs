@@ -81,7 +81,7 @@ impl Location {
     pub(crate) fn unreadable(&self) -> impl Fn(io::Error) -> BackupError + Copy {
         move |error| match error.kind() {
             ErrorKind::UnexpectedEof => self.defective(Defect::CutOff),
-            ErrorKind::InvalidData | ErrorKind::InvalidInput => self.defective(Defect::Damaged),
+            ErrorKind::InvalidData | ErrorKind::InvalidInput => self.defective(Defect::Corrupted),
             _ => self.error("read")(error),
         }
     }

@@ -32,17 +32,17 @@ impl Job {
     /// Fails if the file is missing or damaged.
     pub(crate) fn read_back(&self, file: &Location) -> Result<Verdict, BackupError> {
         let (is_encrypted, input) = peek(file.open()?, AGE_MAGIC).map_err(file.unreadable())?;
-        let damaged = file.defective(Defect::Damaged);
+        let corrupted = file.defective(Defect::Corrupted);
         if is_encrypted {
             let Some(written) = self.checksums.lock().get(&file.name()).copied() else { return Ok(Verdict::Unknown) };
             let mut input = CrcReader::new(input);
             io::copy(&mut input, &mut io::sink()).map_err(file.unreadable())?;
-            return if input.crc().sum() == written { Ok(Verdict::Intact) } else { Err(damaged) };
+            return if input.crc().sum() == written { Ok(Verdict::Intact) } else { Err(corrupted) };
         }
         let input = decompress(input).map_err(file.unreadable())?;
         match Object::parse(&file.name()) {
             Some((cluster, Object::Segment(period))) => {
-                Replay::verify(cluster, period, &read_segment(file, input)?).map_err(|_| damaged)?;
+                Replay::verify(cluster, period, &read_segment(file, input)?).map_err(|_| corrupted)?;
             }
             base => {
                 let head = check_backup(file, input)?;

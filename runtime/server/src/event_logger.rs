@@ -67,7 +67,7 @@ kinds! {
     SnapshotTaken "snapshot_taken",
     SnapshotLost "snapshot_lost",
     BatchUnreadable "batch_unreadable",
-    Damaged "damaged",
+    Corrupted "damaged",
     Restored "restored",
     Receiving "receiving",
     Installed "installed",
@@ -224,7 +224,7 @@ fn log(note: &NodeEvent, is_voter: bool) {
         NodeEvent::BatchUnreadable { index } => {
             tracing::warn!(%index, "a record of the log is damaged; a snapshot will replace it. Check the disk");
         }
-        NodeEvent::Damaged { file } => tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk"),
+        NodeEvent::Corrupted { file } => tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk"),
         NodeEvent::SnapshotLost { index } => {
             tracing::warn!(%index, "the disk lost a snapshot; it is replaced from memory or by another member");
         }

@@ -51,7 +51,7 @@ pub enum Stream {
     /// Whether a run is selected for an additional check, such as a second run to compare digests.
     Sample,
     /// Whether and how a frame is corrupted in transit.
-    Damage,
+    Corruption,
     /// The priority of the messages on one link, or from one sender.
     Priority,
     /// Whether a full disk also lacks space for new directory entries.

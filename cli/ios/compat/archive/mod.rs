@@ -135,12 +135,12 @@ fn start_encrypted() -> (Cluster, Archive, String) {
 }
 
 #[test]
-fn a_follower_replaces_a_damaged_base_without_the_secret_key() {
+fn a_follower_replaces_a_corrupted_base_without_the_secret_key() {
     let (cluster, archive, recipient) = start_encrypted();
     // The second follower has no checksum of the bases that it finds.
     for _ in 0..2 {
         let _follower = archive.follow(&cluster, &format!("--flush-every 50ms --warn-after 1s {recipient}"));
-        archive.survive_damaged_bases(&cluster);
+        archive.survive_corrupted_bases(&cluster);
     }
 }
 

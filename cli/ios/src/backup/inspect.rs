@@ -48,7 +48,7 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
 }
 
 fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
-    let Inspection { backups: plain_backups, timelines, damage } = archive.inspect()?;
+    let Inspection { backups: plain_backups, timelines, corruption } = archive.inspect()?;
     let (mut text, mut backups) = (String::new(), Vec::new());
     for PlainBackup { name, head, keys } in plain_backups {
         text += &format!("backup    {name}: revision {}, {keys} keys\n", head.revision);
@@ -76,19 +76,19 @@ fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandErr
         report["archive"] = newest;
         report["earlier_timelines"] = archives.into();
     }
-    text.extend(damage.iter().map(|message| format!("damage    {message}\n")));
-    let (state, exit) = match (damage.is_empty(), has_gaps) {
+    text.extend(corruption.iter().map(|message| format!("damage    {message}\n")));
+    let (state, exit) = match (corruption.is_empty(), has_gaps) {
         (true, false) => ("whole and undamaged", Exit::Ok),
         (true, true) => ("undamaged, but no moment in a gap can be restored", Exit::NotDone),
-        _ if matches!(damage[..], [BackupError::Defective { defect: Defect::TwoClusters(..), .. }]) => {
+        _ if matches!(corruption[..], [BackupError::Defective { defect: Defect::TwoClusters(..), .. }]) => {
             ("no file is damaged, but a restore needs --timeline", Exit::NotDone)
         }
-        _ if matches!(damage[..], [BackupError::Defective { defect: Defect::AheadOfLast, .. }]) => {
+        _ if matches!(corruption[..], [BackupError::Defective { defect: Defect::AheadOfLast, .. }]) => {
             ("no file is damaged, but a restore needs the path of one", Exit::NotDone)
         }
         (false, _) => ("damaged. Move the damaged files away, so that a restore uses the others", Exit::NotDone),
     };
-    report["damage"] = damage.iter().map(ToString::to_string).collect();
+    report["damage"] = corruption.iter().map(ToString::to_string).collect();
     line(if global.output == Some(Format::Json) { report.to_string() } else { format!("{text}state     {state}") })?;
     Ok(exit)
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Digest, FileId, Index, JournalOptions, ReadDisk,
     journal::{
-        Extent, Fact, Identity, Journal, JournalError, Recovered, UnsealedDisk, contents, damaged_slots, identity_of,
+        Extent, Fact, Identity, Journal, JournalError, Recovered, UnsealedDisk, contents, corrupted_slots, identity_of,
         salvage::replay_from_start,
     },
 };
@@ -54,12 +54,12 @@ pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
 
 struct DataDirectory {
     /// The slots of the identity file that hold a damaged copy of the identity.
-    damaged_slots: Vec<usize>,
-    segments_with_damaged_copies: Vec<FileId>,
+    corrupted_slots: Vec<usize>,
+    segments_with_corrupted_copies: Vec<FileId>,
     /// Whether `ios recover seal` has sealed the directory, so that its member never votes again.
     is_sealed: bool,
     /// Whether the genesis file, which holds the cluster's first configuration, is damaged.
-    damaged_files: Vec<&'static str>,
+    corrupted_files: Vec<&'static str>,
     /// Whether the snapshot is damaged, and the log has all of its batches.
     can_rebuild_snapshot: bool,
     identity: Identity,
@@ -88,7 +88,7 @@ impl DataDirectory {
         let mut unsealed = UnsealedDisk::new(&mut directory);
         let listed = unsealed.files().map_err(|error| disk_error(JournalError::ListFailed(error)))?;
         let mut files = Vec::new();
-        let (mut identity_damage, mut identity) = (Vec::new(), Err(JournalError::IdentityMissing));
+        let (mut identity_corruption, mut identity) = (Vec::new(), Err(JournalError::IdentityMissing));
         for (id, bytes) in listed {
             let image = match id {
                 // Snapshots are not read here, because `Journal::open` checks them.
@@ -97,7 +97,7 @@ impl DataDirectory {
             };
             if id == FileId::Identity {
                 identity = identity_of(&image);
-                identity_damage = damaged_slots(&image);
+                identity_corruption = corrupted_slots(&image);
             }
             files.push(FileSummary::of(id, bytes, image.into()));
         }
@@ -107,14 +107,14 @@ impl DataDirectory {
             Journal::open(identity.node, identity.genesis, options, &mut unsealed).map_err(disk_error)?;
         let can_rebuild_snapshot =
             recovered.snapshot.is_none() && replay_from_start(&mut unsealed, |_, _| {}).is_some();
-        let segments_with_damaged_copies = journal.segments_with_damaged_copies(&mut unsealed);
+        let segments_with_corrupted_copies = journal.segments_with_corrupted_copies(&mut unsealed);
         let is_sealed = unsealed.is_sealed();
-        let damaged_files = directory.damaged_files(&identity);
+        let corrupted_files = directory.corrupted_files(&identity);
         Ok(Self {
-            damaged_slots: identity_damage,
-            segments_with_damaged_copies,
+            corrupted_slots: identity_corruption,
+            segments_with_corrupted_copies,
             is_sealed,
-            damaged_files,
+            corrupted_files,
             can_rebuild_snapshot,
             identity,
             recovered,
@@ -135,11 +135,11 @@ impl DataDirectory {
     fn problems(&self) -> Vec<String> {
         let Recovered { base, snapshot, entries, divergence, .. } = &self.recovered;
         let (mut problems, remedy) = (Vec::new(), self.remedy());
-        if !self.damaged_slots.is_empty() {
-            problems.push(format!("identity: copies {:?} are damaged; the others agree", self.damaged_slots));
+        if !self.corrupted_slots.is_empty() {
+            problems.push(format!("identity: copies {:?} are damaged; the others agree", self.corrupted_slots));
         }
         problems.extend(
-            self.damaged_files.iter().map(|file| format!("{file}: damaged; the next start rewrites it from a copy")),
+            self.corrupted_files.iter().map(|file| format!("{file}: damaged; the next start rewrites it from a copy")),
         );
         if *base > Index::ZERO && snapshot.is_none() {
             let remedy =
@@ -157,7 +157,7 @@ impl DataDirectory {
         if self.recovered.has_loss() {
             problems.push(format!("log: incomplete, but the lost records cannot be identified; {remedy}"));
         } else {
-            for file in &self.segments_with_damaged_copies {
+            for file in &self.segments_with_corrupted_copies {
                 problems.push(format!("{file}: a copy of a header is damaged; the running member replaces the file"));
             }
         }

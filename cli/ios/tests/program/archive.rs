@@ -143,7 +143,7 @@ fn a_drill_beside_the_archived_cluster_does_not_take_its_place() {
 }
 
 #[test]
-fn a_damaged_or_missing_segment_is_never_skipped() {
+fn a_corrupted_or_missing_segment_is_never_skipped() {
     let (cluster, archive) = start("");
     let follower = archive.follow(&cluster, FLUSH_OFTEN);
     for value in ["second", "third"] {
@@ -176,10 +176,10 @@ fn a_damaged_or_missing_segment_is_never_skipped() {
 }
 
 #[test]
-fn a_running_follower_replaces_a_damaged_base() {
+fn a_running_follower_replaces_a_corrupted_base() {
     let (cluster, archive) = start("");
     let _follower = archive.follow(&cluster, "--flush-every 50ms --warn-after 1s");
-    archive.survive_damaged_bases(&cluster);
+    archive.survive_corrupted_bases(&cluster);
 }
 
 #[test]

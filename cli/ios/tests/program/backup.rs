@@ -206,17 +206,17 @@ fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
 }
 
 #[test]
-fn a_damaged_or_incomplete_file_is_rejected_wherever_the_damage_is() {
+fn a_corrupted_or_incomplete_file_is_rejected_wherever_the_corruption_is() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let file = back_up(&cluster, &[]);
     let (compressed, intact) = (fs::read(&file).unwrap(), decompressed(&file));
     assert_eq!(intact.len() % 512, 32);
-    let damaged = cluster.root.path().join("damaged.ios");
+    let corrupted = cluster.root.path().join("damaged.ios");
     let assert_rejected = |content: &[u8], why: &str, case: &str| {
-        fs::write(&damaged, content).unwrap();
-        let (_, errors, exit) = ios(&cluster, &["backup", "inspect", utf8(&damaged)]);
+        fs::write(&corrupted, content).unwrap();
+        let (_, errors, exit) = ios(&cluster, &["backup", "inspect", utf8(&corrupted)]);
         assert!(exit == 4 && errors.contains(why), "{case}: {errors}");
     };
     // The first line of a backup is its header. `head` is the length of that line, including its newline.
@@ -243,8 +243,8 @@ fn a_damaged_or_incomplete_file_is_rejected_wherever_the_damage_is() {
 
     // Restoring a damaged file creates no data directory.
     let new = blank(1);
-    fs::write(&damaged, &intact[..end - 1]).unwrap();
-    let (_, errors, exit) = restore(&new, 0, &damaged, &[]);
+    fs::write(&corrupted, &intact[..end - 1]).unwrap();
+    let (_, errors, exit) = restore(&new, 0, &corrupted, &[]);
     assert!(exit == 4 && errors.contains("is cut off: its end is missing") && !new.data(0).exists(), "{errors}");
     // A backup may overwrite only another backup.
     let (_, errors, exit) = ios(&cluster, &["backup", utf8(&cluster.config())]);
@@ -389,7 +389,7 @@ fn a_new_backup_is_kept_although_others_have_later_dates() {
 }
 
 #[test]
-fn a_damaged_backup_does_not_count_as_kept() {
+fn a_corrupted_backup_does_not_count_as_kept() {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     let (output, exit) = shell(

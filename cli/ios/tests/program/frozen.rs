@@ -141,7 +141,7 @@ fn backups_and_archives_are_restored() {
 
 /// The files in `unreleased/` have the formats that preceded the first release.
 #[test]
-fn files_of_another_format_are_rejected_and_not_taken_for_damage() {
+fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
     let (cluster, folder) = (blank(1), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased"));
     let refuses = |line: &str, path: &Path, why: &str| {
         let words: Vec<_> = line.split(' ').chain(path.to_str()).collect();

@@ -81,7 +81,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 }
 
 #[test]
-fn damaged_files_beside_the_journal_are_reported_until_a_start_rewrites_them() {
+fn corrupted_files_beside_the_journal_are_reported_until_a_start_rewrites_them() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "A", "first"]);
     stop(&mut cluster, 0);

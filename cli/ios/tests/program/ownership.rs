@@ -10,7 +10,7 @@ use std::{
 };
 
 #[test]
-fn permission_error_is_not_reported_as_disk_damage() {
+fn permission_error_is_not_reported_as_disk_corruption() {
     let (cluster, program) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];
     let mut member = as_service(&program, &serve).stderr(std::process::Stdio::null()).spawn().unwrap();

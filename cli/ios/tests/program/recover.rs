@@ -227,7 +227,7 @@ fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
 
 #[test]
 fn intact_blocks_and_records_of_several_disks_are_combined() {
-    for (lost, damaged) in [("log", "snap"), ("snap", "log")] {
+    for (lost, corrupted) in [("log", "snap"), ("snap", "log")] {
         let settings = "[node]\nsnapshot_interval = 20\nsnapshot_block = 64\n\
                         [journal]\nsegment_bytes = 65536\nsegment_records = 128\n";
         let mut cluster = Cluster::start(2, settings);
@@ -241,7 +241,7 @@ fn intact_blocks_and_records_of_several_disks_are_combined() {
         (0..2).for_each(|id| cluster.kill(id));
         for (id, value) in (0..).zip(&values) {
             run_ok(&cluster, &format!("rm n{id}/member/ios/{lost}/*"));
-            let (file, offset) = crate::inspect::find(&cluster.disk(id).join(damaged), &value.as_bytes()[..20]);
+            let (file, offset) = crate::inspect::find(&cluster.disk(id).join(corrupted), &value.as_bytes()[..20]);
             let mut bytes = fs::read(&file).unwrap();
             bytes[offset] ^= 1;
             fs::write(file, bytes).unwrap();

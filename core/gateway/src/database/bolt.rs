@@ -34,7 +34,7 @@ const NODE_BYTES: usize = 8 * PAGE_BYTES;
 const NODE_BYTES_MAX: u64 = 256 << 20;
 const DEPTH_MAX: usize = 32;
 
-const INVALID_PAGE: DatabaseError = DatabaseError::Damaged("a page is invalid");
+const INVALID_PAGE: DatabaseError = DatabaseError::Corrupted("a page is invalid");
 
 /// Whether a file that begins with these bytes is a database or a snapshot of etcd.
 pub fn is_database(start: &[u8]) -> bool {
@@ -100,7 +100,7 @@ impl<F: Read + Seek> Reader<F> {
         let Some(bucket) = bucket else { return Ok(false) };
         let mut in_order = |key: &[u8], value: &[u8]| {
             if *key <= *previous {
-                return Err(DatabaseError::Damaged("its rows are out of order"));
+                return Err(DatabaseError::Corrupted("its rows are out of order"));
             }
             key.clone_into(&mut previous);
             visit(key, value)
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_that_is_too_deep_is_damaged() {
+    fn a_tree_that_is_too_deep_is_corrupted() {
         let is_read = |levels: usize| {
             let mut pages = Pages::default();
             let leaf = pages.write(LEAF, false, &[]);
@@ -338,6 +338,6 @@ mod tests {
         };
         let pages = NODE_BYTES_MAX / PAGE_BYTES as u64;
         assert!(matches!(read(pages), Err(DatabaseError::CutOff)));
-        assert!(matches!(read(pages + 1), Err(DatabaseError::Damaged(_))));
+        assert!(matches!(read(pages + 1), Err(DatabaseError::Corrupted(_))));
     }
 }

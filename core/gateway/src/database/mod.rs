@@ -50,7 +50,7 @@ pub enum DatabaseError {
     #[error("is cut off: its end is missing")]
     CutOff,
     #[error("is damaged: {0}")]
-    Damaged(&'static str),
+    Corrupted(&'static str),
     #[error("cannot move to Ios: {0}")]
     Unsupported(String),
     #[error("cannot be read: {0}")]
@@ -63,7 +63,7 @@ impl From<io::Error> for DatabaseError {
     }
 }
 
-const INVALID_RECORD: DatabaseError = DatabaseError::Damaged("a record is invalid");
+const INVALID_RECORD: DatabaseError = DatabaseError::Corrupted("a record is invalid");
 
 fn decode<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, DatabaseError> {
     M::decode(bytes).map_err(|_| INVALID_RECORD)

@@ -47,7 +47,7 @@ impl<F: Read + Seek> Database<F> {
             hash.update(chunk.drain(..));
         }
         content.into_inner().take(32).read_to_end(&mut chunk)?;
-        let mismatch = DatabaseError::Damaged("its content does not match its checksum");
+        let mismatch = DatabaseError::Corrupted("its content does not match its checksum");
         (hash.finalize()[..] == chunk).then_some(true).ok_or(mismatch)
     }
 
@@ -139,7 +139,7 @@ impl<F: Read + Seek> Database<F> {
             }
             Ok(())
         })?;
-        exists.then_some((Revision(revision), keys)).ok_or(DatabaseError::Damaged("it lacks etcd's bucket of keys"))
+        exists.then_some((Revision(revision), keys)).ok_or(DatabaseError::Corrupted("it lacks etcd's bucket of keys"))
     }
 
     fn meta_number(&mut self, key: &[u8]) -> Result<u64, DatabaseError> {

@@ -303,11 +303,11 @@ fn compressed_and_plain_messages_keep_their_order() {
 #[test]
 fn bad_compressed_messages_are_rejected() {
     let mut world = World::new();
-    let mut damaged = gzipped(b"\x0a\x01a");
-    *damaged.last_mut().unwrap() ^= 1;
+    let mut corrupted = gzipped(b"\x0a\x01a");
+    *corrupted.last_mut().unwrap() ^= 1;
     for (encoding, message, code, expected_text) in [
         ("gzip", gzipped(&vec![0; (2 << 20) + 1]), Code::ResourceExhausted, "after decompression larger than max"),
-        ("gzip", damaged, Code::Internal, "failed to decompress"),
+        ("gzip", corrupted, Code::Internal, "failed to decompress"),
         ("gzip", gzipped(b"")[..9].to_vec(), Code::Internal, "ends in the middle of a message"),
         ("snappy", gzipped(b""), Code::Unimplemented, "not installed for grpc-encoding \"snappy\""),
     ] {

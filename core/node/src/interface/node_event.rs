@@ -246,7 +246,7 @@ pub enum NodeEvent {
     /// A batch that was evicted from memory cannot be read from the disk. A snapshot will replace it.
     BatchUnreadable { index: Index },
     /// A file is damaged or missing. The node replaces it.
-    Damaged { file: FileId },
+    Corrupted { file: FileId },
     /// The node executed a request that belongs in the audit log.
     Audit { index: Index, caller: Caller, what: Box<str> },
     /// Access control refused a request.

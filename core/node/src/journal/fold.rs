@@ -208,10 +208,10 @@ impl<'r> Fold<'r> {
         while self.extend_committed().is_some() {}
         self.losses.retain(|(_, through)| *through > self.committed.0);
         let lost_through = self.losses.iter().map(|(_, through)| *through).max().unwrap_or(Index::ZERO);
-        let last_damaged = self.losses.iter().map(|(segment, _)| *segment).max();
+        let last_corrupted = self.losses.iter().map(|(segment, _)| *segment).max();
         let entries = self.entries.into_iter().map(|(index, entry)| RecoveredEntry {
             index,
-            certain: index > lost_through || Some(entry.segment) > last_damaged,
+            certain: index > lost_through || Some(entry.segment) > last_corrupted,
             accepted: entry.accepted,
             committed: entry.committed,
             unknown: entry.unknown,

@@ -166,7 +166,7 @@ pub fn is_unfinished(image: &[u8]) -> bool {
 
 /// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in the same half
 /// of the file, an interrupted update could be the cause, so no slot is reported.
-pub fn damaged_slots(image: &[u8]) -> Vec<usize> {
+pub fn corrupted_slots(image: &[u8]) -> Vec<usize> {
     let slots: Vec<&[u8]> = image.chunks(BLOCK_BYTES).collect();
     let is_unmatched = |slot: &usize| slots.iter().filter(|other| **other == slots[*slot]).count() == 1;
     let unmatched: Vec<usize> = (0..slots.len()).filter(is_unmatched).collect();

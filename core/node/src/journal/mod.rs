@@ -115,7 +115,7 @@ pub use crate::message::SnapshotMeta;
 pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
 pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts};
-pub use identity::{damaged_slots, identity_of, is_unfinished};
+pub use identity::{corrupted_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Seal};
 pub use record::{Record, StateHash};

@@ -55,13 +55,13 @@ pub(super) struct Scrub {
     read_backs: Vec<(OpId, u8)>,
     pub(super) next_snapshot_at: Option<Time>,
     /// The files that are not repaired yet. At most one is a snapshot.
-    damaged: BTreeSet<FileId>,
+    corrupted: BTreeSet<FileId>,
     found: u64,
 }
 
 impl Scrub {
     pub(super) fn forget_snapshots(&mut self) {
-        self.damaged.retain(|file| !matches!(file, FileId::Snapshot(_)));
+        self.corrupted.retain(|file| !matches!(file, FileId::Snapshot(_)));
     }
 }
 
@@ -231,7 +231,7 @@ impl Journal {
         };
         let rest = match checked {
             Ok(rest) => {
-                self.scrub.damaged.retain(|damaged| file != FileId::Identity || *damaged != file);
+                self.scrub.corrupted.retain(|corrupted| file != FileId::Identity || *corrupted != file);
                 rest
             }
             Err(Mismatch) if self.scrub.bad_reads + 1 < ATTEMPTS => {
@@ -240,7 +240,7 @@ impl Journal {
             }
             Err(Mismatch) => {
                 // The identity is repaired in place, so only another read shows whether that has helped.
-                let is_read_again = file == FileId::Identity && !self.scrub.damaged.contains(&file);
+                let is_read_again = file == FileId::Identity && !self.scrub.corrupted.contains(&file);
                 self.repair(now, file, out);
                 is_read_again.then_some(Part::Identity(0))
             }
@@ -294,7 +294,7 @@ impl Journal {
 
     /// The segments of a journal that has just been opened in which a header or a sealed slot is damaged. Recovery does
     /// not report that as long as the other copy is intact.
-    pub fn segments_with_damaged_copies(&self, disk: &mut dyn ReadDisk) -> Vec<FileId> {
+    pub fn segments_with_corrupted_copies(&self, disk: &mut dyn ReadDisk) -> Vec<FileId> {
         let mut check = |entry: &SegmentEntry| {
             // The recovered tail may have no slots yet.
             let sealed = self.identity.stored.segments.iter().find(|sealed| sealed.number == entry.number);
@@ -356,7 +356,7 @@ impl Journal {
                 self.scrub.read_backs.push((read, attempts + 1));
                 self.snapshots.draft.as_mut().expect("checked above").op = Some(read);
             } else {
-                self.record_damage(snapshot::file_of(&meta), out);
+                self.record_corruption(snapshot::file_of(&meta), out);
                 self.abandon_snapshot(out);
                 self.snapshots.has_abandoned_snapshot = true;
                 self.scrub.next_snapshot_at = Some(now + SNAPSHOT_RETRY_INTERVAL);
@@ -374,13 +374,13 @@ impl Journal {
         self.snapshots.spares.retain(|number| FileId::Segment(*number) != file);
         if self.next_segment.take_if(|next| next.file() == file).is_some() {
             self.scrub.found += 1;
-            out.push(Output::Event(NodeEvent::Damaged { file }));
+            out.push(Output::Event(NodeEvent::Corrupted { file }));
             self.proceed(now, out);
         }
         if !self.is_in_use(file) {
             return;
         }
-        self.record_damage(file, out);
+        self.record_corruption(file, out);
         match file {
             FileId::Identity => _ = self.identity.record_change(),
             FileId::Snapshot(_) => self.snapshots.current = None,
@@ -391,13 +391,13 @@ impl Journal {
         }
     }
 
-    fn record_damage(&mut self, file: FileId, out: &mut Vec<Output>) {
+    fn record_corruption(&mut self, file: FileId, out: &mut Vec<Output>) {
         if let FileId::Snapshot(_) = file {
             self.scrub.forget_snapshots();
         }
-        if self.scrub.damaged.insert(file) {
+        if self.scrub.corrupted.insert(file) {
             self.scrub.found += 1;
-            out.push(Output::Event(NodeEvent::Damaged { file }));
+            out.push(Output::Event(NodeEvent::Corrupted { file }));
         }
     }
 
@@ -405,9 +405,9 @@ impl Journal {
     #[inline]
     pub(crate) fn advance_repairs(&mut self, now: Time, applied: Index) -> Option<Index> {
         self.scrub.next_snapshot_at.take_if(|at| *at <= now);
-        self.scrub.damaged.first()?;
+        self.scrub.corrupted.first()?;
         let (oldest, newest) = (self.manifest.first()?.number, self.manifest.last()?.number);
-        self.scrub.damaged.retain(|file| !matches!(file, FileId::Segment(number) if *number < oldest));
+        self.scrub.corrupted.retain(|file| !matches!(file, FileId::Segment(number) if *number < oldest));
         let needed_index = |file: &FileId| match *file {
             FileId::Snapshot(index) => Some(applied.min(Index(index))),
             FileId::Segment(number) if number < newest => {
@@ -416,12 +416,12 @@ impl Journal {
             }
             FileId::Identity | FileId::Segment(_) => None,
         };
-        self.scrub.damaged.iter().filter_map(needed_index).filter(|index| *index <= applied).max()
+        self.scrub.corrupted.iter().filter_map(needed_index).filter(|index| *index <= applied).max()
     }
 
     /// How many damaged files were found since the start, and those that are not repaired yet.
-    pub(crate) fn damage(&self) -> (u64, &BTreeSet<FileId>) {
-        (self.scrub.found, &self.scrub.damaged)
+    pub(crate) fn corruption(&self) -> (u64, &BTreeSet<FileId>) {
+        (self.scrub.found, &self.scrub.corrupted)
     }
 }
 

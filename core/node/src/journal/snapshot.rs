@@ -73,7 +73,7 @@ pub enum BlockRead {
     /// The disk reported an error. The reader should try again later.
     Failed,
     /// The checksum is wrong, or the disk keeps reporting errors.
-    Damaged,
+    Corrupted,
 }
 
 /// The header at the start of the file.
@@ -232,12 +232,12 @@ impl Snapshots {
         let (_, meta, number) = self.reads.swap_remove(position);
         let errors = self.read_errors.remove(&(meta.index, number)).unwrap_or(0) + 1;
         let read = match result {
-            DiskResult::Read(bytes) => unframe(&meta, number, bytes).map_or(BlockRead::Damaged, BlockRead::Done),
+            DiskResult::Read(bytes) => unframe(&meta, number, bytes).map_or(BlockRead::Corrupted, BlockRead::Done),
             DiskResult::Failed(_) if errors < READ_ERRORS_MAX => {
                 self.read_errors.insert((meta.index, number), errors);
                 BlockRead::Failed
             }
-            DiskResult::Done | DiskResult::Failed(_) => BlockRead::Damaged,
+            DiskResult::Done | DiskResult::Failed(_) => BlockRead::Corrupted,
         };
         self.finished_reads.push_back((meta, number, read));
         true
@@ -621,7 +621,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_is_damaged_after_three_read_errors_in_a_row_or_one_wrong_checksum() {
+    fn a_block_is_corrupted_after_three_read_errors_in_a_row_or_one_wrong_checksum() {
         let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
         let mut snapshots = Snapshots::default();
         let mut read = |number, result: &DiskResult| {
@@ -635,7 +635,7 @@ mod tests {
         }
         assert_eq!(read(0, &first), BlockRead::Done(Bytes::from_static(&[7; 64])));
         assert_eq!(read(0, &error), BlockRead::Failed, "a success resets the count");
-        assert_eq!(read(1, &error), BlockRead::Damaged);
-        assert_eq!(read(0, &DiskResult::Read(Bytes::from_static(&[0; FRAME_HEADER_BYTES + 64]))), BlockRead::Damaged);
+        assert_eq!(read(1, &error), BlockRead::Corrupted);
+        assert_eq!(read(0, &DiskResult::Read(Bytes::from_static(&[0; FRAME_HEADER_BYTES + 64]))), BlockRead::Corrupted);
     }
 }

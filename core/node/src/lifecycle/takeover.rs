@@ -25,7 +25,7 @@ pub struct Survivor<S> {
     /// The time of day of the last write on the disk.
     pub written: Option<UnixTime>,
     /// Whether the disk has lost records or a snapshot.
-    pub is_damaged: bool,
+    pub is_corrupted: bool,
     disk: (ClusterId, DiskNonce),
     is_cluster_known: bool,
     may_vote: bool,
@@ -84,9 +84,9 @@ impl<S: Service> Survivor<S> {
         let quorums = entered.as_ref().unwrap_or(genesis).quorums().clone();
         let is_removed = identity.entered.as_ref().is_some_and(|epoch| epoch.is_removed);
         // Peers repair a damaged log, and complete a bootstrap. Nobody does that for the only member.
-        let is_fit = if quorums.members().len() == 1 { !disk.is_damaged() } else { identity.promised > View::ZERO };
+        let is_fit = if quorums.members().len() == 1 { !disk.is_corrupted() } else { identity.promised > View::ZERO };
         let is_cluster_known = !disk.is_identity_lost || metadata.cluster.is_some();
-        let is_damaged = disk.is_damaged() && !identity.incarnation.is_retired();
+        let is_corrupted = disk.is_corrupted() && !identity.incarnation.is_retired();
         let stored_cluster = metadata.cluster.filter(|_| disk.is_identity_lost);
         let may_vote = is_fit && !disk.is_identity_lost && !disk.is_sealed && !is_removed && !identity.awaits_vote();
 
@@ -98,7 +98,7 @@ impl<S: Service> Survivor<S> {
         let missing = (!recovery.is_complete()).then(|| recovery.execute_without_missing());
         let cluster = stored_cluster.or(recovery.cluster()).expect("a disk was added");
         let (state, history) = recovery.finish()?;
-        if is_damaged && state.applied() == Index::ZERO {
+        if is_corrupted && state.applied() == Index::ZERO {
             return Err(RecoveryError::NoState);
         }
         let epoch = history.epoch_after(state.applied());
@@ -121,7 +121,7 @@ impl<S: Service> Survivor<S> {
             missing,
             certain,
             written,
-            is_damaged,
+            is_corrupted,
             disk,
             is_cluster_known,
             may_vote,

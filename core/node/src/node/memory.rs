@@ -92,7 +92,7 @@ impl<S: Service> Node<S> {
 
     /// Lets the simulator damage the state. The node treats any change as corruption.
     #[doc(hidden)]
-    pub fn service_to_damage(&mut self) -> &mut S {
+    pub fn service_to_corrupt(&mut self) -> &mut S {
         self.machine.service_mut()
     }
 }
@@ -108,17 +108,17 @@ mod tests {
     use alloc::vec;
 
     #[test]
-    fn a_damaged_batch_is_neither_executed_nor_kept_nor_sent() {
-        let (follower, damaged) = (NodeId(1), Batch::start(1).with_flipped_bit());
+    fn a_corrupted_batch_is_neither_executed_nor_kept_nor_sent() {
+        let (follower, corrupted) = (NodeId(1), Batch::start(1).with_flipped_bit());
         for is_committed in [false, true] {
             let mut cluster = RamCluster::new(3, ());
             let node = cluster.member(follower).node.as_mut().unwrap();
             let (index, view) = (node.status().last.next(), node.status().view);
-            let message = PeerMessage::Batches { batches: vec![(index, damaged.clone())] };
+            let message = PeerMessage::Batches { batches: vec![(index, corrupted.clone())] };
             assert!(node.has_met_corruption(&[Output::Send { to: NodeSet::only(NodeId(2)), message }]));
-            let (from, batch, commit_index) = (NodeId(0), damaged.clone(), Index::ZERO);
+            let (from, batch, commit_index) = (NodeId(0), corrupted.clone(), Index::ZERO);
             let accept = PeerMessage::Accept { view, index, batch, commit_index, coordinator: from };
-            let chosen = is_committed.then(|| PeerMessage::Chosen { view, index, digest: damaged.digest() });
+            let chosen = is_committed.then(|| PeerMessage::Chosen { view, index, digest: corrupted.digest() });
             for message in [accept].into_iter().chain(chosen) {
                 cluster.step(follower, Input::Peer { from, message });
             }

@@ -252,8 +252,8 @@ impl<S: Service> Node<S> {
         let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, recorded, .. } = replay;
         // The node then goes on as if it had found the damage while it ran, and writes a new snapshot.
         recovered.snapshot = recovered.snapshot.or(rebuilt);
-        let damage = Vec::from_iter(rebuilt.map(|meta| Output::Event(NodeEvent::SnapshotLost { index: meta.index })));
-        let opening_events = [recovery_notes(&recovered), damage, trace.unwrap_or_default()].concat();
+        let corruption = Vec::from_iter(rebuilt.map(|meta| Output::Event(NodeEvent::SnapshotLost { index: meta.index })));
+        let opening_events = [recovery_notes(&recovered), corruption, trace.unwrap_or_default()].concat();
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.feature_level()).ok_or(OpenError::Configuration)?;
         let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));

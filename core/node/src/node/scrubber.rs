@@ -93,12 +93,12 @@ impl<S: Service> Node<S> {
     }
 
     pub fn scrub_status(&self) -> ScrubStatus {
-        let (found, damaged) = self.journal.damage();
+        let (found, corrupted) = self.journal.corruption();
         ScrubStatus {
             passes: self.scrubber.as_ref().map_or(0, |scrubber| scrubber.passes),
             age: self.scrubber.as_ref().map(|scrubber| self.now.since(scrubber.checked_at)),
             found,
-            unrepaired: damaged.first().map(ToString::to_string),
+            unrepaired: corrupted.first().map(ToString::to_string),
         }
     }
 }

@@ -305,7 +305,7 @@ impl<S: Service> Node<S> {
     /// Passes each block that was read from disk to the client or peer that waits for it.
     fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
         while let Some((meta, number, read)) = self.journal.take_read() {
-            if read == BlockRead::Damaged {
+            if read == BlockRead::Corrupted {
                 self.journal.repair(self.now, FileId::Snapshot(meta.index.0), out);
                 out.push(Output::Event(NodeEvent::SnapshotLost { index: meta.index }));
             }
@@ -326,7 +326,7 @@ impl<S: Service> Node<S> {
                 BlockRead::Failed => {
                     ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::OVERLOADED }
                 }
-                BlockRead::Damaged => self.snapshot_response(tag, self.durable_snapshot()),
+                BlockRead::Corrupted => self.snapshot_response(tag, self.durable_snapshot()),
             };
             out.push(Output::Reply { connection, response });
         }

@@ -55,17 +55,17 @@ impl Voter {
         Self::open(NodeId(id), disk, |_| {})
     }
 
-    fn open(id: NodeId, mut disk: RamDisk, damage: fn(&mut Recovered)) -> Self {
+    fn open(id: NodeId, mut disk: RamDisk, corruption: fn(&mut Recovered)) -> Self {
         let opened = Journal::open(id, configuration().genesis_hash(), JournalOptions::default(), &mut disk);
         let (journal, mut recovered) = opened.unwrap();
-        damage(&mut recovered);
+        corruption(&mut recovered);
         let (history, epoch) =
             (ConfigurationHistory::new(configuration()), EpochConfiguration::genesis(configuration()));
         Self { paxos: Paxos::restart(recovered, history, epoch, journal.ticket()), journal, disk }
     }
 
-    fn restart(self, damage: fn(&mut Recovered)) -> Self {
-        Self::open(self.paxos.me, self.disk, damage)
+    fn restart(self, corruption: fn(&mut Recovered)) -> Self {
+        Self::open(self.paxos.me, self.disk, corruption)
     }
 
     /// Runs the disk until `value` may leave.
@@ -134,7 +134,7 @@ fn chosen_batch_survives_a_power_loss_and_the_election_of_a_member_without_it() 
 }
 
 #[test]
-fn candidate_waits_for_another_copy_of_a_damaged_record() {
+fn candidate_waits_for_another_copy_of_a_corrupted_record() {
     let [mut n0, n1, mut n2] = chosen();
     let mut n1 = n1.restart(|found| (found.entries, found.lost_through) = (Vec::new(), Index(1)));
     assert_eq!(n1.paxos.report_high_water(), None);

@@ -109,7 +109,7 @@ fn messages_round_trip_with_any_fragmentation() {
 }
 
 /// Applies every small corruption to each frame. Frames over 20 KB are skipped, because testing them takes too long.
-fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
+fn check_corruption<M: Framed + PartialEq + Debug>(messages: &[M]) {
     for message in messages {
         let bytes = encode(message);
         if bytes.len() > 20_000 {
@@ -124,18 +124,18 @@ fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
         }
         assert_rejected([&bytes[..], &[0]].concat(), "an extra byte");
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_rejected(damaged, "a bit flipped");
+            let mut corrupted = bytes.to_vec();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert_rejected(corrupted, "a bit flipped");
         }
     }
 }
 
 #[test]
 fn truncation_trailing_bytes_and_bit_flips_are_rejected() {
-    check_damage(&peer_messages());
-    check_damage(&requests());
-    check_damage(&responses());
+    check_corruption(&peer_messages());
+    check_corruption(&requests());
+    check_corruption(&responses());
 }
 
 /// Forges headers with valid checksums. A header that is cut short or extended must be refused, and changing a byte
@@ -206,9 +206,9 @@ fn each_invalid_head_has_its_own_error() {
     let mut newer = encode_head(1, 0, 0);
     newer[1] = VERSION + 1;
     check(&newer, FrameError::Version(VERSION + 1));
-    let mut damaged = encode_head(1, 0, 0);
-    damaged[9] ^= 1;
-    check(&damaged, FrameError::HeadChecksum);
+    let mut corrupted = encode_head(1, 0, 0);
+    corrupted[9] ^= 1;
+    check(&corrupted, FrameError::HeadChecksum);
     check(&encode_head(0, 0, 0), FrameError::UnknownKind(0));
     let mut reserved = encode_head(1, 0, 0);
     reserved[3] = 1;

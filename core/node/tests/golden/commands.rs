@@ -207,9 +207,9 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
         "rot" => {
             let disk = &mut cluster.member(id()?)?.disk;
             match word(2)? {
-                "identity" => disk.rot_identity(number(word(3)?)?),
-                "snapshot" => disk.rot_snapshot(),
-                index => disk.rot_record(Index(number(index)?), word(3)?),
+                "identity" => disk.corrupt_identity(number(word(3)?)?),
+                "snapshot" => disk.corrupt_snapshot(),
+                index => disk.corrupt_record(Index(number(index)?), word(3)?),
             }
         }
         "copy" => {

@@ -28,7 +28,7 @@ names!(NOTES, NodeEvent {
     // Golden scripts have no users. The integration tests check these events in a member's log.
     Audit, AuditedRead, Denied,
     // The simulator checks the scrubber.
-    Damaged,
+    Corrupted,
     // The tests in `core/node/tests/capacities/` count this one.
     Resized,
     // `scenarios/roles/` has the handovers.

@@ -96,7 +96,7 @@ impl Disk {
 
     /// Flips a bit in the newest record of `index`. `part` says where: in the record's body, its header, its id slot
     /// (the second copy of the header), or both the header and the id slot.
-    pub fn rot_record(&mut self, index: Index, part: &str) -> Result<(), String> {
+    pub fn corrupt_record(&mut self, index: Index, part: &str) -> Result<(), String> {
         let is_record = |fact: &Fact| match fact {
             Fact::Accepted { index: found, .. } | Fact::Committed { index: found, .. } => *found == index,
             _ => false,
@@ -121,12 +121,12 @@ impl Disk {
     }
 
     /// Flips a bit in each of the first `count` slots of the identity file. These are not the id slots of records.
-    pub fn rot_identity(&mut self, count: u64) -> Result<(), String> {
+    pub fn corrupt_identity(&mut self, count: u64) -> Result<(), String> {
         (0..count).try_for_each(|slot| self.flip(FileId::Identity, slot * IDENTITY_SLOT_BYTES + 20))
     }
 
     /// Flips a bit in the first block of the newest snapshot.
-    pub fn rot_snapshot(&mut self) -> Result<(), String> {
+    pub fn corrupt_snapshot(&mut self) -> Result<(), String> {
         let files = self.durable.files().map_err(|error| error.to_string())?;
         let newest = files.iter().rev().find(|(file, _)| matches!(file, FileId::Snapshot(_)));
         let (file, _) = newest.ok_or("there is no snapshot")?;
@@ -135,8 +135,8 @@ impl Disk {
 
     fn flip(&mut self, file: FileId, offset: u64) -> Result<(), String> {
         let byte = self.durable.read(file, offset, 1).map_err(|error| error.to_string())?[0];
-        let damage = DiskAction::Write { file, writes: vec![(offset, vec![byte ^ 1].into())] };
-        match self.durable.perform(&damage) {
+        let corruption = DiskAction::Write { file, writes: vec![(offset, vec![byte ^ 1].into())] };
+        match self.durable.perform(&corruption) {
             DiskResult::Done | DiskResult::Read(_) => Ok(()),
             DiskResult::Failed(error) => Err(error.to_string()),
         }

@@ -77,21 +77,21 @@ fn open(cluster: &Cluster<VersionedDisk>, disk: &mut RamDisk) -> Result<Journal,
 }
 
 #[test]
-fn fsck_finds_damaged_copies_of_headers_and_nothing_on_an_intact_disk() {
+fn fsck_finds_corrupted_copies_of_headers_and_nothing_on_an_intact_disk() {
     let (mut cluster, _) = written(Seal::Lazy, 0, &[500, 40_000, 40_000]);
     let disk = &mut cluster.member(N0).disk.now.clone();
-    let damage = |disk: &mut RamDisk| {
-        let segments = open(&cluster, disk).unwrap().segments_with_damaged_copies(disk);
-        (journal::damaged_slots(&identity_of(disk)).len(), !segments.is_empty())
+    let corruption = |disk: &mut RamDisk| {
+        let segments = open(&cluster, disk).unwrap().segments_with_corrupted_copies(disk);
+        (journal::corrupted_slots(&identity_of(disk)).len(), !segments.is_empty())
     };
-    assert_eq!(damage(disk), (0, false));
+    assert_eq!(corruption(disk), (0, false));
     let files = disk.files().unwrap().into_iter().map(|(file, _)| file);
     let segments = files.filter(|file| matches!(file, FileId::Segment(_))).map(|file| (file, 16));
     let half = identity_of(disk).len() as u64 / 2;
     for (file, offset) in segments.chain([(FileId::Identity, 16), (FileId::Identity, half + 16)]) {
         disk.perform(&DiskAction::Write { file, writes: vec![(offset, offset.to_le_bytes().to_vec().into())] });
     }
-    assert_eq!(damage(disk), (2, true));
+    assert_eq!(corruption(disk), (2, true));
 }
 
 #[test]

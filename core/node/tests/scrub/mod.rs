@@ -13,7 +13,7 @@ const PAUSE: Nanos = Nanos::millis(10);
 /// The minute that is promised for a small store, in pauses of the default length.
 const PAUSES_MAX: u64 = 600;
 
-fn survives(members: u8, seal: Seal, damage: impl FnOnce(&mut Cluster)) {
+fn survives(members: u8, seal: Seal, corruption: impl FnOnce(&mut Cluster)) {
     let mut options = Options { scrub_pause: PAUSE, snapshot_interval: 32, snapshot_block: 512, ..options() };
     options.journal.seal = seal;
     let cluster = &mut started(members, options);
@@ -22,7 +22,7 @@ fn survives(members: u8, seal: Seal, damage: impl FnOnce(&mut Cluster)) {
     (0..40).for_each(|number| _ = write(cluster, Operation::put(&[b'k', number % 5], &[number; 160])));
     cluster.run_for(PAUSE.times(50));
     let expected = contents(cluster);
-    damage(cluster);
+    corruption(cluster);
     for id in cluster.ids().iter() {
         cluster.stop(id);
         let (genesis, options) = (cluster.configuration.genesis_hash(), cluster.options.journal.clone());
@@ -52,11 +52,11 @@ fn invert(disk: &mut RamDisk, file: FileId, offset: u64, length: usize) {
 }
 
 /// Calls `damage` for each file of each member, with the file's length.
-fn repairs(members: u8, seal: Seal, damage: impl Fn(&mut Cluster, NodeId, FileId, u64)) {
+fn repairs(members: u8, seal: Seal, corruption: impl Fn(&mut Cluster, NodeId, FileId, u64)) {
     survives(members, seal, |cluster| {
         for id in cluster.ids().iter() {
             let files = cluster.member(id).disk.files().unwrap();
-            files.into_iter().for_each(|(file, length)| damage(cluster, id, file, length));
+            files.into_iter().for_each(|(file, length)| corruption(cluster, id, file, length));
         }
         cluster.run_for(PAUSE.times(PAUSES_MAX));
         assert_eq!(cluster.observer.faults, []);
@@ -65,7 +65,7 @@ fn repairs(members: u8, seal: Seal, damage: impl Fn(&mut Cluster, NodeId, FileId
 }
 
 #[test]
-fn members_repair_rot_in_all_their_files() {
+fn members_repair_bit_rot_in_all_their_files() {
     for (members, seal, percent, bytes) in
         [(1, Seal::Lazy, 0, 20_000), (1, Seal::Eager, 15, 512), (1, Seal::Lazy, 35, 1), (3, Seal::Lazy, 30, 20_000)]
     {
@@ -91,7 +91,7 @@ fn members_replace_a_missing_snapshot_whether_or_not_their_driver_reports_it() {
 fn a_member_stops_after_a_flipped_bit_in_any_part_of_its_store() {
     for (part, takes_snapshot) in MemoryPart::ALL.into_iter().flat_map(|part| [(part, false), (part, true)]) {
         survives(1, Seal::Lazy, |cluster| {
-            let store = cluster.member(N0).node.as_mut().unwrap().service_to_damage();
+            let store = cluster.member(N0).node.as_mut().unwrap().service_to_corrupt();
             assert!((0..100).any(|choice| store.flip_bit(part, choice)), "there is no {part:?}");
             if takes_snapshot {
                 request_snapshot(cluster, N0);

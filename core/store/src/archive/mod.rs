@@ -22,5 +22,5 @@ mod verifier;
 pub use crate::stream::{BackupRequest, Page, Point};
 pub use catalog::{Catalog, Object, Period, Plan, Uncovered, Until};
 pub use follower::{Done, FollowError, FollowOptions, Follower, Task};
-pub use replay::{DamagedSegment, Replay};
+pub use replay::{CorruptedSegment, Replay};
 pub use verifier::Verdict;

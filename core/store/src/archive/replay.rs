@@ -7,7 +7,7 @@ use iosdb_core::ClusterId;
 
 /// A segment does not match its checksum, or its changes do not follow on from the store's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DamagedSegment;
+pub struct CorruptedSegment;
 
 #[derive(Debug)]
 pub struct Replay<'a> {
@@ -41,20 +41,20 @@ impl<'a> Replay<'a> {
     }
 
     /// The pages of a segment, if it matches its checksum.
-    pub fn verify(cluster: ClusterId, segment: Period, content: &[u8]) -> Result<List<'_, Page<'_>>, DamagedSegment> {
-        let (pages, checksum) = content.split_last_chunk().ok_or(DamagedSegment)?;
+    pub fn verify(cluster: ClusterId, segment: Period, content: &[u8]) -> Result<List<'_, Page<'_>>, CorruptedSegment> {
+        let (pages, checksum) = content.split_last_chunk().ok_or(CorruptedSegment)?;
         let is_intact = *checksum == Object::Segment(segment).checksum(cluster, pages);
-        if is_intact { Ok(List::new(pages)) } else { Err(DamagedSegment) }
+        if is_intact { Ok(List::new(pages)) } else { Err(CorruptedSegment) }
     }
 
     /// Applies the next segment of the plan. After an error, the store must not be used.
-    pub fn apply(&mut self, segment: Period, content: &[u8]) -> Result<(), DamagedSegment> {
+    pub fn apply(&mut self, segment: Period, content: &[u8]) -> Result<(), CorruptedSegment> {
         if self.has_ended {
             return Ok(());
         }
         for page in Self::verify(self.cluster, segment, content)? {
-            for (position, record) in page.ok_or(DamagedSegment)?.records() {
-                let mut record = record.filter(|_| position <= self.position).ok_or(DamagedSegment)?;
+            for (position, record) in page.ok_or(CorruptedSegment)?.records() {
+                let mut record = record.filter(|_| position <= self.position).ok_or(CorruptedSegment)?;
                 if position < self.position {
                     continue;
                 }
@@ -67,10 +67,10 @@ impl<'a> Replay<'a> {
                 {
                     record.change = StreamChange::RaiseRevision;
                 }
-                self.store.replay(&record, self.history_of.is_some()).ok_or(DamagedSegment)?;
+                self.store.replay(&record, self.history_of.is_some()).ok_or(CorruptedSegment)?;
                 self.position += 1;
             }
         }
-        if self.position >= segment.end.position { Ok(()) } else { Err(DamagedSegment) }
+        if self.position >= segment.end.position { Ok(()) } else { Err(CorruptedSegment) }
     }
 }

@@ -225,7 +225,7 @@ fn a_forged_segment_with_a_valid_checksum_causes_no_panic() {
     };
     assert_eq!(replay(&page), Ok(Revision(10)));
     for offset in 0..page.len() {
-        assert_eq!(replay(&page[..offset]), Err(DamagedSegment));
+        assert_eq!(replay(&page[..offset]), Err(CorruptedSegment));
         for byte in (0..24).chain([0x7f, 0x80, 0xff]) {
             _ = replay(&[&page[..offset], &[byte], &page[offset + 1..]].concat());
         }

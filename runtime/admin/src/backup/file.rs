@@ -40,7 +40,7 @@ pub enum ReadError {
     #[error("cannot be read to its end: {0}")]
     Io(#[from] io::Error),
     #[error("is damaged: its content does not match its checksum")]
-    Damaged,
+    Corrupted,
     #[error("is not a backup, or its beginning is damaged")]
     NotABackup { first_line: String },
     #[error("has format {0}, and this version of Ios reads {FORMAT} only. Use the version that wrote it")]
@@ -80,7 +80,7 @@ pub fn read<S: Service>(
     if let Some(format) = other_format(&line) {
         // One flipped bit can name another format too.
         if !ends_with_checksum(line.as_slice().chain(input))? {
-            return Err(ReadError::Damaged);
+            return Err(ReadError::Corrupted);
         }
         return Err(ReadError::OtherFormat(format));
     }
@@ -95,7 +95,7 @@ pub fn read<S: Service>(
     // The backup of another service is read to its end, because only the checksum tells it from a damaged one.
     let mut feed = |bytes: &[u8]| match restorer.configuration() {
         Some(source) if source.application != *ours => Ok(()),
-        _ => restorer.feed(bytes).map_err(|_| ReadError::Damaged),
+        _ => restorer.feed(bytes).map_err(|_| ReadError::Corrupted),
     };
     let (mut bytes, mut chunk) = (0, vec![0; CHUNK_BYTES]);
     // Each block begins with its length. A length of 0 follows the last block.
@@ -122,13 +122,13 @@ pub fn read<S: Service>(
     if trailer.len() < expected.len() {
         return Err(ReadError::Io(ErrorKind::UnexpectedEof.into()));
     }
-    let source_configuration = restorer.configuration().cloned().ok_or(ReadError::Damaged)?;
+    let source_configuration = restorer.configuration().cloned().ok_or(ReadError::Corrupted)?;
     if trailer == expected && source_configuration.application != *ours {
         return Err(ReadError::OtherService { theirs: source_configuration.application, ours: ours.clone() });
     }
-    let state = restorer.finish_backup(head.index).map_err(|_| ReadError::Damaged)?;
+    let state = restorer.finish_backup(head.index).map_err(|_| ReadError::Corrupted)?;
     if trailer != expected || state.revision() != head.revision {
-        return Err(ReadError::Damaged);
+        return Err(ReadError::Corrupted);
     }
     Ok(Restored {
         head,

@@ -299,8 +299,8 @@ fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_co
 #[test]
 fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
     let read_only = member(0, |report| (report.host.storage, report.status.leader) = (Storage::ReadOnly, None));
-    let damaged = member(1, |report| (report.lag, report.status.leader) = (None, None));
-    let advice: Vec<_> = diagnose(&[read_only, damaged]).iter().map(all_steps).collect();
+    let corrupted = member(1, |report| (report.lag, report.status.leader) = (None, None));
+    let advice: Vec<_> = diagnose(&[read_only, corrupted]).iter().map(all_steps).collect();
     let mentions = |text| advice.iter().any(|advice| advice.contains(text));
     assert!(mentions("problems of the disks first") && !mentions("ios recover"), "{advice:?}");
 }

@@ -73,7 +73,7 @@ fn settings_of_the_store_are_rejected() {
 }
 
 #[test]
-fn a_backup_replaces_only_a_backup_and_damage_is_found() {
+fn a_backup_replaces_only_a_backup_and_corruption_is_found() {
     let site = Site::new(1, "");
     let member = site.start::<Bank>(0, Start::Bootstrap).unwrap();
     assert_fails(member.backup(site.path("ios.toml")), "exists and is not a backup");

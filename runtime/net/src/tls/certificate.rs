@@ -313,10 +313,10 @@ hKdi9Nb4KKvsrMn5gx0p9snQMYlFKMw0yJ2Ivf5MO1Dpt74ALEdGO5O6fnLaymwC
         let list = CertificateRevocationListDer::from_pem_slice(LIST_OF_VERSION_1).unwrap();
         assert_eq!(RevocationList::parse(&list).unwrap().serials, [authority.serial]);
         // An entry that cannot be read must not count as absent. This damages the tag of its date.
-        let mut damaged = list.to_vec();
-        let serial_end = damaged.windows(3).position(|bytes| bytes == [22, 23, 24]).unwrap() + 3;
-        damaged[serial_end] = 4;
-        assert!(RevocationList::parse(&damaged).is_none());
+        let mut corrupted = list.to_vec();
+        let serial_end = corrupted.windows(3).position(|bytes| bytes == [22, 23, 24]).unwrap() + 3;
+        corrupted[serial_end] = 4;
+        assert!(RevocationList::parse(&corrupted).is_none());
     }
 
     #[test]
@@ -339,14 +339,14 @@ BxQ9MAUGAytlcANBALA17NKM2aVZG7wlDMKg4MIr5E93kSFQV8b7woOQXnpgC+MV
     }
 
     #[test]
-    fn damaged_certificate_is_rejected_or_lacks_a_valid_signature() {
+    fn corrupted_certificate_is_rejected_or_lacks_a_valid_signature() {
         let der = CertificateDer::from_pem_slice(AUTHORITY).unwrap();
         let authority = Certificate::parse(&der).unwrap();
         let provider = provider();
         for position in 0..der.len() {
-            let mut damaged = der.to_vec();
-            damaged[position] ^= 1 << (position % 8);
-            let parsed = Certificate::parse(&damaged.into());
+            let mut corrupted = der.to_vec();
+            corrupted[position] ^= 1 << (position % 8);
+            let parsed = Certificate::parse(&corrupted.into());
             assert!(
                 !parsed.is_some_and(|it| it.is_signed_by(&authority, provider.signature_verification_algorithms.all)),
                 "{position}"

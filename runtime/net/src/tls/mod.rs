@@ -248,11 +248,11 @@ impl TlsSettings {
 }
 
 fn parse_revoked(path: &Path, text: &[u8]) -> Result<Vec<RevocationList>, TlsFileError> {
-    let damaged = || file_error(path, "is not a revocation list in PEM or DER format, or is damaged".to_owned());
+    let corrupted = || file_error(path, "is not a revocation list in PEM or DER format, or is damaged".to_owned());
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(text).collect();
-    let lists = Some(lists.map_err(|_| damaged())?).filter(|lists| !lists.is_empty());
+    let lists = Some(lists.map_err(|_| corrupted())?).filter(|lists| !lists.is_empty());
     let lists = lists.unwrap_or_else(|| vec![text.into()]);
-    lists.iter().map(|list| RevocationList::parse(list).ok_or_else(damaged)).collect()
+    lists.iter().map(|list| RevocationList::parse(list).ok_or_else(corrupted)).collect()
 }
 
 fn file_error(path: &Path, why: String) -> TlsFileError {
@@ -321,11 +321,11 @@ fn trust_store(path: &Path, text: &[u8]) -> Result<TrustStore, TlsFileError> {
 
 /// Parses the certificates in a file. Fails if there is none.
 fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, TlsFileError> {
-    let damaged = |why: String| file_error(path, format!("has a damaged certificate: {why}"));
+    let corrupted = |why: String| file_error(path, format!("has a damaged certificate: {why}"));
     let mut all = Vec::new();
     for der in CertificateDer::pem_slice_iter(text) {
-        let der = der.map_err(|error| damaged(error.to_string()))?;
-        let not_x509 = || damaged(format!("certificate {} in the file is not valid X.509", all.len() + 1));
+        let der = der.map_err(|error| corrupted(error.to_string()))?;
+        let not_x509 = || corrupted(format!("certificate {} in the file is not valid X.509", all.len() + 1));
         let certificate = Certificate::parse(&der).ok_or_else(not_x509)?;
         all.push(certificate);
     }

@@ -240,7 +240,7 @@ fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
 }
 
 #[test]
-fn revocation_lists_are_read_as_pem_and_as_der_and_damage_is_rejected() {
+fn revocation_lists_are_read_as_pem_and_as_der_and_corruption_is_rejected() {
     let (fixture, day) = (Fixture::new(), date_time_ymd(2020, 1, 1));
     fixture.renew(|params| params.serial_number = Some(0x8001.into()));
     let list = |serials: &[u64]| {
@@ -312,7 +312,7 @@ fn reload_is_rejected_if_the_new_ca_distrusts_the_member_certificate() {
 }
 
 #[test]
-fn the_parser_does_not_panic_on_damaged_certificates() {
+fn the_parser_does_not_panic_on_corrupted_certificates() {
     let der = Fixture::new().authority.der().to_vec();
     for at in 0..der.len() {
         assert!(Certificate::parse(&der[..at].into()).is_none());

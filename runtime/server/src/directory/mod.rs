@@ -232,13 +232,13 @@ impl Directory {
     }
 
     /// The damaged files beside the journal. The next start rewrites them, as it does missing ones.
-    pub fn damaged_files(&self, identity: &Identity) -> Vec<&'static str> {
+    pub fn corrupted_files(&self, identity: &Identity) -> Vec<&'static str> {
         let has_genesis = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
         let copies = metadata::COPIES.into_iter().zip(self.folder.metadata_copies().map(|copy| copy.is_some()));
-        let damaged = copies
+        let corrupted = copies
             .chain([(GENESIS, has_genesis)])
             .filter(|(name, is_intact)| !is_intact && self.path().join(name).exists());
-        damaged.map(|(name, _)| name).collect()
+        corrupted.map(|(name, _)| name).collect()
     }
 
     fn recorded_genesis(&self) -> Option<Configuration> {

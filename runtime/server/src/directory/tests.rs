@@ -66,7 +66,7 @@ fn no_data_is_taken_for_an_empty_directory() {
 }
 
 #[test]
-fn the_first_configuration_survives_the_damage_of_any_file() {
+fn the_first_configuration_survives_the_corruption_of_any_file() {
     let edited = Configuration::new(ConfigurationSpec { window: 7, ..Default::default() }).unwrap();
     let mut metadata = Metadata::default().of_cluster(&configuration(), [].into());
     metadata.ancestry.ancestors.push((iosdb_core::ClusterId(1), iosdb_core::DiskNonce(1)));
@@ -77,7 +77,7 @@ fn the_first_configuration_survives_the_damage_of_any_file() {
         directory.folder.store_metadata(&metadata).unwrap();
         fs::write(directory.path().join(name), "nonsense").unwrap();
         assert_eq!((directory.genesis(&edited), &directory.metadata()), (configuration(), &metadata));
-        assert_eq!(directory.damaged_files(&Directory::peek_identity(root.path()).unwrap()), [name]);
+        assert_eq!(directory.corrupted_files(&Directory::peek_identity(root.path()).unwrap()), [name]);
     }
 }
 

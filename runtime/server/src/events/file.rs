@@ -36,7 +36,7 @@ pub(super) struct EventFile {
     events: BTreeMap<u64, (usize, MemberEvent)>,
     free_slots: Vec<usize>,
     /// Whether the file was unreadable, cut short or garbled when it was opened.
-    pub(super) was_damaged: bool,
+    pub(super) was_corrupted: bool,
     /// What the file should hold.
     image: Arc<Mutex<Vec<u8>>>,
     wake_writer: Option<SyncSender<()>>,
@@ -45,15 +45,15 @@ pub(super) struct EventFile {
 
 impl EventFile {
     pub(super) fn open(folder: Folder) -> io::Result<Self> {
-        let (mut image, mut was_damaged) = (Vec::new(), false);
+        let (mut image, mut was_corrupted) = (Vec::new(), false);
         let file = folder.named_file(EVENTS, OFlags::RDONLY);
         if let Err(error) = file.and_then(|file| file.take((SLOTS * SLOT_BYTES) as u64).read_to_end(&mut image))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(%error, "the events of earlier runs cannot be read");
-            was_damaged = true;
+            was_corrupted = true;
         }
-        was_damaged |= (1..SLOTS * SLOT_BYTES).contains(&image.len());
+        was_corrupted |= (1..SLOTS * SLOT_BYTES).contains(&image.len());
         let stored = image.clone();
         image.resize(SLOTS * SLOT_BYTES, 0);
         let (mut events, mut free_slots) = (BTreeMap::new(), Vec::new());
@@ -61,7 +61,7 @@ impl EventFile {
             match decode(bytes) {
                 Some((sequence, event)) => _ = events.insert(sequence, (slot, event)),
                 None => {
-                    was_damaged |= bytes.iter().any(|byte| *byte != 0);
+                    was_corrupted |= bytes.iter().any(|byte| *byte != 0);
                     bytes.fill(0);
                     free_slots.push(slot);
                 }
@@ -73,7 +73,7 @@ impl EventFile {
             write_changes(folder, stored, &shared, wakes);
             _ = ended.send(());
         })?;
-        Ok(Self { events, free_slots, was_damaged, image, wake_writer: Some(wake_writer), writer_ended })
+        Ok(Self { events, free_slots, was_corrupted, image, wake_writer: Some(wake_writer), writer_ended })
     }
 
     /// In the order in which they were added.
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rare_event_survives_a_flood_a_restart_and_damage_to_another_slot() {
+    fn a_rare_event_survives_a_flood_a_restart_and_corruption_to_another_slot() {
         let root = tempfile::tempdir().unwrap();
         let open = || EventFile::open(Folder::open(root.path()).unwrap()).unwrap();
         let event = |kind: &str, time_ms| MemberEvent {

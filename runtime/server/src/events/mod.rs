@@ -66,7 +66,7 @@ impl EventLog {
         let (level, after) = match file.events().next_back() {
             None => (INFO, String::new()),
             // The record of the stop may be among the lost ones.
-            Some(_) if file.was_damaged => (INFO, String::new()),
+            Some(_) if file.was_corrupted => (INFO, String::new()),
             Some(last) if last.kind == "stop" => (INFO, format!(", {} after it stopped", age(UnixTime(last.time_ms)))),
             Some(last) => {
                 let silence = age(directory.last_write().max(UnixTime(last.time_ms)));
@@ -86,7 +86,7 @@ impl EventLog {
             is_outdated: false,
         };
         log.record("start", level, format!("started version {VERSION}{after}"));
-        if log.file.was_damaged {
+        if log.file.was_corrupted {
             let text = "found its file events damaged, so earlier events may be missing";
             tracing::warn!("this member {text}");
             log.record("repair", WARNING, text.into());
@@ -192,7 +192,7 @@ impl EventLog {
                     self.record("slow", WARNING, format!("requests waited {} {cause}", rounded(wait)));
                 }
             }
-            NodeEvent::Damaged { file } => {
+            NodeEvent::Corrupted { file } => {
                 self.record_unless_repeated("repair", WARNING, format!("found its file {file} damaged or missing"));
             }
             NodeEvent::Installed { .. } => self.record("repair", INFO, "caught up by a snapshot of another member".into()),

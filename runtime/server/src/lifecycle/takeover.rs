@@ -71,7 +71,7 @@ impl<S: Service + Default + Send> Takeover<S> {
 
     /// Sentences about what may be lost, and whether other disks would save more.
     pub fn describe_loss(&self) -> Vec<String> {
-        let Survivor { missing, certain, written, handshake, is_damaged, .. } = &self.survivor;
+        let Survivor { missing, certain, written, handshake, is_corrupted, .. } = &self.survivor;
         if missing.is_none() {
             return vec!["this disk has every acknowledged write".to_owned()];
         }
@@ -81,7 +81,7 @@ impl<S: Service + Default + Send> Takeover<S> {
         });
         let time = written.map(|time| format!(", and those after {time} certainly are")).unwrap_or_default();
         let revision = handshake.revision;
-        let damage = is_damaged.then(|| "this disk is damaged, so a backup or another disk may have more".to_owned());
+        let damage = is_corrupted.then(|| "this disk is damaged, so a backup or another disk may have more".to_owned());
         combine
             .into_iter()
             .chain(damage)

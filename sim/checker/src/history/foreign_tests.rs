@@ -121,9 +121,9 @@ fn corrupt_input_never_panics() {
     for text in samples {
         for at in (0..text.len()).filter(|at| text.is_char_boundary(*at)) {
             for piece in ["", "[", "\"", "#", "{", "nil", "\u{e9}", "99999999999999999999"] {
-                let damaged = format!("{}{piece}{}", &text[..at], &text[(at + 1).min(text.len())..]);
+                let corrupted = format!("{}{piece}{}", &text[..at], &text[(at + 1).min(text.len())..]);
                 for format in [None, Some(Format::Edn), Some(Format::Jepsen), Some(Format::Json)] {
-                    let _ = read(&damaged, format, None);
+                    let _ = read(&corrupted, format, None);
                 }
             }
         }

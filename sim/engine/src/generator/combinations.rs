@@ -7,7 +7,7 @@
 use super::{changes, draw::Draw};
 use crate::scenario::{
     Action, Condition, Endpoint, FaultDuration, Flap, Line, Scenario, Target,
-    faults::{Change, Clog, Crash, Cut, Damage, Isolate, Members, Power, Rot, RotPart, Transfer},
+    faults::{Change, Clog, Crash, Cut, Corruption, Isolate, Members, Power, Rot, BitRotPart, Transfer},
 };
 use iosdb_core::{NodeId, NodeSet, Nanos, Time};
 
@@ -65,17 +65,17 @@ fn change_members(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
 /// A member restarts with damage, and repairs the damage from its peers. Half of the time, the member's messages are
 /// held back at first, which prolongs the repair.
 fn repair(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
-    let damaged = any_member(draw, scenario);
-    let node = Target::Node(damaged);
+    let corrupted = any_member(draw, scenario);
+    let node = Target::Node(corrupted);
     if draw.coin() {
         let timeout = scenario.cluster.options.election_timeout.0;
-        let peers = scenario.cluster.members().into_iter().filter(|peer| *peer != damaged);
-        let links = peers.map(|peer| (Endpoint::Node(damaged), Endpoint::Node(peer))).collect();
+        let peers = scenario.cluster.members().into_iter().filter(|peer| *peer != corrupted);
+        let links = peers.map(|peer| (Endpoint::Node(corrupted), Endpoint::Node(peer))).collect();
         let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout / 16, timeout))).into();
         add(scenario, at, Clog { links, fault_duration });
     }
-    let part = *draw.pick(&[RotPart::Body, RotPart::Segment, RotPart::Snapshot]);
-    add(scenario, at, Rot { node, part, index: None, damage: Damage::Whole });
+    let part = *draw.pick(&[BitRotPart::Body, BitRotPart::Segment, BitRotPart::Snapshot]);
+    add(scenario, at, Rot { node, part, index: None, damage: Corruption::Whole });
     add(scenario, at + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Nanos::micros(50)) });
 }
 

@@ -8,8 +8,8 @@ use crate::{
         Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
         Percent, Scenario, Target, Trigger,
         faults::{
-            CopyDisk, Crash, CrashAll, Damage, Isolate, Lie, Mend, Partition, Pause, Power, Ppm, RestoreDisk, Rot,
-            RotPart, Sides, Skew, WipeDisk,
+            CopyDisk, Crash, CrashAll, Corruption, Isolate, Lie, Mend, Partition, Pause, Power, Ppm, RestoreDisk, Rot,
+            BitRotPart, Sides, Skew, WipeDisk,
         },
     },
     world::fault_budget::has_honest_intersection,
@@ -430,15 +430,15 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(50).0));
-    let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable, Damage::Misdirected, Damage::Older]);
-    let rot = Rot { node, part: RotPart::Segment, index: None, damage }.into();
+    let damage = *draw.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable, Corruption::Misdirected, Corruption::Older]);
+    let rot = Rot { node, part: BitRotPart::Segment, index: None, damage }.into();
     let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
     for (at, action) in
         [(at, rot), (crash_at, Crash { node, power: Power(draw.coin()), restart_after: downtime }.into())]
     {
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    if damage == Damage::Unreadable && draw.coin() {
+    if damage == Corruption::Unreadable && draw.coin() {
         let at = Time(draw.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
         for action in [Mend { node }.into(), Crash { node, power: Power(draw.coin()), restart_after: downtime }.into()]
         {
@@ -449,8 +449,8 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Corrupts parts of a node's disk. The scrubber finds the damage, or the start after a crash that follows soon.
 fn rot(draw: &mut Draw, scenario: &mut Scenario) {
-    use Damage::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
-    use RotPart::{Body, Identity, Slot, Snapshot};
+    use Corruption::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
+    use BitRotPart::{Body, Identity, Slot, Snapshot};
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(50).0));

@@ -5,7 +5,7 @@ use super::draw::Draw;
 use crate::scenario::{
     Action, Condition, Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Percent, Scenario,
     Target, Trigger,
-    faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
+    faults::{Blocked, Crash, Corruption, FillDisk, Partition, Pause, Power, Rot, BitRotPart, Sides, Transfer},
 };
 use iosdb_core::{NodeId, Nanos, Time};
 
@@ -19,7 +19,7 @@ pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
         return unreachable_old_leaders(draw, scenario);
     }
     match draw.range(0, 4) {
-        0..=2 => damaged_successor(draw, scenario),
+        0..=2 => corrupted_successor(draw, scenario),
         3 => blocked_quorum(draw, scenario),
         _ => unreachable_old_leaders(draw, scenario),
     }
@@ -35,7 +35,7 @@ fn plan_at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
 
 /// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to that member while
 /// the member is being repaired. The repair takes long, because the replies of the other members are delayed.
-fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
+fn corrupted_successor(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let successor = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let node = Target::Node(successor);
@@ -52,8 +52,8 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     }
     for _ in 0..draw.range(1, 4) {
         let mut time = draw.uniform_nanos(run / 8, run * 7 / 8);
-        let part = *draw.pick(&[RotPart::Snapshot, RotPart::Snapshot, RotPart::Segment]);
-        plan_at(scenario, time, Rot { node, part, index: None, damage: Damage::Whole });
+        let part = *draw.pick(&[BitRotPart::Snapshot, BitRotPart::Snapshot, BitRotPart::Segment]);
+        plan_at(scenario, time, Rot { node, part, index: None, damage: Corruption::Whole });
         let restart_after = draw.log_uniform_nanos(50_000, Nanos::millis(5).0);
         plan_at(
             scenario,
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn each_transfer_situation_is_reached() {
-        check_situations(damaged_successor, &[(Mark::TransferToIncomplete, 4), (Mark::TransferToStateless, 4)]);
+        check_situations(corrupted_successor, &[(Mark::TransferToIncomplete, 4), (Mark::TransferToStateless, 4)]);
         check_situations(blocked_quorum, &[(Mark::TransferWithoutQuorum, 12)]);
         // The situation needs a leader lease, which only one seed in seven has.
         check_situations_in(500, unreachable_old_leaders, &[(Mark::TransferFromUnreachableLeader, 4)]);

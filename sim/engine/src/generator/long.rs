@@ -11,8 +11,8 @@ use super::{
 use crate::scenario::{
     Action, ClaimKind, ClientId, Cluster, Endpoint, EtcdWorkload, Liveness, Percent, Scenario, Target, Workload,
     faults::{
-        Blocked, Crash, CrashClient, Damage, Disconnect, FillDisk, Inspect, Isolate, Partition, Pause, PauseClient,
-        Power, Rot, RotPart, Sides, Stop, Transfer,
+        Blocked, Crash, CrashClient, Corruption, Disconnect, FillDisk, Inspect, Isolate, Partition, Pause, PauseClient,
+        Power, Rot, BitRotPart, Sides, Stop, Transfer,
     },
 };
 use iosdb_core::{NodeId, Nanos};
@@ -87,7 +87,7 @@ fn short_fault(draw: &mut Draw, cluster: &Cluster) -> Action {
     match draw.range(0, 7) {
         0 | 1 => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
         2 => Stop { node, restart_after: duration }.into(),
-        3 => Rot { node, part: RotPart::Body, index: None, damage: Damage::Bit }.into(),
+        3 => Rot { node, part: BitRotPart::Body, index: None, damage: Corruption::Bit }.into(),
         4 => Isolate { node: draw.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
         5 => Pause { node: draw.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
         6 => Transfer { node: Target::Leader, to: None }.into(),

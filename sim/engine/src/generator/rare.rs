@@ -12,7 +12,7 @@ use super::{draw::Draw, faults::interrupted_leaders};
 use crate::scenario::{
     Action, ClientId, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Links, Liveness, MessageKind,
     NodeSelector, Override, Percent, Scenario, Target, Trigger,
-    faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
+    faults::{self, Crash, Corruption, Power, Rot, BitRotPart, Sides},
 };
 use iosdb_core::{Index, NodeId, Participant, Nanos, Time};
 
@@ -60,9 +60,9 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
             scenario.plan.push(Line { condition, action });
         };
         for lost_index in index.saturating_sub(draw.range(0, 3)).max(1)..=index {
-            for part in [RotPart::Body, RotPart::Slot] {
+            for part in [BitRotPart::Body, BitRotPart::Slot] {
                 let action =
-                    Rot { node: Target::Node(node), part, index: Some(Index(lost_index)), damage: Damage::Whole }
+                    Rot { node: Target::Node(node), part, index: Some(Index(lost_index)), damage: Corruption::Whole }
                         .into();
                 add_line(delay, action);
             }

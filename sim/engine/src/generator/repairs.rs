@@ -8,21 +8,21 @@
 use super::draw::Draw;
 use crate::scenario::{
     Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger,
-    faults::{Crash, Damage, Isolate, Power, Rot, RotPart},
+    faults::{Crash, Corruption, Isolate, Power, Rot, BitRotPart},
 };
 use iosdb_core::{Index, NodeId, Seal, Nanos, Time};
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
 pub(super) fn repairs(draw: &mut Draw, scenario: &mut Scenario) {
     if draw.one_in(4) {
-        damage_after_acknowledgement(draw, scenario);
+        corruption_after_acknowledgement(draw, scenario);
     } else if scenario.cluster.nodes > 2 {
-        moving_damage(draw, scenario);
+        moving_corruption(draw, scenario);
     }
 }
 
 /// Members take turns losing records, two to eight times in total, while another member is cut off.
-fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
+fn moving_corruption(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let mut nodes = scenario.cluster.members();
     let mut add_line = |at: u64, action: Action| {
@@ -39,12 +39,12 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
         }
         let node = Target::Node(nodes[turn % nodes.len()]);
         if draw.one_in(3) {
-            let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable]);
-            add_line(at, Rot { node, part: RotPart::Segment, index: None, damage }.into());
+            let damage = *draw.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable]);
+            add_line(at, Rot { node, part: BitRotPart::Segment, index: None, damage }.into());
         } else {
             for _ in 0..draw.range(1, 6) {
-                let damage = *draw.pick(&[Damage::Bit, Damage::Whole, Damage::Unreadable]);
-                add_line(at, Rot { node, part: RotPart::Body, index: None, damage }.into());
+                let damage = *draw.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Unreadable]);
+                add_line(at, Rot { node, part: BitRotPart::Body, index: None, damage }.into());
             }
         }
         let restart_after = Some(Nanos(draw.log_uniform_nanos(50_000, Nanos::millis(20).0)));
@@ -54,7 +54,7 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Corrupts a record as soon as the member has acknowledged it, and crashes the member right afterwards. The scenario
 /// uses [`Seal::Eager`], with which the member can identify even its newest record if that record is corrupt.
-fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
+fn corruption_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.cluster.options.journal.seal = Seal::Eager;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let mut index = 0;
@@ -66,8 +66,8 @@ fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
                 Trigger { who, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });
         };
-        let damage = *draw.pick(&[Damage::Bit, Damage::Whole, Damage::Zero]);
-        add_line(0, Rot { node: Target::It, part: RotPart::Body, index: Some(Index(index)), damage }.into());
+        let damage = *draw.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Zero]);
+        add_line(0, Rot { node: Target::It, part: BitRotPart::Body, index: Some(Index(index)), damage }.into());
         let restart_after = Some(Nanos(draw.log_uniform_nanos(50_000, Nanos::millis(20).0)));
         add_line(
             draw.log_uniform_nanos(1_000, 100_000),
@@ -83,13 +83,13 @@ mod tests {
 
     #[test]
     #[ignore = "nightly"]
-    fn damage_moves_on_to_other_members() {
-        check_situations(moving_damage, &[(Mark::ReliesOnRepairedCopy, 8)]);
+    fn corruption_moves_on_to_other_members() {
+        check_situations(moving_corruption, &[(Mark::ReliesOnRepairedCopy, 8)]);
     }
 
     #[test]
     #[ignore = "nightly"]
     fn records_rot_right_after_their_acknowledgement() {
-        check_situations(damage_after_acknowledgement, &[(Mark::NewestRecordRots, 12)]);
+        check_situations(corruption_after_acknowledgement, &[(Mark::NewestRecordRots, 12)]);
     }
 }

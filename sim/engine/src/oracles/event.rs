@@ -107,7 +107,7 @@ pub enum Kind<'a> {
     /// The first member has executed this change of the store.
     Changed(&'a iosdb_store::Event<'a>),
     /// Time for the checks that are too costly for every event.
-    Audited { id: NodeId, config: &'a NodeConfig, was_ever_damaged: bool },
+    Audited { id: NodeId, config: &'a NodeConfig, was_ever_corrupted: bool },
     /// The run is over, and all clients have left. `inputs` tell the node so. The gateway still has these sizes.
     ClientsLeft { id: NodeId, local_time: Time, inputs: &'a [Input], gateway: &'a [(&'static str, usize)] },
     Rotted(NodeId),

@@ -34,8 +34,8 @@ impl Scrubbers {
                     Scrubber { has_opened_intact: is_intact(recovered), clean_after_passes: None }
             }
             Kind::Rotted(id) => self.expect_scrub(event, id),
-            Kind::Audited { id, config, was_ever_damaged } => {
-                self.check_scrubber(event, id, config, was_ever_damaged)?
+            Kind::Audited { id, config, was_ever_corrupted } => {
+                self.check_scrubber(event, id, config, was_ever_corrupted)?
             }
             _ => {}
         }
@@ -57,7 +57,7 @@ impl Scrubbers {
         event: &Event<'_>,
         id: NodeId,
         config: &NodeConfig,
-        was_ever_damaged: bool,
+        was_ever_corrupted: bool,
     ) -> Verdict {
         let scrubber = &mut self.0[usize::from(id.0)];
         let Some(node) = event.cluster.node(id) else { return Ok(()) };
@@ -67,7 +67,7 @@ impl Scrubbers {
         }
         event.count(Oracle::Scrub);
         let is_due = |passes: &mut u64| status.passes >= *passes && status.unrepaired.is_none();
-        let result = if !was_ever_damaged {
+        let result = if !was_ever_corrupted {
             audit::compare("damaged files on an intact disk", status.found, 0)
         } else if scrubber.has_opened_intact && scrubber.clean_after_passes.take_if(is_due).is_some() {
             check_intact(config, &mut *event.cluster.disk(id))

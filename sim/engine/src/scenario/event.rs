@@ -341,7 +341,7 @@ impl EventKind {
             | NodeEvent::Reassigned { .. }
             | NodeEvent::SnapshotLost { .. }
             | NodeEvent::BatchUnreadable { .. }
-            | NodeEvent::Damaged { .. }
+            | NodeEvent::Corrupted { .. }
             | NodeEvent::Restored { .. }
             | NodeEvent::TransferAborted { .. }
             | NodeEvent::StateDiffers { .. }

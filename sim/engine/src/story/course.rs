@@ -98,7 +98,7 @@ impl Course {
             {
                 self.leaders.push((at, None))
             }
-            TraceEvent::Lost { why: Loss::Dropped | Loss::Damaged, .. } => self.losses.push(at),
+            TraceEvent::Lost { why: Loss::Dropped | Loss::Corrupted, .. } => self.losses.push(at),
             TraceEvent::OperationBegan { client, number, needs_quorum, .. } => {
                 self.pending.insert((*client, *number), needs_quorum.then_some(at));
                 self.update_wait(at, false);
@@ -192,9 +192,9 @@ impl Course {
                 self.crashes.insert(*node, self.incidents.len());
                 self.add(at, Some(*node), kind, &format!("{} {verb}", self.name(*node)), 2);
             }
-            (TraceEvent::PowerLost { node, crash_damage }, _) if crash_damage.lost + crash_damage.torn > 0 => {
+            (TraceEvent::PowerLost { node, crash_corruption }, _) if crash_corruption.lost + crash_corruption.torn > 0 => {
                 let Some(crash) = self.crashes.get(node) else { return };
-                let writes = count_with_noun(crash_damage.lost + crash_damage.torn, "unsynced write");
+                let writes = count_with_noun(crash_corruption.lost + crash_corruption.torn, "unsynced write");
                 self.incidents[*crash].text += &format!(", {writes} lost or torn");
             }
             (TraceEvent::Started { node, .. }, _) => {

@@ -5,7 +5,7 @@ use crate::{
     scenario::{Endpoint, Line, Scenario, argument::Keyword, check::OPERATIONS_MAX},
     words::{self, with_short_durations, with_short_indexes},
     world::{
-        disk::CrashDamage,
+        disk::CrashCorruption,
         trace_event::{Loss, Reply, TraceEvent},
     },
 };
@@ -91,7 +91,7 @@ struct Summary {
     /// This field and the next five count messages.
     dropped: u64,
     cut_off: u64,
-    damaged: u64,
+    corrupted: u64,
     overflowed: u64,
     stuck: u64,
     echoed: u64,
@@ -236,7 +236,7 @@ impl Narrator {
                 match why {
                     Loss::Dropped => self.summary.dropped += 1,
                     Loss::CutOff => self.summary.cut_off += 1,
-                    Loss::Damaged => self.summary.damaged += 1,
+                    Loss::Corrupted => self.summary.corrupted += 1,
                     Loss::LinkFull => self.summary.overflowed += 1,
                     Loss::ReceiverDown | Loss::ConnectionClosed | Loss::ReceiverFull => {}
                 }
@@ -300,7 +300,7 @@ impl Narrator {
             NodeEvent::Quarantined(reason) => format!("{node} is in quarantine: {reason}."),
             NodeEvent::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
             NodeEvent::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
-            NodeEvent::Damaged { file } => format!("{node} finds its {file} damaged, and replaces it."),
+            NodeEvent::Corrupted { file } => format!("{node} finds its {file} damaged, and replaces it."),
             NodeEvent::SnapshotLost { index } => format!("{node} finds its snapshot of index {index} damaged."),
             NodeEvent::StateDiffers { index, .. } => {
                 format!("{node} finds that its state at index {index} differs from that of its peers.")
@@ -378,7 +378,7 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::Crashed { node, lost_power: false } => {
             format!("{node}'s process dies; the data it has written stays readable.")
         }
-        TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {
+        TraceEvent::PowerLost { node, crash_corruption: CrashCorruption { lost, kept, torn, .. } } => {
             if lost + kept + torn == 0 {
                 return None;
             }
@@ -529,7 +529,7 @@ impl Summary {
             (self.pre_votes, "pre-vote", "pre-votes"),
             (self.dropped, "message dropped", "messages dropped"),
             (self.cut_off, "message cut off", "messages cut off"),
-            (self.damaged, "message damaged", "messages damaged"),
+            (self.corrupted, "message damaged", "messages damaged"),
             (self.overflowed, "message lost on a full link", "messages lost on full links"),
             (self.stuck, "message stuck on a clogged link", "messages stuck on clogged links"),
             (self.echoed, "old message delivered again", "old messages delivered again"),

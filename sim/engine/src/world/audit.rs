@@ -52,7 +52,7 @@ impl World {
     fn audit(&mut self, id: NodeId) {
         if !self.processes[usize::from(id.0)].has_flipped_bit {
             let config = &self.config_of(id);
-            self.emit(Kind::Audited { id, config, was_ever_damaged: self.budget.was_ever_damaged(id) });
+            self.emit(Kind::Audited { id, config, was_ever_corrupted: self.budget.was_ever_corrupted(id) });
         }
     }
 }

@@ -16,7 +16,7 @@ impl Fault for Flip {
         let id = occurrence.node();
         let choice = world.choose.u64(Stream::Rot, &[u64::from(id.0), world.now().0]) as usize;
         let process = &mut world.processes[usize::from(id.0)];
-        let Some(AnyService::Store(store)) = process.node.as_mut().map(|node| node.service_to_damage()) else {
+        let Some(AnyService::Store(store)) = process.node.as_mut().map(|node| node.service_to_corrupt()) else {
             return false;
         };
         // The chosen change may have created its key, and then has no past value.

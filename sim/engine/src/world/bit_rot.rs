@@ -4,7 +4,7 @@
 use super::{
     World,
     disk::SECTOR,
-    fault_budget::{RotTarget, SNAPSHOT_HEADER_BYTES, SNAPSHOT_ROT_BYTES},
+    fault_budget::{BitRotTarget, SNAPSHOT_HEADER_BYTES, SNAPSHOT_BIT_ROT_BYTES},
     trace_event::FaultText,
 };
 use crate::{
@@ -15,42 +15,42 @@ use crate::{
     outcome::Counter,
     scenario::{
         argument::Keyword,
-        faults::{Damage, RotPart},
+        faults::{Corruption, BitRotPart},
     },
 };
 use iosdb_core::{DiskAction, FileId, NodeId, ReadDisk, Timer, journal::Fact};
 
 impl World {
     /// Damages durable bytes of a node's disk, if the fault budget allows. Returns whether anything was damaged.
-    pub(super) fn rot(&mut self, id: NodeId, part: RotPart, index: Option<u64>, damage: Damage) -> bool {
-        let (record, file, (offset, length)) = match self.budget.choose_rot_target(self.choose, id, part, index, damage)
+    pub(super) fn rot(&mut self, id: NodeId, part: BitRotPart, index: Option<u64>, damage: Corruption) -> bool {
+        let (record, file, (offset, length)) = match self.budget.choose_bit_rot_target(self.choose, id, part, index, damage)
         {
-            RotTarget::Nothing => return false,
-            RotTarget::Forbidden => {
+            BitRotTarget::Nothing => return false,
+            BitRotTarget::Forbidden => {
                 self.outcome.counters.count(Counter::RotRefused);
                 return false;
             }
-            RotTarget::Bytes(record, file, extent) => (record, file, extent),
-            RotTarget::Segment(file) => (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file))),
-            RotTarget::Snapshot(file) => {
+            BitRotTarget::Bytes(record, file, extent) => (record, file, extent),
+            BitRotTarget::Segment(file) => (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file))),
+            BitRotTarget::Snapshot(file) => {
                 let length =
                     self.processes[usize::from(id.0)].disk.durable_length(file).saturating_sub(SNAPSHOT_HEADER_BYTES);
                 let position =
                     self.choose.between(0, length.saturating_sub(1), Stream::Rot, &[u64::from(id.0), length]);
-                (None, file, (SNAPSHOT_HEADER_BYTES + position, SNAPSHOT_ROT_BYTES.min(length - position.min(length))))
+                (None, file, (SNAPSHOT_HEADER_BYTES + position, SNAPSHOT_BIT_ROT_BYTES.min(length - position.min(length))))
             }
         };
         let (offset, length) =
-            if damage == Damage::Unreadable { align_to_sectors(offset, length) } else { (offset, length) };
-        if !self.corrupt(id, part, file, (offset, length), damage) {
+            if damage == Corruption::Unreadable { align_to_sectors(offset, length) } else { (offset, length) };
+        if !self.corrupt_extent(id, part, file, (offset, length), damage) {
             return false;
         }
-        if damage == Damage::Bit && self.budget.record_flip(id, (file, offset, length)) {
+        if damage == Corruption::Bit && self.budget.record_flip(id, (file, offset, length)) {
             self.ghost().on_disk_mended();
         }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
         self.emit(Kind::Rotted(id));
-        self.budget.record_rot(id, record, part, (file, offset, length));
+        self.budget.record_bit_rot(id, record, part, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());
         self.describe(id, || {
             let (part, damage) = (part.word(), damage.word());
@@ -61,11 +61,11 @@ impl World {
             }
         });
         self.outcome.counters.count(match part {
-            RotPart::Body => Counter::RotBody,
-            RotPart::Slot => Counter::RotSlot,
-            RotPart::Identity => Counter::RotIdentity,
-            RotPart::Snapshot => Counter::RotSnapshot,
-            RotPart::Segment => Counter::RotSegment,
+            BitRotPart::Body => Counter::RotBody,
+            BitRotPart::Slot => Counter::RotSlot,
+            BitRotPart::Identity => Counter::RotIdentity,
+            BitRotPart::Snapshot => Counter::RotSnapshot,
+            BitRotPart::Segment => Counter::RotSegment,
         });
         true
     }
@@ -76,7 +76,7 @@ impl World {
             return false;
         }
         self.emit(Kind::Rotted(id));
-        self.budget.mark_damaged(id);
+        self.budget.mark_corrupted(id);
         self.ghost().on_disk_mended();
         self.outcome.counters.count(Counter::DisksMended);
         self.describe(id, || FaultText {
@@ -88,30 +88,30 @@ impl World {
     }
 
     /// Damages the given bytes. Returns whether that changed anything.
-    fn corrupt(&mut self, id: NodeId, part: RotPart, file: FileId, extent: (u64, u64), damage: Damage) -> bool {
+    fn corrupt_extent(&mut self, id: NodeId, part: BitRotPart, file: FileId, extent: (u64, u64), damage: Corruption) -> bool {
         let (choose, (offset, length)) = (self.choose, extent);
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.read_durable(file, offset, length as usize);
         let random_bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
         match damage {
-            Damage::Bit => flip_bit(&mut bytes, random_bits(0)),
-            Damage::Zero => bytes.fill(0),
-            Damage::Whole => {
+            Corruption::Bit => flip_bit(&mut bytes, random_bits(0)),
+            Corruption::Zero => bytes.fill(0),
+            Corruption::Whole => {
                 for (position, word) in bytes.chunks_mut(8).enumerate() {
                     // Never all zeros, because that is a separate kind of damage.
                     let noise = (random_bits(position as u64 + 1) | 1).to_le_bytes();
                     word.copy_from_slice(&noise[..word.len()]);
                 }
             }
-            Damage::Older => bytes = disk.read_earlier(file, offset, bytes.len()),
-            Damage::Misdirected if part == RotPart::Segment => {
+            Corruption::Older => bytes = disk.read_earlier(file, offset, bytes.len()),
+            Corruption::Misdirected if part == BitRotPart::Segment => {
                 let files = disk.files().expect("a simulated directory can be listed");
                 let (other, _) = files[random_bits(0) as usize % files.len()];
                 let length = bytes.len();
                 bytes = disk.read_durable(other, 0, length);
                 bytes.resize(length, 0);
             }
-            Damage::Misdirected => {
+            Corruption::Misdirected => {
                 let Some((source_offset, source_length)) =
                     self.budget.misdirection_source(choose, id, part, file, extent)
                 else {
@@ -120,9 +120,9 @@ impl World {
                 let source_bytes = disk.read_durable(file, source_offset, source_length.min(length) as usize);
                 bytes[..source_bytes.len()].copy_from_slice(&source_bytes);
             }
-            Damage::Unreadable => return disk.make_unreadable(file, offset, length),
+            Corruption::Unreadable => return disk.make_unreadable(file, offset, length),
         }
-        disk.damage(file, offset, &bytes)
+        disk.corrupt(file, offset, &bytes)
     }
 
     /// Tells the ghost which facts, such as an accepted batch, a completed disk operation has made durable. Returns

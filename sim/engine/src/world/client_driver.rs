@@ -524,7 +524,7 @@ impl World {
         let mut arrivals = self.send_on_link(departs_at, link, key);
         match (&item, arrivals.damage) {
             (Scheduled::Request { request, .. }, Some(bits)) => {
-                self.check_damaged_frame(request, bits);
+                self.check_corrupted_frame(request, bits);
                 item = Scheduled::Unreadable { connection, by_client: false };
             }
             // Only a request can be damaged: a close notification has no bytes.

@@ -433,7 +433,7 @@ impl World {
         }
         if let Some(bits) = arrivals.damage {
             self.network.arrived(from.0, to.0);
-            self.check_damaged_frame(&message, bits);
+            self.check_corrupted_frame(&message, bits);
             let at = arrivals.iter().next().expect("a damaged message arrives exactly once");
             return self.break_link(at, from, to, bits);
         }
@@ -508,7 +508,7 @@ impl World {
             if let Some(time) = arrivals.iter().next() {
                 let item = match arrivals.damage {
                     Some(bits) => {
-                        self.check_damaged_frame(&response, bits);
+                        self.check_corrupted_frame(&response, bits);
                         Scheduled::Unreadable { connection, by_client: true }
                     }
                     None => Scheduled::Response { connection, message_id, response },

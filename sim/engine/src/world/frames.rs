@@ -41,12 +41,12 @@ impl World {
 
     /// Damages an encoded copy of this message and checks that the copy does not decode. The random `bits` select the
     /// damage.
-    pub(super) fn check_damaged_frame<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
+    pub(super) fn check_corrupted_frame<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
         self.outcome.counters.count(Counter::FramesDamaged);
         let encoder = self.transit.encoder.get_or_insert_default();
         let Ok(chunks) = encoder.encode(message) else { return };
         let mut frame = chunks.concat();
-        damage(&mut frame, bits);
+        corrupt(&mut frame, bits);
         self.check_undecodable::<M>(frame);
     }
 
@@ -89,7 +89,7 @@ fn read_in_pieces<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
 }
 
 /// Flips a few adjacent bits or bytes, truncates the frame, or inserts a byte.
-fn damage(frame: &mut Vec<u8>, bits: u64) {
+fn corrupt(frame: &mut Vec<u8>, bits: u64) {
     let position = (bits >> 16) as usize % frame.len();
     match bits % 4 {
         0 => frame[position] ^= 1 << (bits >> 8 & 7),

@@ -123,7 +123,7 @@ impl World {
         let is_rolled_back = self.end_lie(id, true);
         let (choose, chances) = (self.choose, self.scenario.disk.clone());
         let mut disk = mem::take(&mut self.processes[usize::from(id.0)].disk);
-        let crash_damage = disk.crash_power(|unsynced| {
+        let crash_corruption = disk.crash_power(|unsynced| {
             let rng_key = Self::unsynced_key(id, unsynced);
             let bits = choose.u64(Stream::Tear, &rng_key);
             match self.sync_override(id, unsynced.nth) {
@@ -143,7 +143,7 @@ impl World {
         });
         self.processes[usize::from(id.0)].disk = disk;
         if self.is_traced() {
-            self.trace(TraceEvent::PowerLost { node: id, crash_damage });
+            self.trace(TraceEvent::PowerLost { node: id, crash_corruption });
         }
         if is_rolled_back {
             self.outcome.counters.count(Counter::SyncsForgotten);
@@ -154,10 +154,10 @@ impl World {
             });
         }
         let counters = &mut self.outcome.counters;
-        counters.add(Counter::WritesLost, crash_damage.lost);
-        counters.add(Counter::WritesKept, crash_damage.kept);
-        counters.add(Counter::WritesTorn, crash_damage.torn);
-        counters.add(Counter::WritesReordered, u64::from(crash_damage.reordered));
+        counters.add(Counter::WritesLost, crash_corruption.lost);
+        counters.add(Counter::WritesKept, crash_corruption.kept);
+        counters.add(Counter::WritesTorn, crash_corruption.torn);
+        counters.add(Counter::WritesReordered, u64::from(crash_corruption.reordered));
     }
 
     /// Opens a node from the contents of its disk. Returns false if it is already running.

@@ -41,7 +41,7 @@ pub(super) fn counter_of(node_event: &NodeEvent) -> Option<Counter> {
         | NodeEvent::Slow { .. }
         | NodeEvent::LimitReached(_)
         | NodeEvent::BatchUnreadable { .. }
-        | NodeEvent::Damaged { .. }
+        | NodeEvent::Corrupted { .. }
         | NodeEvent::Admin { .. }
         | NodeEvent::Audit { .. }
         | NodeEvent::AuditedRead { .. }

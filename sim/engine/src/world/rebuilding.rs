@@ -102,10 +102,10 @@ impl World {
     /// For the oracle `survival`. Its prediction assumes that the other disks are intact.
     pub(super) fn rebuild_without_lost_zone(&mut self) {
         let Some(zone) = self.oracles.survival.unrecovered.take() else { return };
-        let is_damaged = self.plan_has_action(|it| {
+        let is_corrupted = self.plan_has_action(|it| {
             it.empties_disk() || matches!(it, Action::Rot(_) | Action::Lie(_) | Action::RestoreDisk(_))
         });
-        if is_damaged || self.scenario.cluster.is_unsafe || self.phase != Phase::Safety || !self.is_bootstrapped() {
+        if is_corrupted || self.scenario.cluster.is_unsafe || self.phase != Phase::Safety || !self.is_bootstrapped() {
             return;
         }
         let machines: NodeSet = self.processes.iter().map(|process| process.id).collect();
@@ -121,7 +121,7 @@ impl World {
         let (mut recovery, readable) = self.read_disks(disks.collect::<Result<_, Inconsistency>>()?)?;
         self.compare_batches(&mut recovery)?;
 
-        let is_damaged = self.plan_has_action(|action| matches!(action, Action::Rot(_)));
+        let is_corrupted = self.plan_has_action(|action| matches!(action, Action::Rot(_)));
         // Only disks that can vote count towards the quorum. During the faults, a stable member might not know of the
         // bootstrap yet, or might have a new disk that cannot vote yet.
         let voters = match self.phase {
@@ -135,7 +135,7 @@ impl World {
             Phase::Safety => readable,
             _ => survivors,
         };
-        if !is_damaged && self.budget.has_phase1_quorum(voters.intersection(self.budget.stable_members())) {
+        if !is_corrupted && self.budget.has_phase1_quorum(voters.intersection(self.budget.stable_members())) {
             self.outcome.marks.insert(Mark::Rebuilt);
             let problem = "the surviving disks contain a phase 1 quorum, but the recovery is incomplete";
             audit::require(recovery.is_complete(), problem)?;
@@ -146,7 +146,7 @@ impl World {
         } else {
             self.accept_loss(&mut recovery)?;
             let known_commit_indexes =
-                readable.iter().filter(|_| !is_damaged).map(|id| self.ghost().recorded_commit_index(id));
+                readable.iter().filter(|_| !is_corrupted).map(|id| self.ghost().recorded_commit_index(id));
             known_commit_indexes.max().unwrap_or(Index::ZERO)
         };
         let state = recovery.finish().ok().map(|(state, _)| state);

@@ -286,7 +286,7 @@ fn misdirected_writes_and_unreadable_sectors_are_detected() {
 }
 
 #[test]
-fn a_completely_damaged_log_file_is_repaired_from_peers() {
+fn a_completely_corrupted_log_file_is_repaired_from_peers() {
     use Counter::{IncompleteLogsFound, IncompleteLogsRepaired, RotSegment};
     for damage in ["whole", "zero", "unreadable"] {
         let lines = format!("at 1200ms rot n1 segment {damage}\nat 1210ms crash n1 process for=50ms");
@@ -460,12 +460,12 @@ fn only_a_disk_error_justifies_fencing() {
 }
 
 #[test]
-fn node_opens_with_one_damaged_identity_slot_but_not_with_six() {
+fn node_opens_with_one_corrupted_identity_slot_but_not_with_six() {
     for (slots, expected) in [(1, None), (6, Some(Oracle::Health))] {
         let (mut world, n0) = started_world();
         world.stop(n0, false, None);
         for slot in 0..slots {
-            assert!(world.processes[0].disk.damage(FileId::Identity, slot * 4096, &[0xff; 4096]));
+            assert!(world.processes[0].disk.corrupt(FileId::Identity, slot * 4096, &[0xff; 4096]));
         }
         world.start(n0);
         assert_eq!(violated_oracle(&world), expected);
@@ -534,12 +534,12 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
 }
 
 #[test]
-fn detects_damaged_frame_that_decodes() {
+fn detects_corrupted_frame_that_decodes() {
     let request = ClientRequest::new(1, Admin::Status);
     let frame = Encoder::default().encode(&request).unwrap().concat();
     let mut world = World::default();
     for bits in 0..4000 {
-        world.check_damaged_frame(&request, mix(bits));
+        world.check_corrupted_frame(&request, mix(bits));
     }
     assert_eq!(violated_oracle(&world), None);
     world.check_undecodable::<ClientRequest>(frame);
@@ -547,16 +547,16 @@ fn detects_damaged_frame_that_decodes() {
 }
 
 #[test]
-fn members_reconnect_after_damaged_frames() {
+fn members_reconnect_after_corrupted_frames() {
     let text = "ios-scenario 1\nseed 5\nnetwork delay=1ms..2ms damage=10000\n\
                 client-network delay=1ms..2ms damage=20000\nworkload ops=300 think=1ms..10ms\nrun 3s\n";
     let scenario = text.parse().unwrap();
     let (outcome, trace) = trace_of(&scenario);
     assert_eq!(outcome.violation, None);
     let count = |wanted: fn(&TraceEvent) -> bool| trace.iter().filter(|event| wanted(event)).count();
-    let damaged = count(|event| matches!(event, TraceEvent::Lost { why: trace_event::Loss::Damaged, .. }));
-    assert_eq!(outcome.counters.get(Counter::FramesDamaged), damaged as u64);
-    assert!(damaged > 20, "{damaged} frames");
+    let corrupted = count(|event| matches!(event, TraceEvent::Lost { why: trace_event::Loss::Corrupted, .. }));
+    assert_eq!(outcome.counters.get(Counter::FramesDamaged), corrupted as u64);
+    assert!(corrupted > 20, "{corrupted} frames");
     assert!(count(|event| matches!(event, TraceEvent::Link { up: false, .. })) > 10, "links break");
     assert!(count(|event| matches!(event, TraceEvent::ConnectionBroken { .. })) > 0, "connections break");
     assert!(outcome.counters.get(Counter::Replied) > 200, "clients reconnect and get answers");

@@ -89,7 +89,7 @@ impl World {
         };
         self.trace(TraceEvent::Sent { message_id, from: self.endpoint(from), to: self.endpoint(to), subject, text });
         match copies {
-            _ if arrivals.damage.is_some() => self.trace(TraceEvent::Lost { message_id, why: Loss::Damaged }),
+            _ if arrivals.damage.is_some() => self.trace(TraceEvent::Lost { message_id, why: Loss::Corrupted }),
             0 => self.trace(TraceEvent::Lost { message_id, why }),
             1 => {}
             copies => self.trace(TraceEvent::Duplicated { message_id, copies }),

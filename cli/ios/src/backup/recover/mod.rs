@@ -191,7 +191,7 @@ struct Disks {
     /// The member of each disk, with its directory.
     given: Vec<(NodeId, PathBuf)>,
     /// The directories of damaged disks, except for retired ones.
-    damaged: Vec<String>,
+    corrupted: Vec<String>,
     /// The members as the disks know them, or else the configuration file.
     members: BTreeMap<NodeId, Addresses>,
     /// Voters whose disks are missing.
@@ -213,7 +213,7 @@ impl Disks {
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
         order.sort_by_key(|(own, _)| lacks_identity[*own]);
-        let (mut are_retired, mut damaged) = (true, Vec::new());
+        let (mut are_retired, mut corrupted) = (true, Vec::new());
         for (own, path) in order {
             let genesis = directories[own].genesis(&config.configuration);
             let mut directory = PooledSnapshots { disks: &mut directories, own };
@@ -227,7 +227,7 @@ impl Disks {
             })?;
             if !disk.identity.incarnation.is_retired() {
                 are_retired = false;
-                damaged.extend(disk.is_damaged().then(|| path.display().to_string()));
+                corrupted.extend(disk.is_corrupted().then(|| path.display().to_string()));
                 ensure_members_listed(global, &disk.identity)?;
             }
             let written_at = disk.written();
@@ -252,7 +252,7 @@ impl Disks {
             cluster,
             is_cluster_known: lacks_identity.contains(&false),
             given,
-            damaged,
+            corrupted,
             members,
             missing,
             is_complete,
@@ -292,10 +292,10 @@ impl Disks {
             .map(|at| format!(". Later writes may be lost, and those after {} certainly are", utc(at)))
             .unwrap_or_default();
         let advice = |path| format!("\n{path} is damaged or incomplete. If it is a copy, copy the original again");
-        let damage: String = self.damaged.iter().map(advice).collect();
+        let corruption: String = self.corrupted.iter().map(advice).collect();
         format!(
             "acknowledged writes may be missing, because {why}. If you can read another disk, add it\neverything up to \
-             index {certain_index} is certain{lost_writes}{damage}"
+             index {certain_index} is certain{lost_writes}{corruption}"
         )
     }
 }

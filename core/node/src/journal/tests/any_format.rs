@@ -36,7 +36,7 @@ fn accounts_for(recovered: &Recovered, index: u64, round: u64) -> bool {
 
 impl History {
     /// Damages a file. Returns it if a part of it has gone back to an earlier version.
-    fn damage(&mut self, disk: &mut Disk) -> Option<FileId> {
+    fn corrupt(&mut self, disk: &mut Disk) -> Option<FileId> {
         let random = &mut self.random;
         let file = disk.files.keys().copied().choose(random)?;
         let goes_back = random.random_bool(0.4);
@@ -65,13 +65,13 @@ impl History {
     }
 
     /// `Ok(false)` means that the damage may have gone unnoticed, so that the history ends.
-    fn check(&self, damaged: &Disk, gone_back: &[FileId], recovered: &Recovered) -> Result<bool, &'static str> {
+    fn check(&self, corrupted: &Disk, gone_back: &[FileId], recovered: &Recovered) -> Result<bool, &'static str> {
         let has = |records: &BTreeMap<u64, u64>| records.iter().all(|(at, round)| accounts_for(recovered, *at, *round));
-        let is_changed = |file: &FileId| damaged.files.get(file) != self.disk.files.get(file);
+        let is_changed = |file: &FileId| corrupted.files.get(file) != self.disk.files.get(file);
         // The identity goes back, and nothing that was written after it is left.
         // An earlier fault may have put its old content into another file, so any fault can bring that back.
         let identity = |disk: &Disk| crate::journal::identity_of(&disk.files[&FileId::Identity]);
-        let is_older = gone_back.contains(&FileId::Identity) || identity(damaged) != identity(&self.disk);
+        let is_older = gone_back.contains(&FileId::Identity) || identity(corrupted) != identity(&self.disk);
         if is_older && self.written_last.iter().all(is_changed) {
             return Ok(false);
         }
@@ -154,31 +154,31 @@ fn run_history(seed: u64) -> u64 {
         promised: View::ZERO,
         written_last: Vec::new(),
     };
-    let (mut is_undamaged, mut damaged_starts) = (true, 0);
+    let (mut has_no_corruption, mut corrupted_starts) = (true, 0);
     for round in 1..=6 {
-        let mut damaged = history.disk.clone();
+        let mut corrupted = history.disk.clone();
         let faults = if round > 1 { history.random.random_range(0..4) } else { 0 };
-        let gone_back: Vec<FileId> = (0..faults).filter_map(|_| history.damage(&mut damaged)).collect();
+        let gone_back: Vec<FileId> = (0..faults).filter_map(|_| history.corrupt(&mut corrupted)).collect();
         // A member that refuses to start loses nothing in silence. Its files come back.
-        let Ok((_, recovered)) = open(&mut damaged, &options) else {
-            assert!(faults > 0 || !is_undamaged, "seed {seed}: a refusal without damage");
+        let Ok((_, recovered)) = open(&mut corrupted, &options) else {
+            assert!(faults > 0 || !has_no_corruption, "seed {seed}: a refusal without damage");
             continue;
         };
-        is_undamaged &= damaged == history.disk;
+        has_no_corruption &= corrupted == history.disk;
         let is_whole = !recovered.has_loss() && recovered.entries.iter().all(|entry| entry.unknown.is_none());
-        assert!(is_whole || !is_undamaged, "seed {seed}: a loss without damage");
-        if !history.check(&damaged, &gone_back, &recovered).unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
+        assert!(is_whole || !has_no_corruption, "seed {seed}: a loss without damage");
+        if !history.check(&corrupted, &gone_back, &recovered).unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
             break;
         }
-        damaged_starts += u64::from(!is_undamaged);
-        let mut harness = Harness::open(damaged.clone(), &options);
+        corrupted_starts += u64::from(!has_no_corruption);
+        let mut harness = Harness::open(corrupted.clone(), &options);
         history.run(&mut harness, round);
-        let is_unchanged = |file: &FileId| harness.disk.files.get(file) == damaged.files.get(file);
+        let is_unchanged = |file: &FileId| harness.disk.files.get(file) == corrupted.files.get(file);
         history.disk.files.retain(|file, _| is_unchanged(file) && history.random.random());
         harness.disk.files.append(&mut history.disk.files);
         history.disk = harness.disk;
     }
-    damaged_starts
+    corrupted_starts
 }
 
 #[test]

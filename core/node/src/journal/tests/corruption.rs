@@ -11,7 +11,7 @@ use super::{
         Action, CachedDisk, Granularity, basic_workload, continue_snapshot, half_seal_interval, rollover_workload,
         segment_reuse_workload,
     },
-    damage::check_recovered,
+    corruption_model::check_recovered,
     *,
 };
 

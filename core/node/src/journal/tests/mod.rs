@@ -3,7 +3,7 @@
 mod any_format;
 mod basic;
 mod crash;
-mod damage;
+mod corruption_model;
 mod full;
 mod recovered_state;
 mod opening;

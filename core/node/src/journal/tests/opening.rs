@@ -3,7 +3,7 @@
 
 use super::{
     super::{
-        UnsealedDisk, block::BLOCK_BYTES, damaged_slots, identity::StoredIdentity, identity_of, is_unfinished,
+        UnsealedDisk, block::BLOCK_BYTES, corrupted_slots, identity::StoredIdentity, identity_of, is_unfinished,
         salvage::is_snapshot_superseded, seal,
     },
     *,
@@ -82,13 +82,13 @@ fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
 fn identity_needs_two_matching_slots() {
     let (mut disk, writes, options) = identity_update();
     writes.iter().for_each(|action| disk.perform(action));
-    for damage_mask in 0..1_u32 << SLOTS {
-        let mut damaged = disk.clone();
-        for slot in (0..SLOTS).filter(|slot| damage_mask >> slot & 1 == 1) {
-            damaged.write(FileId::Identity, (slot * BLOCK_BYTES) as u64, &[0; BLOCK_BYTES]);
+    for corruption_mask in 0..1_u32 << SLOTS {
+        let mut corrupted = disk.clone();
+        for slot in (0..SLOTS).filter(|slot| corruption_mask >> slot & 1 == 1) {
+            corrupted.write(FileId::Identity, (slot * BLOCK_BYTES) as u64, &[0; BLOCK_BYTES]);
         }
-        let intact = SLOTS - damage_mask.count_ones() as usize;
-        match open(&mut damaged, &options) {
+        let intact = SLOTS - corruption_mask.count_ones() as usize;
+        match open(&mut corrupted, &options) {
             Ok((_, recovered)) => assert!(intact >= 2 && recovered.identity.promised == view(5)),
             Err(error) => {
                 assert_eq!((error, intact < 2), (JournalError::IdentityUnreadable { readable: intact }, true))
@@ -214,12 +214,12 @@ fn bootstrap_survives_restart() {
 }
 
 #[test]
-fn differing_slots_are_damage_unless_an_interrupted_update_could_explain_them() {
+fn differing_slots_are_corruption_unless_an_interrupted_update_could_explain_them() {
     let image = Disk::formatted().files[&FileId::Identity].to_vec();
     let reported_after_damaging = |slots: &[usize]| {
         let mut image = image.clone();
         slots.iter().for_each(|slot| image[slot * BLOCK_BYTES + 100] ^= 1 + *slot as u8);
-        damaged_slots(&image)
+        corrupted_slots(&image)
     };
     assert!(reported_after_damaging(&[]).is_empty());
     assert_eq!((reported_after_damaging(&[0]), reported_after_damaging(&[4, 5])), (vec![], vec![]));
@@ -259,9 +259,9 @@ fn only_a_blank_or_truncated_identity_is_unfinished() {
     }
     assert!(!is_unfinished(&image) && !is_unfinished(&image[..2 * BLOCK_BYTES]), "two slots agree");
     assert!(!is_unfinished(b"another file"));
-    let mut damaged = image;
-    damaged[BLOCK_BYTES..].fill(0);
-    assert!(!is_unfinished(&damaged), "a file of full length is damaged, not unfinished");
+    let mut corrupted = image;
+    corrupted[BLOCK_BYTES..].fill(0);
+    assert!(!is_unfinished(&corrupted), "a file of full length is damaged, not unfinished");
 }
 
 #[test]

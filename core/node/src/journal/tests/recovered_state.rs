@@ -423,13 +423,13 @@ fn an_identity_from_before_the_creation_of_an_unused_segment_is_rejected() {
 }
 
 #[test]
-fn only_the_used_slots_of_a_closed_segment_can_be_damaged() {
+fn only_the_used_slots_of_a_closed_segment_can_be_corrupted() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 4096));
     harness.append_in_rounds([accepted(1, 1)]);
     harness.close();
-    for (slot, damaged) in [(1, vec![]), (0, vec![FileId::Segment(1)])] {
+    for (slot, corrupted) in [(1, vec![]), (0, vec![FileId::Segment(1)])] {
         harness.disk.write(FileId::Segment(1), slot_offset(slot), &[0x55; 8]);
-        assert_eq!(harness.journal.segments_with_damaged_copies(&mut harness.disk), damaged);
+        assert_eq!(harness.journal.segments_with_corrupted_copies(&mut harness.disk), corrupted);
     }
 }
 

@@ -12,14 +12,14 @@ use alloc::{format, string::String};
 use expect_test::expect;
 
 #[derive(Clone, Copy, Debug)]
-enum RecordDamage {
+enum RecordCorruption {
     Good,
     Payload,
     Header,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum SlotDamage {
+enum SlotCorruption {
     Good,
     Blank,
     Unreadable,
@@ -35,7 +35,7 @@ fn record_bytes() -> u64 {
 /// Writes three rounds of one record each. Then damages the second record as `body` says, and its slot as `slot` says,
 /// and recovers the journal. With `has_later_round`, the third round remains, which proves that the second round was
 /// durable. Otherwise the third round is removed.
-fn recover_damaged(body: RecordDamage, slot: SlotDamage, has_later_round: bool) -> Recovered {
+fn recover_corrupted(body: RecordCorruption, slot: SlotCorruption, has_later_round: bool) -> Recovered {
     let options = options(RECORDS, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
@@ -44,14 +44,14 @@ fn recover_damaged(body: RecordDamage, slot: SlotDamage, has_later_round: bool) 
     let file = FileId::Segment(1);
     let (record_at, slot_at) = (data_offset(RECORDS) + record_bytes(), slot_offset(1));
     match body {
-        RecordDamage::Good => {}
-        RecordDamage::Payload => disk.write(file, record_at + HEADER_BYTES as u64 + 3, b"rot"),
-        RecordDamage::Header => disk.write(file, record_at + 70, b"rot"),
+        RecordCorruption::Good => {}
+        RecordCorruption::Payload => disk.write(file, record_at + HEADER_BYTES as u64 + 3, b"rot"),
+        RecordCorruption::Header => disk.write(file, record_at + 70, b"rot"),
     }
     match slot {
-        SlotDamage::Good => {}
-        SlotDamage::Blank => disk.write(file, slot_at, &blank_slot(NONCE, harness.journal.segment(), 1)),
-        SlotDamage::Unreadable => disk.write(file, slot_at + 70, b"rot"),
+        SlotCorruption::Good => {}
+        SlotCorruption::Blank => disk.write(file, slot_at, &blank_slot(NONCE, harness.journal.segment(), 1)),
+        SlotCorruption::Unreadable => disk.write(file, slot_at + 70, b"rot"),
     }
     if !has_later_round {
         disk.write(file, record_at + record_bytes(), &vec![0; record_bytes() as usize]);
@@ -73,10 +73,10 @@ fn describe(recovered: &Recovered, index: u64) -> &'static str {
 #[test]
 fn recovery_table_covers_all_combinations() {
     let mut table = String::from("body    slot       later  second   third  loss\n");
-    for body in [RecordDamage::Good, RecordDamage::Payload, RecordDamage::Header] {
-        for slot in [SlotDamage::Good, SlotDamage::Blank, SlotDamage::Unreadable] {
+    for body in [RecordCorruption::Good, RecordCorruption::Payload, RecordCorruption::Header] {
+        for slot in [SlotCorruption::Good, SlotCorruption::Blank, SlotCorruption::Unreadable] {
             for later in [false, true] {
-                let recovered = recover_damaged(body, slot, later);
+                let recovered = recover_corrupted(body, slot, later);
                 assert_eq!(describe(&recovered, 1), "kept");
                 let (second, third) = (describe(&recovered, 2), describe(&recovered, 3));
                 let (body, slot) = (format!("{body:?}"), format!("{slot:?}"));

@@ -200,7 +200,7 @@ fn a_start_syncs_records_before_their_slots_and_the_identity_last() {
 }
 
 #[test]
-fn the_scrubber_replaces_a_damaged_next_segment() {
+fn the_scrubber_replaces_a_corrupted_next_segment() {
     let options = options(4, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds((1..=3).map(|index| accepted(1, index)));

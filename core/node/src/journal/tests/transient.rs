@@ -20,7 +20,7 @@ const SEGMENT_RECORDS: u32 = 12;
 /// Damage that recovery is guaranteed to detect. A record is *sealed* once its slot is durable. The slot is a second
 /// copy of the record's header, in the segment's id table.
 #[derive(Clone, Copy, Debug)]
-enum Damage {
+enum Corruption {
     /// A whole segment file is missing.
     Segment(u64),
     /// The end of a sealed record is corrupt, but its slot is intact.
@@ -34,7 +34,7 @@ struct History {
     random: ChaCha8Rng,
     /// The undamaged disk.
     disk: Disk,
-    damage: Vec<Damage>,
+    corruption: Vec<Corruption>,
     /// The batch of each index that the member has ever considered committed, from index 1 on.
     chosen: Vec<Batch>,
     /// The highest index ever appended.
@@ -45,37 +45,37 @@ struct History {
 impl History {
     /// Opens the journal from a damaged copy of the disk. Later writes go to the undamaged disk.
     fn open(&self) -> Harness {
-        let mut damaged = self.disk.clone();
-        for damage in &self.damage {
+        let mut corrupted = self.disk.clone();
+        for corruption in &self.corruption {
             let mut overwrite = |header: &Header, offset: u64| {
-                if damaged.files.contains_key(&FileId::Segment(header.segment)) {
-                    damaged.write(FileId::Segment(header.segment), offset, b"rot");
+                if corrupted.files.contains_key(&FileId::Segment(header.segment)) {
+                    corrupted.write(FileId::Segment(header.segment), offset, b"rot");
                 }
             };
-            match damage {
-                Damage::Segment(segment) => drop(damaged.files.remove(&FileId::Segment(*segment))),
-                Damage::Body(header) => overwrite(header, header.end() - 8),
-                Damage::Record(header) => {
+            match corruption {
+                Corruption::Segment(segment) => drop(corrupted.files.remove(&FileId::Segment(*segment))),
+                Corruption::Body(header) => overwrite(header, header.end() - 8),
+                Corruption::Record(header) => {
                     overwrite(header, header.offset);
                     overwrite(header, slot_offset(header.ordinal));
                 }
             }
         }
-        Harness { disk: self.disk.clone(), ..Harness::open(damaged, &options(SEGMENT_RECORDS, 4096)) }
+        Harness { disk: self.disk.clone(), ..Harness::open(corrupted, &options(SEGMENT_RECORDS, 4096)) }
     }
 
     /// Heals some of the damage, and adds new damage to the newest segments.
-    fn move_damage(&mut self, newest: u64) {
-        self.damage.retain(|_| self.random.random_bool(0.4));
+    fn move_corruption(&mut self, newest: u64) {
+        self.corruption.retain(|_| self.random.random_bool(0.4));
         for _ in 0..self.random.random_range(0..3) {
             let segment = newest.saturating_sub(self.random.random_range(0..3)).max(1);
             let offset = slot_offset(self.random.random_range(0..SEGMENT_RECORDS / 2));
             let slot =
                 Header::decode(SLOT_MAGIC, &self.disk.read(FileId::Segment(segment), offset, SLOT_BYTES).unwrap());
-            self.damage.extend(match self.random.random_range(0..4) {
-                0 => Some(Damage::Segment(segment)),
-                1 => slot.map(Damage::Body),
-                _ => slot.map(Damage::Record),
+            self.corruption.extend(match self.random.random_range(0..4) {
+                0 => Some(Corruption::Segment(segment)),
+                1 => slot.map(Corruption::Body),
+                _ => slot.map(Corruption::Record),
             });
         }
     }
@@ -161,7 +161,7 @@ impl History {
             }
         }
         self.disk = harness.disk;
-        self.move_damage(harness.journal.identity.stored.newest_segment());
+        self.move_corruption(harness.journal.identity.stored.newest_segment());
     }
 
     /// Checks two conditions. Every batch that recovery reports as committed must be the chosen batch of its index. And
@@ -182,26 +182,26 @@ impl History {
 }
 
 #[test]
-fn only_chosen_batches_are_committed_when_damage_comes_and_goes() {
+fn only_chosen_batches_are_committed_when_corruption_comes_and_goes() {
     check_histories(300);
 }
 
 #[test]
 #[ignore = "nightly"]
-fn only_chosen_batches_are_committed_when_damage_comes_and_goes_in_many_seeds() {
+fn only_chosen_batches_are_committed_when_corruption_comes_and_goes_in_many_seeds() {
     check_histories(10_000);
 }
 
 fn check_histories(seeds: u64) {
     let fails = |seed: &u64| {
         let (random, disk) = (ChaCha8Rng::seed_from_u64(*seed), Disk::formatted());
-        let mut history = History { random, disk, damage: vec![], chosen: vec![], last_index: 0, batches_built: 0 };
+        let mut history = History { random, disk, corruption: vec![], chosen: vec![], last_index: 0, batches_built: 0 };
         let mut was_whole = false;
         (0..8).any(|_| {
             let harness = history.open();
-            let (is_undamaged, loss) = (history.damage.is_empty(), harness.recovered.has_loss());
-            let is_correct = history.is_correct(&harness.recovered) && !(was_whole && is_undamaged && loss);
-            was_whole = is_undamaged && !loss;
+            let (has_no_corruption, loss) = (history.corruption.is_empty(), harness.recovered.has_loss());
+            let is_correct = history.is_correct(&harness.recovered) && !(was_whole && has_no_corruption && loss);
+            was_whole = has_no_corruption && !loss;
             history.run(harness);
             !is_correct
         })

@@ -109,15 +109,15 @@ fn a_stamp_adds_at_most_16_bytes_to_a_change() {
 }
 
 #[test]
-fn damaged_stamps_of_a_snapshot_cause_no_panic() {
+fn corrupted_stamps_of_a_snapshot_cause_no_panic() {
     let store = &mut Store::default();
     run(store, 5, &client(1, "a"), Operation::Grant { lease: LeaseId(7), ttl: TTL_MAX });
     (2..4).for_each(|host| _ = run(store, 5, &client(host, "b"), Operation::put_with_lease(b"k", b"", LeaseId(7))));
     let parts = snapshot_parts(store);
     for (number, offset) in (0..parts.len()).flat_map(|number| (0..parts[number].len()).map(move |at| (number, at))) {
-        let (mut damaged, mut copy) = (parts.clone(), store.blank());
-        damaged[number][offset] ^= 1;
-        if damaged.iter().all(|part| copy.restore(part)) {
+        let (mut corrupted, mut copy) = (parts.clone(), store.blank());
+        corrupted[number][offset] ^= 1;
+        if corrupted.iter().all(|part| copy.restore(part)) {
             assert_ne!((copy.revision, copy.fingerprint()), (store.revision, store.fingerprint()), "{number} {offset}");
             copy.prepare_restore(RestoredLeases::Drop);
         }

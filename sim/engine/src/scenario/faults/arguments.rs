@@ -143,7 +143,7 @@ impl Argument for Blocked {
 
 /// The part of a disk that a `rot` fault corrupts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RotPart {
+pub enum BitRotPart {
     /// Part of the newest snapshot.
     Snapshot,
     /// The body of a journal record.
@@ -156,20 +156,20 @@ pub enum RotPart {
     Segment,
 }
 
-impl Keyword for RotPart {
+impl Keyword for BitRotPart {
     const WHAT: &'static str = "part of a journal";
     const WORDS: &'static [(&'static str, Self)] = &[
-        ("body", RotPart::Body),
-        ("slot", RotPart::Slot),
-        ("identity", RotPart::Identity),
-        ("snapshot", RotPart::Snapshot),
-        ("segment", RotPart::Segment),
+        ("body", BitRotPart::Body),
+        ("slot", BitRotPart::Slot),
+        ("identity", BitRotPart::Identity),
+        ("snapshot", BitRotPart::Snapshot),
+        ("segment", BitRotPart::Segment),
     ];
 }
 
 /// The kind of damage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Damage {
+pub enum Corruption {
     /// A single bit is flipped.
     Bit,
     /// The whole part is overwritten with random bytes.
@@ -184,15 +184,15 @@ pub enum Damage {
     Older,
 }
 
-impl Keyword for Damage {
+impl Keyword for Corruption {
     const WHAT: &'static str = "kind of damage";
     const WORDS: &'static [(&'static str, Self)] = &[
-        ("bit", Damage::Bit),
-        ("whole", Damage::Whole),
-        ("zero", Damage::Zero),
-        ("misdirected", Damage::Misdirected),
-        ("unreadable", Damage::Unreadable),
-        ("older", Damage::Older),
+        ("bit", Corruption::Bit),
+        ("whole", Corruption::Whole),
+        ("zero", Corruption::Zero),
+        ("misdirected", Corruption::Misdirected),
+        ("unreadable", Corruption::Unreadable),
+        ("older", Corruption::Older),
     ];
 }
 

@@ -9,7 +9,7 @@ mod changes;
 mod command_line;
 mod rules;
 
-pub use arguments::{Blocked, Component, Damage, Party, Power, Ppm, Rate, RotPart, Round, Shift, Sides, Writes};
+pub use arguments::{Blocked, Component, Corruption, Party, Power, Ppm, Rate, BitRotPart, Round, Shift, Sides, Writes};
 pub use changes::{Retry, Settings};
 pub use command_line::{CommandLine, Mode};
 
@@ -163,7 +163,7 @@ faults! {
     /// Damages durable bytes of a node, within the *fault budget*: only where the protocol promises to survive the
     /// damage. If the disk has no such bytes, the fault has no effect and does not count as
     /// fired. A node notices the damage only at its next start. Without `index`, the record is chosen at random.
-    "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
+    "rot" Rot { node: Target, part: BitRotPart, index: Option<Index>, damage: Corruption }
         example "c0 put k a\nwait 100ms\nrot n0 body bit"
     /// All unreadable bytes of a node become readable again. The next start may then recover other records than those
     /// that earlier starts relied on, so the fault budget treats this like damage.

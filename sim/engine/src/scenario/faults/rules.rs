@@ -1,6 +1,6 @@
 //! What each fault requires of its scenario, beyond valid individual arguments.
 
-use super::{Action, Damage, Jump, Replace, Rerank, Rot, RotPart, WipeDisk};
+use super::{Action, Corruption, Jump, Replace, Rerank, Rot, BitRotPart, WipeDisk};
 use crate::scenario::{Liveness, Order, Scenario, Target, check};
 
 pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> {
@@ -37,15 +37,15 @@ impl Rerank {
 impl Rot {
     fn check(&self) -> Result<(), String> {
         let Self { part, index, damage, .. } = self;
-        check::require(*part != RotPart::Identity || index.is_none(), || "an identity file has no index".into())?;
-        check::require(*part != RotPart::Snapshot || index.is_none(), || {
+        check::require(*part != BitRotPart::Identity || index.is_none(), || "an identity file has no index".into())?;
+        check::require(*part != BitRotPart::Snapshot || index.is_none(), || {
             "a snapshot takes no index, because there is at most one".into()
         })?;
-        let is_segment = *part == RotPart::Segment;
+        let is_segment = *part == BitRotPart::Segment;
         check::require(!is_segment || index.is_none(), || {
             "a segment takes no index, because it holds the records of many indexes".into()
         })?;
-        check::require(!is_segment || !matches!(damage, Damage::Bit), || {
+        check::require(!is_segment || !matches!(damage, Corruption::Bit), || {
             "the kind of damage to a segment cannot be \"bit\": use \"body\" or \"slot\" for that".into()
         })
     }

@@ -5,7 +5,7 @@ use crate::scenario::{
     Cluster, Disk, EventKind, Links, MessageKind, Processor, Scenario, Workload,
     argument::Keyword,
     directives::DIRECTIVES,
-    faults::{self, Damage, RotPart},
+    faults::{self, Corruption, BitRotPart},
     fields::Record,
 };
 use crate::{
@@ -66,8 +66,8 @@ fn the_reference_is_up_to_date() {
         table("Directives", DIRECTIVES),
         table("Requests", COMMANDS),
         table("Faults and other actions", faults::TABLE),
-        list("The parts for `rot`", RotPart::WORDS.iter().map(|it| it.0)),
-        list("Its kinds of damage", Damage::WORDS.iter().map(|it| it.0)),
+        list("The parts for `rot`", BitRotPart::WORDS.iter().map(|it| it.0)),
+        list("Its kinds of damage", Corruption::WORDS.iter().map(|it| it.0)),
         "\n## Names of events and messages".into(),
         list("Events", EventKind::NAMES.iter().map(|it| it.1)),
         list("Messages", MessageKind::NAMES.iter().map(|it| it.1)),

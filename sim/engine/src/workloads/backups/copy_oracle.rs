@@ -60,7 +60,7 @@ impl CopyCheck {
         // `ios restore` refuses a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
         let (expected, mut restorer) = (Contents::of(&original), Restorer::begin_foreign(blank.clone()));
-        let fed = restorer.feed(&damage(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
+        let fed = restorer.feed(&corrupt(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
         if let Ok((other, _)) = fed.and_then(|()| restorer.finish(meta.index, executed.state_hash)) {
             audit::require(Contents::of(&other) == expected, "a damaged copy of a backup is read as other contents")?;
         }
@@ -73,7 +73,7 @@ impl CopyCheck {
 }
 
 /// Drops, repeats, moves or alters one part of a snapshot.
-fn damage(mut stream: &[u8], random: &mut Random) -> Vec<u8> {
+fn corrupt(mut stream: &[u8], random: &mut Random) -> Vec<u8> {
     let mut parts = Vec::new();
     while let Some(part) =
         stream.first_chunk().and_then(|length| stream.get(..4 + u32::from_le_bytes(*length) as usize))

@@ -1,6 +1,6 @@
 //! One simulated file: durable bytes, unsynced writes, and the effect of a power loss on them.
 
-use super::{CrashDamage, Persistence, SECTOR, UnsyncedWrite};
+use super::{CrashCorruption, Persistence, SECTOR, UnsyncedWrite};
 use crate::world::extents::Extents;
 use bytes::Bytes;
 use iosdb_core::FileId;
@@ -66,7 +66,7 @@ impl File {
     pub(super) fn lose_power(
         &mut self,
         effect: &mut impl FnMut(UnsyncedWrite) -> Persistence,
-        crash_damage: &mut CrashDamage,
+        crash_corruption: &mut CrashCorruption,
     ) {
         let mut lost_earlier = false;
         for write in std::mem::take(&mut self.unsynced) {
@@ -74,16 +74,16 @@ impl File {
                 UnsyncedWrite { nth: write.nth, incarnation: write.incarnation, file: self.id, offset: write.offset };
             match effect(unsynced) {
                 Persistence::Lost => {
-                    crash_damage.lost += 1;
+                    crash_corruption.lost += 1;
                     lost_earlier = true;
                 }
                 Persistence::Kept => {
-                    crash_damage.reordered |= lost_earlier;
-                    crash_damage.kept += 1;
+                    crash_corruption.reordered |= lost_earlier;
+                    crash_corruption.kept += 1;
                     self.store(write.offset, write.bytes);
                 }
                 Persistence::Torn(bits) => {
-                    crash_damage.torn += 1;
+                    crash_corruption.torn += 1;
                     self.tear(write.offset, &write.bytes, bits);
                 }
             }
@@ -96,7 +96,7 @@ impl File {
         match self.entry {
             DirEntry::Created { .. } => match entry_effect {
                 Persistence::Lost => {
-                    crash_damage.directory_entries += 1;
+                    crash_corruption.directory_entries += 1;
                     return;
                 }
                 // The directory entry survived but the file size did not, because the size is synced only together with
@@ -105,7 +105,7 @@ impl File {
                 Persistence::Kept => {}
             },
             // The removal is lost, so the file comes back.
-            _ if entry_effect == Persistence::Lost => crash_damage.directory_entries += 1,
+            _ if entry_effect == Persistence::Lost => crash_corruption.directory_entries += 1,
             _ => return,
         }
         self.entry = DirEntry::Durable;

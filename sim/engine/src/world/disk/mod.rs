@@ -46,7 +46,7 @@ pub enum Persistence {
 
 /// Counts the effects of a crash, for the report.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct CrashDamage {
+pub struct CrashCorruption {
     /// Writes that were lost completely.
     pub lost: u64,
     /// Writes that reached the disk although their sync was never reported.
@@ -222,17 +222,17 @@ impl SimDisk {
     /// Simulates a power loss. Running operations count as fully written but unsynced; then `effect` decides the
     /// outcome of every unsynced write and directory entry. A lying disk first goes back to its state at the beginning
     /// of the lie.
-    pub fn crash_power(&mut self, mut effect: impl FnMut(UnsyncedWrite) -> Persistence) -> CrashDamage {
+    pub fn crash_power(&mut self, mut effect: impl FnMut(UnsyncedWrite) -> Persistence) -> CrashCorruption {
         self.crash_process(|_, steps| steps);
         if let Some(files) = self.before_lie.take() {
             self.files = files;
         }
-        let mut crash_damage = CrashDamage::default();
+        let mut crash_corruption = CrashCorruption::default();
         for file in &mut self.files {
-            file.lose_power(&mut effect, &mut crash_damage);
+            file.lose_power(&mut effect, &mut crash_corruption);
         }
         self.files.retain(|file| file.entry == DirEntry::Durable);
-        crash_damage
+        crash_corruption
     }
 
     /// Reads durable bytes of a file, so that the caller can damage them. The result is shorter than `length` if the
@@ -261,7 +261,7 @@ impl SimDisk {
 
     /// Bit rot: overwrites part of a file's durable image. Unreadable sectors stay unreadable, because rot is no write.
     /// Returns whether anything changed.
-    pub fn damage(&mut self, id: FileId, offset: u64, bytes: &[u8]) -> bool {
+    pub fn corrupt(&mut self, id: FileId, offset: u64, bytes: &[u8]) -> bool {
         if self.read_durable(id, offset, bytes.len()) == bytes {
             return false;
         }

@@ -48,8 +48,8 @@ fn process_crash_keeps_unsynced_writes_until_power_loss() {
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.crash_process(|_, steps| steps);
     assert_eq!(read_byte(&mut disk, 100), b'a', "the write is still in the page cache");
-    let crash_damage = disk.crash_power(|_| Persistence::Lost);
-    assert_eq!((read_byte(&mut disk, 100), crash_damage.lost), (0, 1), "the unsynced write is lost");
+    let crash_corruption = disk.crash_power(|_| Persistence::Lost);
+    assert_eq!((read_byte(&mut disk, 100), crash_corruption.lost), (0, 1), "the unsynced write is lost");
 }
 
 #[test]
@@ -165,16 +165,16 @@ fn torn_write_keeps_a_prefix_or_whole_sectors() {
 }
 
 #[test]
-fn damage_changes_durable_bytes_only() {
+fn corruption_changes_durable_bytes_only() {
     let mut disk = disk_with_segment();
-    assert!(disk.damage(SEGMENT, 3, b"x"));
-    assert!(!disk.damage(SEGMENT, 3, b"x"), "nothing changed");
+    assert!(disk.corrupt(SEGMENT, 3, b"x"));
+    assert!(!disk.corrupt(SEGMENT, 3, b"x"), "nothing changed");
     assert_eq!(disk.read(SEGMENT, 2, 3).unwrap(), b"hxh");
     write(&mut disk, 1, 3, bytes(b'w', 1));
     disk.crash_process(|_, steps| steps);
-    assert!(disk.damage(SEGMENT, 3, b"y"));
+    assert!(disk.corrupt(SEGMENT, 3, b"y"));
     assert_eq!(read_byte(&mut disk, 3), b'w', "the page cache hides the damage");
-    assert!(!disk.damage(FileId::Segment(9), 0, b"x"), "no such file");
+    assert!(!disk.corrupt(FileId::Segment(9), 0, b"x"), "no such file");
 }
 
 #[test]

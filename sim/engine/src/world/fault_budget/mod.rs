@@ -87,7 +87,7 @@ use crate::{
     choice::{Chooser, Stream},
     scenario::{
         Action, Scenario,
-        faults::{Damage, RotPart},
+        faults::{Corruption, BitRotPart},
     },
 };
 use iosdb_core::{
@@ -113,12 +113,12 @@ pub struct FaultBudget {
     stable_machines: NodeSet,
     suspended: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
-    damaged: NodeSet,
+    corrupted: NodeSet,
     /// Nodes whose disk was damaged after their latest start. They have not detected the damage yet.
-    damage_undetected: NodeSet,
+    corruption_undetected: NodeSet,
     /// Nodes whose disk was damaged and is clean again.
     repaired: NodeSet,
-    /// Nodes whose identity has rotted. That alone does not make a disk `damaged`.
+    /// Nodes whose identity has rotted. That alone does not make a disk `corrupted`.
     rotted_identities: NodeSet,
     disks: Vec<DiskState>,
     /// Nodes whose disk has lost, or may lose, data without anybody being able to detect it.
@@ -128,7 +128,7 @@ pub struct FaultBudget {
     /// Whether a batch is acknowledged only after its id slot is durable.
     has_eager_seals: bool,
     /// Whether the run may exceed the limits on damage (`disk beyond=on`).
-    allows_excess_damage: bool,
+    allows_excess_corruption: bool,
     is_unsafe: bool,
 }
 
@@ -137,7 +137,7 @@ pub struct FaultBudget {
 struct DiskState {
     records: Vec<RecordLocation>,
     /// Offsets of identity slots that have rotted.
-    damaged_identity_slots: Vec<u64>,
+    corrupted_identity_slots: Vec<u64>,
     /// The file, offset and length of each range in which a bit was flipped.
     flipped_ranges: Vec<(FileId, u64, u64)>,
     /// Whether the disk lost everything.
@@ -199,7 +199,7 @@ impl FaultBudget {
             disks: disks.collect(),
             tracks_records,
             has_eager_seals,
-            allows_excess_damage: scenario.disk.has_unlimited_damage || scenario.cluster.is_unsafe,
+            allows_excess_corruption: scenario.disk.has_unlimited_damage || scenario.cluster.is_unsafe,
             is_unsafe: scenario.cluster.is_unsafe,
             ..Self::default()
         };
@@ -213,7 +213,7 @@ impl FaultBudget {
             return true;
         }
         let clean =
-            if self.needs_clean_quorum() { self.stable_members.difference(self.damaged) } else { self.stable_members };
+            if self.needs_clean_quorum() { self.stable_members.difference(self.corrupted) } else { self.stable_members };
         let is_admitted = self.is_unsafe
             || quorums.has_phase1_quorum(clean)
                 && quorums.has_phase2_quorum(clean)
@@ -275,7 +275,7 @@ impl FaultBudget {
 
     /// Records that a disk operation is durable. Returns the facts that have become durable with it.
     pub fn record_durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
-        let DiskState { records, damaged_identity_slots, snapshot, .. } = &mut self.disks[usize::from(id.0)];
+        let DiskState { records, corrupted_identity_slots, snapshot, .. } = &mut self.disks[usize::from(id.0)];
         match action {
             DiskAction::Create { file, .. } | DiskAction::Remove { file } => {
                 records.retain(|location| location.file != *file);
@@ -285,7 +285,7 @@ impl FaultBudget {
                 let covers = |slot: u64| {
                     writes.iter().any(|(offset, bytes)| *offset <= slot && slot < *offset + bytes.len() as u64)
                 };
-                damaged_identity_slots.retain(|slot| !covers(*slot));
+                corrupted_identity_slots.retain(|slot| !covers(*slot));
             }
             DiskAction::Write { .. } | DiskAction::Read { .. } => {}
         }
@@ -316,7 +316,7 @@ impl FaultBudget {
     /// acknowledged is there or superseded, so its disk is clean again. Returns false if recovery found damage on a
     /// clean disk.
     pub fn record_recovery(&mut self, id: NodeId, recovered: &Recovered, has_unsynced_writes: bool) -> bool {
-        self.damage_undetected.remove(id);
+        self.corruption_undetected.remove(id);
         let has_base_state = recovered.base == Index::ZERO || recovered.snapshot.is_some();
         let is_complete =
             has_base_state && !recovered.has_loss() && recovered.entries.iter().all(|entry| entry.unknown.is_none());
@@ -324,54 +324,54 @@ impl FaultBudget {
         if is_complete && !has_unsynced_writes {
             self.mark_clean(id);
         }
-        is_complete || self.allows_excess_damage || self.damaged.contains(id)
+        is_complete || self.allows_excess_corruption || self.corrupted.contains(id)
     }
 
     /// Whether the disk of a node was damaged before its latest start, and is not repaired.
     pub fn is_repairing(&self, id: NodeId) -> bool {
-        self.damaged.contains(id) && !self.damage_undetected.contains(id)
+        self.corrupted.contains(id) && !self.corruption_undetected.contains(id)
     }
 
     /// Records that a node reports its log and its state as complete, and has no disk operations pending.
     pub fn record_repair(&mut self, id: NodeId) {
-        if !self.damage_undetected.contains(id) {
+        if !self.corruption_undetected.contains(id) {
             self.mark_clean(id);
         }
     }
 
     fn mark_clean(&mut self, id: NodeId) {
-        if self.damaged.contains(id) && !self.lying_disks.contains(id) && !self.disks[usize::from(id.0)].is_rejected {
-            self.damaged.remove(id);
+        if self.corrupted.contains(id) && !self.lying_disks.contains(id) && !self.disks[usize::from(id.0)].is_rejected {
+            self.corrupted.remove(id);
             self.repaired.insert(id);
         }
     }
 
     /// Whether the clean stable members contain a phase 1 quorum, but would not without the repaired disks.
     pub fn relies_on_repairs(&self) -> bool {
-        let clean = self.stable_members.difference(self.damaged);
+        let clean = self.stable_members.difference(self.corrupted);
         self.has_phase1_quorum(clean) && !self.has_phase1_quorum(clean.difference(self.repaired))
     }
 
-    pub(super) fn was_ever_damaged(&self, id: NodeId) -> bool {
-        self.damaged.union(self.repaired).union(self.rotted_identities).contains(id)
+    pub(super) fn was_ever_corrupted(&self, id: NodeId) -> bool {
+        self.corrupted.union(self.repaired).union(self.rotted_identities).contains(id)
     }
 
     /// Records damage to the disk of a node.
-    pub(super) fn mark_damaged(&mut self, id: NodeId) {
-        self.damaged.insert(id);
-        self.damage_undetected.insert(id);
+    pub(super) fn mark_corrupted(&mut self, id: NodeId) {
+        self.corrupted.insert(id);
+        self.corruption_undetected.insert(id);
     }
 
     /// Whether rules 2, 5 and 6 allow the unreadable bytes of this disk to become readable again. The budget counts
     /// that change as new damage.
     pub(super) fn may_mend(&self, id: NodeId) -> bool {
         let disk = &self.disks[usize::from(id.0)];
-        disk.before_lie.is_none() && !disk.is_rejected && self.may_damage(id)
+        disk.before_lie.is_none() && !disk.is_rejected && self.may_corrupt(id)
     }
 
     /// Whether rule 4 allows this disk to be wiped.
     pub fn may_wipe(&self, id: NodeId, bootstrapped: bool) -> bool {
-        self.allows_excess_damage || bootstrapped && !self.stable_members.union(self.suspended).contains(id)
+        self.allows_excess_corruption || bootstrapped && !self.stable_members.union(self.suspended).contains(id)
     }
 
     /// Suspends a member, and returns true, if rule 4 allows that.
@@ -404,20 +404,20 @@ impl FaultBudget {
         self.stable_members =
             self.stable_members.with(id).intersection(self.stable_machines).difference(self.suspended);
         self.disks[usize::from(id.0)] = DiskState::default();
-        self.mark_damaged(id);
+        self.mark_corrupted(id);
     }
 
     /// Records that a disk has lost everything.
     pub fn record_wipe(&mut self, id: NodeId) {
         let disk = &mut self.disks[usize::from(id.0)];
         *disk = DiskState { is_wiped: true, copy: disk.copy.take(), ..DiskState::default() };
-        self.mark_damaged(id);
+        self.mark_corrupted(id);
     }
 
     /// Whether the quorum conditions of rule 5 allow this disk to lose data undetectably.
     pub fn may_lose_data_undetected(&self, id: NodeId) -> bool {
         let is_safe = |configuration| has_honest_intersection(configuration, self.lying_disks.with(id));
-        self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.has_clean_quorum_without(id))
+        self.configurations.iter().all(is_safe) && (self.corrupted.is_empty() || self.has_clean_quorum_without(id))
     }
 
     pub(super) fn has_lied(&self, id: NodeId) -> bool {
@@ -429,7 +429,7 @@ impl FaultBudget {
         let disk = &mut self.disks[usize::from(id.0)];
         disk.before_lie = Some(disk.saved_state());
         self.lying_disks.insert(id);
-        self.damaged.insert(id);
+        self.corrupted.insert(id);
     }
 
     /// Records the end of a lie. If `is_lost`, everything written since the lie began is lost; otherwise it has all
@@ -461,7 +461,7 @@ impl FaultBudget {
         let disk = &mut self.disks[usize::from(id.0)];
         *disk = *disk.copy.take().expect("there is a copy to restore");
         disk.is_rejected = !undetected;
-        self.damaged.insert(id);
+        self.corrupted.insert(id);
         if undetected {
             self.lying_disks.insert(id);
         }
@@ -470,73 +470,73 @@ impl FaultBudget {
     /// Whether a node is allowed to refuse to start. That is the case if its disk is empty, if its disk is a rejected
     /// old copy, or if more identity slots are damaged than rule 3 allows.
     pub fn may_reject_to_start(&self, id: NodeId) -> bool {
-        let DiskState { is_wiped, is_rejected, damaged_identity_slots, .. } = &self.disks[usize::from(id.0)];
-        *is_wiped || *is_rejected || damaged_identity_slots.len() > 1
+        let DiskState { is_wiped, is_rejected, corrupted_identity_slots, .. } = &self.disks[usize::from(id.0)];
+        *is_wiped || *is_rejected || corrupted_identity_slots.len() > 1
     }
 
     /// Whether rule 2 applies to this run.
     fn needs_clean_quorum(&self) -> bool {
-        !self.allows_excess_damage || !self.lying_disks.is_empty() && !self.is_unsafe
+        !self.allows_excess_corruption || !self.lying_disks.is_empty() && !self.is_unsafe
     }
 
     /// Whether rule 2 allows detectable damage to the disk of `id`.
-    fn may_damage(&self, id: NodeId) -> bool {
+    fn may_corrupt(&self, id: NodeId) -> bool {
         !self.needs_clean_quorum() || self.has_clean_quorum_without(id)
     }
 
     /// Whether rule 2 still holds if `id` is damaged as well.
     fn has_clean_quorum_without(&self, id: NodeId) -> bool {
-        let clean = self.stable_members.difference(self.damaged.with(id));
+        let clean = self.stable_members.difference(self.corrupted.with(id));
         self.has_phase1_quorum(clean) && (!self.may_reconfigure || self.has_phase2_quorum(clean))
     }
 
     /// Finds the bytes to damage for a plan line, if there are any and the rules allow it.
-    pub(super) fn choose_rot_target(
+    pub(super) fn choose_bit_rot_target(
         &self,
         choose: Chooser,
         id: NodeId,
-        part: RotPart,
+        part: BitRotPart,
         index: Option<u64>,
-        damage: Damage,
-    ) -> RotTarget {
+        damage: Corruption,
+    ) -> BitRotTarget {
         let disk = &self.disks[usize::from(id.0)];
         // A lying disk does not rot (rule 5). A rejected old copy does not rot either, because it must still show
         // that it was rejected.
         if disk.before_lie.is_some() || disk.is_rejected {
-            return RotTarget::Forbidden;
+            return BitRotTarget::Forbidden;
         }
         let rng_key = [u64::from(id.0), part as u64, index.unwrap_or(0)];
-        if part == RotPart::Identity {
-            if !disk.damaged_identity_slots.is_empty() && !self.allows_excess_damage {
-                return RotTarget::Forbidden;
+        if part == BitRotPart::Identity {
+            if !disk.corrupted_identity_slots.is_empty() && !self.allows_excess_corruption {
+                return BitRotTarget::Forbidden;
             }
             let offset = choose.between(0, IDENTITY_SLOTS - 1, Stream::Rot, &rng_key) * IDENTITY_SLOT_BYTES;
-            return RotTarget::Bytes(None, FileId::Identity, (offset, IDENTITY_SLOT_BYTES));
+            return BitRotTarget::Bytes(None, FileId::Identity, (offset, IDENTITY_SLOT_BYTES));
         }
-        if part == RotPart::Snapshot {
+        if part == BitRotPart::Snapshot {
             return match disk.snapshot {
-                None => RotTarget::Nothing,
-                Some(_) if !self.may_damage(id) => RotTarget::Forbidden,
-                Some(index) => RotTarget::Snapshot(FileId::Snapshot(index.0)),
+                None => BitRotTarget::Nothing,
+                Some(_) if !self.may_corrupt(id) => BitRotTarget::Forbidden,
+                Some(index) => BitRotTarget::Snapshot(FileId::Snapshot(index.0)),
             };
         }
         let is_undetectable = |file: FileId| {
-            damage == Damage::Older && part != RotPart::Body && disk.records.last().is_some_and(|it| it.file == file)
+            damage == Corruption::Older && part != BitRotPart::Body && disk.records.last().is_some_and(|it| it.file == file)
         };
-        if part == RotPart::Segment {
+        if part == BitRotPart::Segment {
             let mut files: Vec<FileId> = disk.records.iter().map(|location| location.file).collect();
             files.dedup();
             files.retain(|file| !is_undetectable(*file));
             let last = (files.len() as u64).saturating_sub(1);
             return match files.get(choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], last]) as usize) {
-                None => RotTarget::Nothing,
-                Some(_) if !self.may_damage(id) => RotTarget::Forbidden,
-                Some(file) => RotTarget::Segment(*file),
+                None => BitRotTarget::Nothing,
+                Some(_) if !self.may_corrupt(id) => BitRotTarget::Forbidden,
+                Some(file) => BitRotTarget::Segment(*file),
             };
         }
         let file_allows = |location: &RecordLocation| {
             !is_undetectable(location.file)
-                && (damage != Damage::Unreadable || !disk.has_undetectable_record(location.file))
+                && (damage != Corruption::Unreadable || !disk.has_undetectable_record(location.file))
         };
         let is_eligible = |numbered: &&(usize, &RecordLocation)| numbered.1.allows(part) && file_allows(numbered.1);
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
@@ -551,15 +551,15 @@ impl FaultBudget {
             }
         };
         match found {
-            None => RotTarget::Nothing,
-            Some(_) if !self.may_damage(id) => RotTarget::Forbidden,
+            None => BitRotTarget::Nothing,
+            Some(_) if !self.may_corrupt(id) => BitRotTarget::Forbidden,
             Some((position, location)) => {
-                let extent = if part == RotPart::Body {
+                let extent = if part == BitRotPart::Body {
                     location.body
                 } else {
                     location.slot.expect("an eligible record has a slot")
                 };
-                RotTarget::Bytes(Some(*position), location.file, extent)
+                BitRotTarget::Bytes(Some(*position), location.file, extent)
             }
         }
     }
@@ -570,20 +570,20 @@ impl FaultBudget {
         &self,
         choose: Chooser,
         id: NodeId,
-        part: RotPart,
+        part: BitRotPart,
         file: FileId,
         target: (u64, u64),
     ) -> Option<(u64, u64)> {
         let records = self.disks[usize::from(id.0)].records.iter().filter(|location| location.file == file);
         let all: Vec<(u64, u64)> = match part {
-            RotPart::Body => records.map(|location| location.body).collect(),
-            RotPart::Slot => records.filter_map(|location| location.slot).collect(),
-            RotPart::Identity => {
+            BitRotPart::Body => records.map(|location| location.body).collect(),
+            BitRotPart::Slot => records.filter_map(|location| location.slot).collect(),
+            BitRotPart::Identity => {
                 (0..IDENTITY_SLOTS).map(|slot| (slot * IDENTITY_SLOT_BYTES, IDENTITY_SLOT_BYTES)).collect()
             }
-            RotPart::Segment => Vec::new(),
-            RotPart::Snapshot => {
-                vec![(target.0.saturating_sub(SNAPSHOT_ROT_BYTES).max(SNAPSHOT_HEADER_BYTES), SNAPSHOT_ROT_BYTES)]
+            BitRotPart::Segment => Vec::new(),
+            BitRotPart::Snapshot => {
+                vec![(target.0.saturating_sub(SNAPSHOT_BIT_ROT_BYTES).max(SNAPSHOT_HEADER_BYTES), SNAPSHOT_BIT_ROT_BYTES)]
             }
         };
         let others: Vec<(u64, u64)> = all.into_iter().filter(|other| other.0 != target.0).collect();
@@ -607,32 +607,32 @@ impl FaultBudget {
 
     /// Records damage that has been done. `record` is the position of the damaged record, if any, in the disk's
     /// `records`. `range` is the file, the offset and the length.
-    pub(super) fn record_rot(
+    pub(super) fn record_bit_rot(
         &mut self,
         id: NodeId,
         record: Option<usize>,
-        part: RotPart,
+        part: BitRotPart,
         (file, offset, _): (FileId, u64, u64),
     ) {
         let disk = &mut self.disks[usize::from(id.0)];
         match record {
-            None if part == RotPart::Segment => {
+            None if part == BitRotPart::Segment => {
                 disk.records.retain(|location| location.file != file);
-                self.mark_damaged(id);
+                self.mark_corrupted(id);
             }
-            None if part == RotPart::Snapshot => self.mark_damaged(id),
+            None if part == BitRotPart::Snapshot => self.mark_corrupted(id),
             None => {
-                disk.damaged_identity_slots.push(offset);
+                disk.corrupted_identity_slots.push(offset);
                 self.rotted_identities.insert(id);
             }
-            Some(_) => self.mark_damaged(id),
+            Some(_) => self.mark_corrupted(id),
         }
     }
 }
 
 /// The result of looking for bytes to damage.
 #[derive(Debug)]
-pub(super) enum RotTarget {
+pub(super) enum BitRotTarget {
     /// There are no bytes of the requested kind.
     Nothing,
     /// Such bytes exist, but the rules forbid damaging them.
@@ -648,7 +648,7 @@ pub(super) enum RotTarget {
 /// Size of a snapshot's header in bytes.
 pub(super) const SNAPSHOT_HEADER_BYTES: u64 = 4096;
 /// The number of bytes that one rot fault damages in a snapshot. These bytes always lie after the header.
-pub(super) const SNAPSHOT_ROT_BYTES: u64 = 64;
+pub(super) const SNAPSHOT_BIT_ROT_BYTES: u64 = 64;
 
 /// Adds the location of a journal record, or of its id slot, to `records`.
 fn add_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
@@ -688,11 +688,11 @@ impl DiskState {
 
 impl RecordLocation {
     /// Whether rule 1 allows damage to this part of the record.
-    fn allows(&self, part: RotPart) -> bool {
+    fn allows(&self, part: BitRotPart) -> bool {
         match part {
-            RotPart::Body => self.is_detectable(),
-            RotPart::Slot => self.slot.is_some(),
-            RotPart::Identity | RotPart::Snapshot | RotPart::Segment => false,
+            BitRotPart::Body => self.is_detectable(),
+            BitRotPart::Slot => self.slot.is_some(),
+            BitRotPart::Identity | BitRotPart::Snapshot | BitRotPart::Segment => false,
         }
     }
 

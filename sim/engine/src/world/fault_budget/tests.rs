@@ -64,17 +64,17 @@ fn run_journal(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
 
 /// Tries to damage the disk of `node`. Returns "done" if the damage is recorded, "forbidden" if the budget does not
 /// allow it, and "nothing" if the disk has no suitable target.
-fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) -> &'static str {
-    let index = (part != RotPart::Identity).then_some(1);
-    match budget.choose_rot_target(Chooser::new(1), NodeId(node), part, index, damage) {
-        RotTarget::Nothing => "nothing",
-        RotTarget::Forbidden => "forbidden",
-        RotTarget::Snapshot(_) | RotTarget::Segment(_) => {
-            budget.record_rot(NodeId(node), None, part, (FileId::Identity, 0, 1));
+fn try_rot(budget: &mut FaultBudget, node: u8, part: BitRotPart, damage: Corruption) -> &'static str {
+    let index = (part != BitRotPart::Identity).then_some(1);
+    match budget.choose_bit_rot_target(Chooser::new(1), NodeId(node), part, index, damage) {
+        BitRotTarget::Nothing => "nothing",
+        BitRotTarget::Forbidden => "forbidden",
+        BitRotTarget::Snapshot(_) | BitRotTarget::Segment(_) => {
+            budget.record_bit_rot(NodeId(node), None, part, (FileId::Identity, 0, 1));
             "done"
         }
-        RotTarget::Bytes(record, file, (offset, length)) => {
-            budget.record_rot(NodeId(node), record, part, (file, offset, length));
+        BitRotTarget::Bytes(record, file, (offset, length)) => {
+            budget.record_bit_rot(NodeId(node), record, part, (file, offset, length));
             "done"
         }
     }
@@ -88,13 +88,13 @@ fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
             budget.configurations.push(configuration(QuorumSpec::Majority));
             budget.may_reconfigure = true;
         }
-        assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), expected);
+        assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), expected);
     }
 }
 
 #[test]
 fn stable_members_keep_a_clean_phase1_quorum() {
-    use {Damage::Bit, QuorumSpec::*, RotPart::Body};
+    use {Corruption::Bit, QuorumSpec::*, BitRotPart::Body};
     for (quorum, core, allowed_rots) in
         [(Majority, &[0, 1, 2][..], 1), (AllIn, &[], 2), (OneIn, &[], 0), (Majority, &[1, 2], 1), (Fixed(1), &[], 0)]
     {
@@ -105,10 +105,10 @@ fn stable_members_keep_a_clean_phase1_quorum() {
 }
 
 #[test]
-fn damage_outside_the_stable_members_is_allowed() {
+fn corruption_outside_the_stable_members_is_allowed() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
     budget.record_wipe(N0);
     assert!(budget.may_reject_to_start(N0) && !budget.may_reject_to_start(NodeId(1)));
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "stable members must stay clean");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "stable members must stay clean");
 }
 
 #[test]
@@ -126,21 +126,21 @@ fn no_sector_becomes_unreadable_in_a_file_with_a_missing_slot() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     let last = *budget.disks[0].records.last().expect("n0 has accepted something");
     budget.disks[0].records.push(RecordLocation { index: Index(2), slot: None, ..last });
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "nothing");
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Unreadable), "nothing");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
     budget.disks[0].records.pop();
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "done");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Unreadable), "done");
 }
 
 #[test]
 fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
     let mut budget = budget(QuorumSpec::OneIn, &[]);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Zero), "done");
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Zero), "forbidden");
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Identity, Damage::Zero), "done", "the limit is per disk");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Identity, Corruption::Zero), "done");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Identity, Corruption::Zero), "forbidden");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Identity, Corruption::Zero), "done", "the limit is per disk");
     let writes = vec![(0, vec![0; (IDENTITY_SLOT_BYTES * IDENTITY_SLOTS) as usize].into())];
     budget.record_durable(N0, &DiskAction::Write { file: FileId::Identity, writes });
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Identity, Corruption::Bit), "done");
 }
 
 /// The recovery result of n0 on a newly formatted disk. If `loss` is set, the result says that records were lost and
@@ -157,24 +157,24 @@ fn recovered_state(loss: bool) -> Recovered {
 #[test]
 fn complete_recovery_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Slot, Damage::Bit), "done");
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Slot, Corruption::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
     assert!(budget.record_recovery(N0, &recovered_state(true), false));
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 knows that it lost something");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "n0 knows that it lost something");
     assert!(budget.record_recovery(N0, &recovered_state(false), false));
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "done");
 }
 
 #[test]
 fn reported_repair_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
     budget.record_repair(N0);
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 has not noticed the damage yet");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "n0 has not noticed the damage yet");
     assert!(budget.record_recovery(N0, &recovered_state(true), false) && budget.is_repairing(N0));
     budget.record_repair(N0);
     assert!(!budget.is_repairing(N0) && !budget.relies_on_repairs());
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "done");
     assert!(budget.relies_on_repairs(), "n2 alone is not a quorum");
     assert!(
         !budget.record_recovery(N0, &recovered_state(true), false),
@@ -188,12 +188,12 @@ fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
     budget.disks[0].records[0].slot = None;
     let RecordLocation { view, index, .. } = budget.disks[0].records[0];
     budget.record_acknowledgement(N0, view, index);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing", "eager seals are off");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing", "eager seals are off");
     budget.has_eager_seals = true;
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing");
     budget.record_acknowledgement(N0, view, index);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Slot, Damage::Bit), "nothing", "the record has no id slot yet");
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Slot, Corruption::Bit), "nothing", "the record has no id slot yet");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
 }
 
 #[test]
@@ -220,25 +220,25 @@ fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
 fn lying_disk_neither_rots_nor_counts_as_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[0, 1, 2]);
     budget.record_lie_start(N0);
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "forbidden");
+    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "forbidden");
     budget.record_lie_end(N0, true);
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n2 alone is not a quorum");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "n2 alone is not a quorum");
 }
 
 /// Seeds 170397943045 and 170397951395 of the profile `beyond` once destroyed every copy of a chosen batch: one by a
 /// lie, the other by rot.
 #[test]
-fn excess_damage_and_a_lying_disk_exclude_each_other() {
+fn excess_corruption_and_a_lying_disk_exclude_each_other() {
     let quorum = QuorumSpec::Weighted { weights: vec![1; 3], phase2: 3, phase1: 2 };
-    let unlimited = || FaultBudget { allows_excess_damage: true, ..budget(quorum.clone(), &[]) };
+    let unlimited = || FaultBudget { allows_excess_corruption: true, ..budget(quorum.clone(), &[]) };
     let mut budget = unlimited();
     assert!(budget.may_lose_data_undetected(N0));
-    assert_ne!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
-    assert_ne!(try_rot(&mut budget, 2, RotPart::Body, Damage::Bit), "forbidden");
+    assert_ne!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
+    assert_ne!(try_rot(&mut budget, 2, BitRotPart::Body, Corruption::Bit), "forbidden");
     assert!(!budget.may_lose_data_undetected(N0));
 
     let mut budget = unlimited();
     budget.record_lie_start(N0);
     budget.record_lie_end(N0, true);
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
+    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
 }

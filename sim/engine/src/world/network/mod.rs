@@ -445,7 +445,7 @@ impl Network {
         if late_delay.is_some() {
             counters.count(Counter::MessagesLate);
         }
-        arrivals.damage = chance(settings.damage, Stream::Damage).then(|| choose.u64(Stream::Damage, &[key, 1]));
+        arrivals.damage = chance(settings.damage, Stream::Corruption).then(|| choose.u64(Stream::Corruption, &[key, 1]));
         if is_stream {
             first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Nanos::ZERO));
             arrivals.times[0] = Some(first_arrival);

@@ -4,7 +4,7 @@ use super::{DiskWork, Loss, MessageId, TraceEvent};
 use crate::{
     scenario::argument::Keyword,
     words::{brief, with_short_indexes},
-    world::disk::CrashDamage,
+    world::disk::CrashCorruption,
 };
 use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{NodeEvent, Nanos, journal::Fact};
@@ -23,7 +23,7 @@ impl fmt::Display for Loss {
             Loss::ReceiverDown => "receiver down",
             Loss::ConnectionClosed => "connection gone",
             Loss::ReceiverFull => "receiver's buffer full",
-            Loss::Damaged => "damaged",
+            Loss::Corrupted => "damaged",
         })
     }
 }
@@ -105,7 +105,7 @@ impl TraceEvent {
             TraceEvent::StartRejected { node, why } => write!(f, "{node} refuses to start: {why}"),
             TraceEvent::Crashed { node, lost_power: true } => write!(f, "{node} loses power"),
             TraceEvent::Crashed { node, lost_power: false } => write!(f, "{node} crashes, its machine does not"),
-            TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {
+            TraceEvent::PowerLost { node, crash_corruption: CrashCorruption { lost, kept, torn, .. } } => {
                 write!(f, "{node} unsynced writes: {lost} lost, {kept} kept, {torn} torn")
             }
             TraceEvent::Fenced { node, fault } => write!(f, "{node} stops itself: {fault}"),

@@ -19,7 +19,7 @@
 //!
 //! Events are only constructed when a run is traced, and tracing never influences a run.
 
-use super::{disk::CrashDamage, network::BlockId, scheduled::IncarnationNumber};
+use super::{disk::CrashCorruption, network::BlockId, scheduled::IncarnationNumber};
 use crate::{
     oracle::Violation,
     scenario::{Action, Endpoint, event::Subject, faults::Component},
@@ -58,7 +58,7 @@ pub enum Loss {
     /// The queue of its paused receiver was full.
     ReceiverFull,
     /// Its bytes changed on the way, so the receiver closed the connection.
-    Damaged,
+    Corrupted,
 }
 
 /// Describes the start or the end of a fault that affects a member.
@@ -138,7 +138,7 @@ pub enum TraceEvent {
     /// What a power loss did to the unsynced writes. This event follows `Crashed`.
     PowerLost {
         node: NodeId,
-        crash_damage: CrashDamage,
+        crash_corruption: CrashCorruption,
     },
     /// A member stopped ("fenced") itself, because it detected a fault.
     Fenced {

@@ -6,7 +6,7 @@ use super::*;
 
 /// A kind of damage, and its position.
 #[derive(Clone, Debug)]
-enum Damage {
+enum Corruption {
     Flip { file: FileId, offset: u64, bits: u8 },
     Fill { file: FileId, offset: u64, length: u64, byte: u8 },
     Unreadable { file: FileId, offset: u64, length: u64 },
@@ -15,19 +15,19 @@ enum Damage {
 }
 
 impl Disk {
-    fn damage(&mut self, damage: &Damage) {
-        match damage {
-            Damage::Flip { file, offset, bits } => self.content(file)[*offset as usize] ^= bits,
-            Damage::Fill { file, offset, length, byte } => {
+    fn corrupt(&mut self, corruption: &Corruption) {
+        match corruption {
+            Corruption::Flip { file, offset, bits } => self.content(file)[*offset as usize] ^= bits,
+            Corruption::Fill { file, offset, length, byte } => {
                 let content = self.content(file);
                 let end = content.len().min((offset + length) as usize);
                 content[*offset as usize..end].fill(*byte);
             }
-            Damage::Unreadable { file, offset, length } => {
+            Corruption::Unreadable { file, offset, length } => {
                 self.unreadable_ranges.push((*file, *offset, offset + length))
             }
-            Damage::Truncated { file, length } => self.content(file).truncate(*length as usize),
-            Damage::Missing { file } => {
+            Corruption::Truncated { file, length } => self.content(file).truncate(*length as usize),
+            Corruption::Missing { file } => {
                 self.files.remove(file);
             }
         }
@@ -73,14 +73,14 @@ fn populated_harness(options: &JournalOptions) -> Harness {
 pub(super) fn check_recovered(
     clean: &Recovered,
     written: &[(Index, Batch)],
-    damaged: &Recovered,
+    corrupted: &Recovered,
 ) -> Result<(), &'static str> {
     let ensure = |holds: bool, rule| if holds { Ok(()) } else { Err(rule) };
-    ensure(damaged.identity == clean.identity, "the identity survives any single fault")?;
-    ensure(damaged.divergence.is_none(), "no divergence")?;
-    ensure(damaged.commit_index <= clean.commit_index, "the commit index does not grow")?;
-    ensure(damaged.commit_index == clean.commit_index || damaged.has_loss(), "a commit index is not lost silently")?;
-    for entry in &damaged.entries {
+    ensure(corrupted.identity == clean.identity, "the identity survives any single fault")?;
+    ensure(corrupted.divergence.is_none(), "no divergence")?;
+    ensure(corrupted.commit_index <= clean.commit_index, "the commit index does not grow")?;
+    ensure(corrupted.commit_index == clean.commit_index || corrupted.has_loss(), "a commit index is not lost silently")?;
+    for entry in &corrupted.entries {
         let was_written = |(_, found): &(View, Batch)| written.contains(&(entry.index, found.clone()));
         ensure(entry.accepted.as_ref().is_none_or(was_written), "every recovered batch was written")?;
         let digest_was_written = |unknown: Unknown| {
@@ -90,8 +90,8 @@ pub(super) fn check_recovered(
     }
     for original in &clean.entries {
         let (view, batch) = original.accepted.clone().expect("an undamaged entry has its batch");
-        let Some(entry) = damaged.entries.iter().find(|entry| entry.index == original.index) else {
-            ensure(damaged.has_loss(), "an entry is not lost silently")?;
+        let Some(entry) = corrupted.entries.iter().find(|entry| entry.index == original.index) else {
+            ensure(corrupted.has_loss(), "an entry is not lost silently")?;
             continue;
         };
         let has_batch = entry.accepted.as_ref().is_some_and(|(_, found)| *found == batch);
@@ -99,13 +99,13 @@ pub(super) fn check_recovered(
         let is_current =
             has_batch && (entry.committed || entry.accepted.as_ref().is_some_and(|(found, _)| *found == view));
         ensure(
-            is_current || is_identified || damaged.has_loss() && !entry.certain,
+            is_current || is_identified || corrupted.has_loss() && !entry.certain,
             "a newer record is not lost silently",
         )?;
         ensure(!entry.committed || has_batch, "an entry marked committed has the committed batch")?;
         ensure(!entry.committed || original.committed, "nothing becomes committed by damage")?;
         let known_committed = entry.committed || entry.unknown.is_some_and(|unknown| unknown.committed);
-        ensure(known_committed || !original.committed || damaged.has_loss(), "a commit is not lost silently")?;
+        ensure(known_committed || !original.committed || corrupted.has_loss(), "a commit is not lost silently")?;
     }
     Ok(())
 }
@@ -128,9 +128,9 @@ impl Fixture {
     }
 
     /// Damages the disk, runs the journal until it is ready, and reopens it. Returns whether the damage was noticed.
-    fn check(&self, damages: &[Damage]) -> bool {
+    fn check(&self, damages: &[Corruption]) -> bool {
         let mut disk = self.disk.clone();
-        damages.iter().for_each(|damage| disk.damage(damage));
+        damages.iter().for_each(|corruption| disk.corrupt(corruption));
         let first = Harness::open_until_ready(disk, &self.options);
         if let Err(rule) = check_recovered(&self.clean, &self.written, &first.recovered) {
             panic!("{rule}: {damages:?}\n{:#?}\nbecame\n{:#?}", self.clean, first.recovered);
@@ -151,8 +151,8 @@ fn any_flipped_bit_is_noticed_or_without_effect() {
     let fixture = Fixture::new();
     let mut noticed = 0;
     for (case, (file, offset)) in fixture.disk.significant_bytes().into_iter().enumerate() {
-        let damage = Damage::Flip { file, offset, bits: 1 << (case % 8) };
-        noticed += usize::from(fixture.check(&[damage]));
+        let corruption = Corruption::Flip { file, offset, bits: 1 << (case % 8) };
+        noticed += usize::from(fixture.check(&[corruption]));
     }
     assert!(noticed > 500, "{noticed}");
 }
@@ -165,7 +165,7 @@ fn two_flipped_bits_are_noticed_too() {
     for pair in 0..3000_usize {
         let damages = [pair * 7919, pair * 104_729 + 5].map(|draw| {
             let (file, offset) = positions[draw % positions.len()];
-            Damage::Flip { file, offset, bits: 1 << (draw % 8) }
+            Corruption::Flip { file, offset, bits: 1 << (draw % 8) }
         });
         noticed += usize::from(fixture.check(&damages));
     }
@@ -174,7 +174,7 @@ fn two_flipped_bits_are_noticed_too() {
 
 #[test]
 #[ignore = "nightly"]
-fn damaged_ranges_of_any_size_are_detected() {
+fn corrupted_ranges_of_any_size_are_detected() {
     let fixture = Fixture::new();
     let mut noticed = 0;
     for (file, content) in &fixture.disk.files {
@@ -183,20 +183,20 @@ fn damaged_ranges_of_any_size_are_detected() {
                 let (file, length) = (*file, length as u64);
                 let mut damages = Vec::new();
                 if file != FileId::Identity || length <= 4096 {
-                    damages.push(Damage::Fill { file, offset, length, byte: 0xA5 });
-                    damages.push(Damage::Fill { file, offset, length, byte: 0 });
+                    damages.push(Corruption::Fill { file, offset, length, byte: 0xA5 });
+                    damages.push(Corruption::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {
-                    damages.push(Damage::Unreadable { file, offset, length });
-                    damages.push(Damage::Truncated { file, length: offset });
+                    damages.push(Corruption::Unreadable { file, offset, length });
+                    damages.push(Corruption::Truncated { file, length: offset });
                 }
-                for damage in damages {
-                    noticed += usize::from(fixture.check(&[damage]));
+                for corruption in damages {
+                    noticed += usize::from(fixture.check(&[corruption]));
                 }
             }
         }
         if *file != FileId::Identity {
-            noticed += usize::from(fixture.check(&[Damage::Missing { file: *file }]));
+            noticed += usize::from(fixture.check(&[Corruption::Missing { file: *file }]));
         }
     }
     assert!(noticed > 500, "{noticed}");
