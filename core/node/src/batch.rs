@@ -43,10 +43,10 @@ struct Content {
     bytes: Bytes,
 }
 
-/// The timestamp that a leader gives to a batch. [`crate::service::session::StampFilter`] decides whether the stamp
+/// The timestamp that a leader gives to a batch. [`crate::service::session::TimestampFilter`] decides whether the stamp
 /// advances the replicated log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stamp {
+pub struct Timestamp {
     pub time: Time,
     /// The view of the leader that issued the stamp.
     pub view: View,
@@ -58,7 +58,7 @@ pub struct Stamp {
     pub has_stepped: bool,
 }
 
-impl Stamp {
+impl Timestamp {
     /// A stamp that belongs to no leader. It always advances log time.
     pub fn without_leader(time: Time) -> Self {
         Self { time, view: View::ZERO, base_index: Index(u64::MAX), time_of_day: UnixTime::UNKNOWN, has_stepped: false }
@@ -176,8 +176,8 @@ impl Batch {
     }
 
     /// A tick that also sets the [capacities](crate::configuration::capacity) of the voters.
-    pub fn capacities(stamp: Stamp, capacities: &Capacities) -> Self {
-        let tick = BatchBuilder::default().finish(stamp);
+    pub fn capacities(timestamp: Timestamp, capacities: &Capacities) -> Self {
+        let tick = BatchBuilder::default().finish(timestamp);
         Self::from_checked([&[CAPACITIES], &tick.bytes()[1..], &capacities.encode()[..]].concat().into())
     }
 
@@ -258,7 +258,7 @@ impl Batch {
     }
 
     /// The stamp of the batch; `None` for a no-op, a change and a start.
-    pub fn stamp(&self) -> Option<Stamp> {
+    pub fn timestamp(&self) -> Option<Timestamp> {
         let word = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
@@ -266,7 +266,7 @@ impl Batch {
                 let time_of_day = UnixTime(word(TIME_OF_DAY_OFFSET) & !STEPPED);
                 let has_stepped = word(TIME_OF_DAY_OFFSET) & STEPPED != 0;
                 let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
-                Some(Stamp {
+                Some(Timestamp {
                     time: Time(word(1)),
                     view,
                     base_index: Index(word(BASE_INDEX_OFFSET)),
@@ -348,7 +348,7 @@ impl fmt::Display for Batch {
         if let Some(Change { epoch, .. }) = self.as_change() {
             return write!(f, "change to epoch {epoch}");
         }
-        match self.stamp() {
+        match self.timestamp() {
             None if self.as_start().is_some() => f.write_str("start"),
             None => f.write_str("noop"),
             Some(_) if self.as_capacities().is_some() => f.write_str("capacities"),
@@ -442,15 +442,15 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// Returns the batch, stamped with `stamp`, in a buffer without spare capacity. The builder is empty afterwards.
-    pub fn finish(&mut self, stamp: Stamp) -> Batch {
+    /// Returns the batch, stamped with `timestamp`, in a buffer without spare capacity. The builder is empty afterwards.
+    pub fn finish(&mut self, timestamp: Timestamp) -> Batch {
         self.bytes[0] = CLIENT;
-        self.bytes[1..9].copy_from_slice(&stamp.time.0.to_le_bytes());
+        self.bytes[1..9].copy_from_slice(&timestamp.time.0.to_le_bytes());
         self.bytes[9..VIEW_OFFSET].copy_from_slice(&self.count.to_le_bytes());
-        self.bytes[VIEW_OFFSET..BASE_INDEX_OFFSET - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
-        self.bytes[BASE_INDEX_OFFSET - 1] = stamp.view.node.0;
-        self.bytes[BASE_INDEX_OFFSET..TIME_OF_DAY_OFFSET].copy_from_slice(&stamp.base_index.0.to_le_bytes());
-        let time_of_day = stamp.time_of_day.0 | if stamp.has_stepped { STEPPED } else { 0 };
+        self.bytes[VIEW_OFFSET..BASE_INDEX_OFFSET - 1].copy_from_slice(&timestamp.view.round.to_le_bytes());
+        self.bytes[BASE_INDEX_OFFSET - 1] = timestamp.view.node.0;
+        self.bytes[BASE_INDEX_OFFSET..TIME_OF_DAY_OFFSET].copy_from_slice(&timestamp.base_index.0.to_le_bytes());
+        let time_of_day = timestamp.time_of_day.0 | if timestamp.has_stepped { STEPPED } else { 0 };
         self.bytes[TIME_OF_DAY_OFFSET..HEADER_LEN].copy_from_slice(&time_of_day.to_le_bytes());
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEADER_LEN);
@@ -562,7 +562,7 @@ mod tests {
     };
     use alloc::{string::ToString, vec};
 
-    const STAMP: Stamp = Stamp {
+    const TIMESTAMP: Timestamp = Timestamp {
         time: Time(42),
         view: View { round: 7, node: NodeId(2) },
         base_index: Index(5),
@@ -594,7 +594,7 @@ mod tests {
         for (caller, command) in callers().iter().zip(commands()) {
             builder.push_with_caller(caller.borrowed(), &command);
         }
-        builder.finish(STAMP)
+        builder.finish(TIMESTAMP)
     }
 
     #[test]
@@ -606,9 +606,9 @@ mod tests {
             1,
             "two commands share one caller record"
         );
-        assert_eq!((batch.stamp(), batch.len(), batch.is_noop()), (Some(STAMP), 4, false));
+        assert_eq!((batch.timestamp(), batch.len(), batch.is_noop()), (Some(TIMESTAMP), 4, false));
         let noop = Batch::decode(Batch::noop().bytes().clone()).unwrap();
-        assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));
+        assert_eq!((noop.timestamp(), noop.len(), noop.is_noop()), (None, 0, true));
     }
 
     /// Two changes: one at the first level, and one at a higher level.
@@ -624,7 +624,7 @@ mod tests {
         for (content, level) in changes().into_iter().zip([feature_level::FIRST_FEATURE_LEVEL, feature_level::SYNTHETIC_FEATURE_LEVEL]) {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
             assert_eq!(change.as_change(), Some(content));
-            assert_eq!((change.stamp(), change.len(), change.is_noop()), (None, 0, false));
+            assert_eq!((change.timestamp(), change.len(), change.is_noop()), (None, 0, false));
             assert_eq!(change.to_string(), "change to epoch 3");
             assert_eq!(change.feature_level(), level);
             let mut future_level = change.bytes().to_vec();

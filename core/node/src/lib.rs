@@ -55,7 +55,7 @@ mod text;
 mod time;
 pub mod wire;
 
-pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
+pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Timestamp};
 pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair, rights};
 pub use configuration::{
     Change, Configuration, ConfigurationSpec, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
@@ -92,7 +92,7 @@ pub use ram::{
 };
 pub use replica::Replica;
 pub use replica::flow::admission::{Request, Waiter};
-pub use replica::flow::log_clock::{STAMP_STEP_MAX, tick_interval};
+pub use replica::flow::log_clock::{TIMESTAMP_STEP_MAX, tick_interval};
 pub use replica::step_context::StepContext;
 pub use service::work;
 pub use time::{

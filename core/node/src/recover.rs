@@ -176,9 +176,9 @@ impl<S: Service> SurvivingDisk<S> {
 
     /// The time of day of the newest batch that has one.
     pub fn written(&self) -> Option<UnixTime> {
-        let stamps = self.answer.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.stamp());
+        let timestamps = self.answer.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.timestamp());
         let of_state = self.state.0.service().time_of_day();
-        stamps.map(|stamp| stamp.time_of_day).chain(of_state).find(|time| *time != UnixTime::UNKNOWN)
+        timestamps.map(|timestamp| timestamp.time_of_day).chain(of_state).find(|time| *time != UnixTime::UNKNOWN)
     }
 
     /// The last index on the disk.

@@ -11,7 +11,7 @@ mod clusters;
 use bytes::Bytes;
 use clusters::{NodeCluster, ReplicaCluster};
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Index, NodeId, Sequence, SessionId, Nanos, Stamp, Time, View,
+    Batch, BatchBuilder, Command, Index, NodeId, Sequence, SessionId, Nanos, Timestamp, Time, View,
     message::{Body, ClientRequest, PeerMessage},
     wire::{Encoder, FrameReader, Framed, HEAD_LEN, MAGIC, SmallPayloads, VERSION, checksum},
 };
@@ -144,7 +144,7 @@ fn healthy_link_allocates_per_chunk() {
         let (sequence, acked) = (Sequence(1), Sequence(0));
         builder.push(&Command::Request { session, sequence, acked, payload: payload.clone() });
     });
-    check_link(&accept(builder.finish(Stamp::without_leader(Time(1)))), 1000, 3000);
+    check_link(&accept(builder.finish(Timestamp::without_leader(Time(1)))), 1000, 3000);
 }
 
 fn accept(batch: Batch) -> PeerMessage {

@@ -7,15 +7,15 @@ use iosdb_core::{CallerRef, UnixTime};
 
 /// The time and author of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stamp<'a> {
+pub struct ChangeTimestamp<'a> {
     /// The cluster's time of day. It decreases from one change to the next only if the clocks were set back.
     pub time: UnixTime,
     pub author: Author<'a>,
 }
 
-impl Stamp<'_> {
+impl ChangeTimestamp<'_> {
     /// The stamp of a change that was made before any batch had a time of day.
-    pub const UNKNOWN: Self = Stamp { time: UnixTime::UNKNOWN, author: Author::Unknown };
+    pub const UNKNOWN: Self = ChangeTimestamp { time: UnixTime::UNKNOWN, author: Author::Unknown };
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,14 +106,14 @@ impl<'a> Codec<'a> for Author<'a> {
     }
 }
 
-impl<'a> Codec<'a> for Stamp<'a> {
+impl<'a> Codec<'a> for ChangeTimestamp<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         push_words(out, [self.time.0]);
         self.author.encode(out);
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Stamp { time: UnixTime(from.u64()?), author: Author::decode(from)? })
+        Some(ChangeTimestamp { time: UnixTime(from.u64()?), author: Author::decode(from)? })
     }
 }
 

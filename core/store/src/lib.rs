@@ -56,7 +56,7 @@ mod summary;
 mod stream;
 mod watch;
 
-pub use author::{Author, ProgramName, Stamp};
+pub use author::{Author, ProgramName, ChangeTimestamp};
 pub use backup::{BackupFilter, StateParts};
 pub use calendar::Calendar;
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
@@ -64,7 +64,7 @@ pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};
 pub use reply::{
     BriefReply, ChangePage, DecodeReplyError, Event, ExecutionError, Found, Metadata, OperationReply, Pair, Reply,
-    ReplyError, StampedEvent,
+    ReplyError, TimestampedEvent,
 };
 pub use request::{
     BadRequest, ChangeQuery, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation,

@@ -19,7 +19,7 @@
 //! Authors are numbered within a page. The first record that uses a number also contains the author itself.
 
 use crate::{
-    Author, Stamp,
+    Author, ChangeTimestamp,
     auth::AuthRequest,
     codec::{Codec, Cursor, push_bytes, push_numbers, push_words},
 };
@@ -126,7 +126,7 @@ impl<'a> Codec<'a> for Page<'a> {
 pub(crate) struct Record<'a> {
     /// The revision of the store after the request that made the change.
     pub revision: Revision,
-    pub stamp: Stamp<'a>,
+    pub timestamp: ChangeTimestamp<'a>,
     pub change: StreamChange<'a>,
 }
 
@@ -263,8 +263,8 @@ impl<'a> Page<'a> {
             if number == authors.len() {
                 authors.push(Author::decode(&mut from)?);
             }
-            let stamp = Stamp { time: UnixTime(time), author: *authors.get(number)? };
-            Some(Record { revision: Revision(revision), stamp, change: StreamChange::decode(&mut from)? })
+            let timestamp = ChangeTimestamp { time: UnixTime(time), author: *authors.get(number)? };
+            Some(Record { revision: Revision(revision), timestamp, change: StreamChange::decode(&mut from)? })
         };
         (self.first..self.end.position).map(move |position| (position, next()))
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Batch, BatchBuilder, ClusterId, Command, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence,
-    SessionId, Nanos, Stamp, Time, View,
+    SessionId, Nanos, Timestamp, Time, View,
     lifecycle::Metadata,
     message::{
         Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Handshake, PeerMessage, Promise,
@@ -123,7 +123,7 @@ fn batch() -> Batch {
     builder.push(&Command::Request { session: SESSION, sequence: Sequence(1), acked: Sequence(0), payload });
     builder.push(&Command::KeepAlive { session: SESSION });
     builder.push(&Command::Close { session: SESSION });
-    builder.finish(Stamp::without_leader(Time(7)))
+    builder.finish(Timestamp::without_leader(Time(7)))
 }
 
 fn handshake() -> Box<Handshake> {

@@ -7,7 +7,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Batch, BatchBuilder, Command, DiskNonce, DiskResult, FileId, Index, NodeConfig, NodeId, OpenError, Output, Seal,
-    Sequence, SessionId, Nanos, Stamp, Time, View,
+    Sequence, SessionId, Nanos, Timestamp, Time, View,
     journal::{self, Journal, JournalError, Record, Recovered},
     message::{Body, ClientRequest},
 };
@@ -196,7 +196,7 @@ fn batch(payload_len: usize) -> Batch {
     let session = SessionId { index: Index(1), position: 0 };
     let payload = Bytes::from(vec![b'p'; payload_len]);
     builder.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
-    builder.finish(Stamp::without_leader(Time(1)))
+    builder.finish(Timestamp::without_leader(Time(1)))
 }
 
 fn commit_index(index: usize) -> Record {

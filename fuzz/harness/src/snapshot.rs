@@ -3,7 +3,7 @@
 use crate::cluster::config;
 use bytes::Bytes;
 use iosdb_core::{
-    BatchBuilder, Command, Configuration, ConfigurationHistory, Index, Seal, Sequence, SessionId, Stamp, Time,
+    BatchBuilder, Command, Configuration, ConfigurationHistory, Index, Seal, Sequence, SessionId, Timestamp, Time,
     service::{Machine, Restorer, SnapshotError, Snapshotter},
 };
 use iosdb_store::{Operation, Store};
@@ -68,7 +68,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
             commands.iter().for_each(|command| builder.push(command));
             machine.apply(
                 index,
-                &builder.finish(Stamp::without_leader(Time(index.0))),
+                &builder.finish(Timestamp::without_leader(Time(index.0))),
                 &mut Vec::new(),
                 &mut Vec::new(),
             );

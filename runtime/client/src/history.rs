@@ -4,7 +4,7 @@
 
 use crate::entry::Change;
 use iosdb_core::{Revision, Nanos, UnixTime};
-use iosdb_store::{self as store, StampedEvent};
+use iosdb_store::{self as store, TimestampedEvent};
 use std::{
     fmt,
     net::IpAddr,
@@ -55,15 +55,15 @@ impl PastChange {
         self.time.map(unix_time)
     }
 
-    pub(crate) fn of(StampedEvent { event, stamp, value_len, is_compacted, .. }: StampedEvent<'_>) -> Self {
+    pub(crate) fn of(TimestampedEvent { event, timestamp, value_len, is_compacted, .. }: TimestampedEvent<'_>) -> Self {
         Self {
             change: Change::of(event),
             value_len,
             is_compacted,
             time: SystemTime::UNIX_EPOCH
-                .checked_add(Duration::from_millis(stamp.time.0))
-                .filter(|_| stamp.time.is_known()),
-            author: match stamp.author {
+                .checked_add(Duration::from_millis(timestamp.time.0))
+                .filter(|_| timestamp.time.is_known()),
+            author: match timestamp.author {
                 store::Author::Unknown => Author::Unknown,
                 store::Author::LeaseExpiry => Author::LeaseExpiry,
                 store::Author::Client { user, address, program } => {

@@ -408,7 +408,7 @@ mod tests {
             Runner, expectation_mismatch, first_ineffective_line,
             scenario::Expect,
             sweep::Sweep,
-            world::{Moment, workload::Registry},
+            world::{TriggerPoint, workload::Registry},
         },
     };
 
@@ -420,7 +420,7 @@ mod tests {
             fake_outcome(scenario)
         }
 
-        fn moments(&mut self, _: &Scenario) -> Vec<Moment> {
+        fn trigger_points(&mut self, _: &Scenario) -> Vec<TriggerPoint> {
             Vec::new()
         }
 

@@ -92,7 +92,7 @@ pub mod internals {
         };
     }
     pub mod world {
-        pub use crate::world::{Moment, Phase, World, client, event_queue, network, trace_event, workload};
+        pub use crate::world::{TriggerPoint, Phase, World, client, event_queue, network, trace_event, workload};
     }
     pub use crate::{
         failover::FailoverTimes,

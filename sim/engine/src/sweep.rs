@@ -252,7 +252,7 @@ pub fn failure(seed: u64, scenario: Scenario, violation: Violation) -> FailedRun
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{guard::run_catching_panics, outcome::Counter, world::Moment};
+    use crate::{guard::run_catching_panics, outcome::Counter, world::TriggerPoint};
     use iosdb_core::Time;
 
     /// A fake world for tests.
@@ -263,7 +263,7 @@ mod tests {
             run_catching_panics(&mut self.0, scenario)
         }
 
-        fn moments(&mut self, _: &Scenario) -> Vec<Moment> {
+        fn trigger_points(&mut self, _: &Scenario) -> Vec<TriggerPoint> {
             Vec::new()
         }
 

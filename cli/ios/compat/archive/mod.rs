@@ -358,7 +358,7 @@ impl Load {
     }
 
     /// Four points in time, each with the store's entries at that time. The clients write between any two of them.
-    fn moments(&self, cluster: &Cluster) -> [(String, Vec<Entry>); 4] {
+    fn points_in_time(&self, cluster: &Cluster) -> [(String, Vec<Entry>); 4] {
         [(); 4].map(|()| {
             let before = self.writes.load(Relaxed);
             eventually("the clients write", || self.writes.load(Relaxed) > before + 20);
@@ -375,20 +375,20 @@ fn play_disaster(options: &str) -> Nanos {
     let ((endpoint, link), options) = (relay(&s3, 8333), format!("{options} --recipient {}", s3.recipient));
     let (archive, load) = (s3.archive("ios", format!("http://{endpoint}")), Load::start(&cluster));
     let follower = archive.follow(&cluster, &options);
-    let mut moments = load.moments(&cluster).to_vec();
+    let mut moments = load.points_in_time(&cluster).to_vec();
 
     // `ios backup --follow` is killed and restarted. Then the cluster's leader is killed and restarted.
     drop(follower);
-    moments.extend(load.moments(&cluster));
+    moments.extend(load.points_in_time(&cluster));
     let (follower, leader) = (archive.follow(&cluster, &options), cluster.leader());
     cluster.kill(leader);
     cluster.start_member(leader);
-    moments.extend(load.moments(&cluster));
+    moments.extend(load.points_in_time(&cluster));
 
     // The follower is cut off from S3 until one upload has used up its retries.
     link.lock().unwrap().is_cut = true;
     link.lock().unwrap().open.drain(..).for_each(|socket| _ = socket.shutdown(Shutdown::Both));
-    moments.extend(load.moments(&cluster));
+    moments.extend(load.points_in_time(&cluster));
     eventually("an upload fails", || link.lock().unwrap().refused > 3);
     link.lock().unwrap().is_cut = false;
     archive.catch_up(&cluster);
@@ -397,11 +397,11 @@ fn play_disaster(options: &str) -> Nanos {
     // The follower hangs while the history is compacted, which leaves a gap in the archive.
     kill_process(Pid::from_child(&follower.0), Signal::STOP).unwrap();
     cluster.ios(&["cluster", "set", "history_bytes=1"]);
-    let [.., (time_in_gap, _)] = load.moments(&cluster);
+    let [.., (time_in_gap, _)] = load.points_in_time(&cluster);
     cluster.ios(&["cluster", "set", "history_bytes=1000000000"]);
     kill_process(Pid::from_child(&follower.0), Signal::CONT).unwrap();
     archive.catch_up(&cluster);
-    moments.extend(load.moments(&cluster));
+    moments.extend(load.points_in_time(&cluster));
     archive.catch_up(&cluster);
     // `check_errors` removes the segment of the last moment. That leaves a gap only if another segment follows.
     archive.catch_up(&cluster);

@@ -1,7 +1,7 @@
 //! The options of `ios backup` and `ios restore`.
 
 use crate::{
-    connection::moment::Moment,
+    connection::point_in_time::PointInTime,
     exit::CommandError,
     options::{MemberArguments, duration, duration_or_zero},
     process::output::notice,
@@ -72,7 +72,7 @@ pub struct Restore {
     pub file: PathBuf,
     /// Restore an archive's state at this revision, time or age, instead of its newest state
     #[arg(long, value_name = "WHEN")]
-    pub at: Option<Moment>,
+    pub at: Option<PointInTime>,
     #[command(flatten)]
     pub identity: Identity,
     #[command(flatten)]

@@ -2,7 +2,7 @@
 
 use super::arguments::Restore;
 use crate::{
-    connection::{self, moment::Moment},
+    connection::{self, point_in_time::PointInTime},
     exit::{CommandError, Exit},
     options::Global,
     process::output::notice,
@@ -31,7 +31,7 @@ use std::{net::TcpStream, path::Path, time::Duration};
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandError> {
-    arguments.at.into_iter().for_each(Moment::announce);
+    arguments.at.into_iter().for_each(PointInTime::announce);
     if let Some(data) = arguments.member.data.as_ref().filter(|_| arguments.for_etcd) {
         return restore_for_etcd(arguments, data);
     }
@@ -81,7 +81,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         // select a later state when the next member is restored. So the notice names an absolute time or a revision.
         let source = match (archive.location.is_folder(), arguments.at) {
             (false, _) => "from this file".to_owned(),
-            (true, Some(Moment::Time(time) | Moment::Completed(time) | Moment::Age(time))) => {
+            (true, Some(PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time))) => {
                 format!("with --at {time}")
             }
             (true, _) => format!("as of revision {}", head.revision),

@@ -2,7 +2,7 @@
 
 use super::printable;
 use crate::{
-    connection::{moment::clock_error, with_store},
+    connection::{point_in_time::clock_error, with_store},
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::output::{columns, data, line},

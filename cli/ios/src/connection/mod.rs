@@ -1,7 +1,7 @@
 //! Finds and connects to the cluster given on the command line.
 
 pub(crate) mod leader;
-pub(crate) mod moment;
+pub(crate) mod point_in_time;
 pub(crate) mod stream;
 
 use crate::{

@@ -7,7 +7,7 @@ use super::{
     history::Printer,
 };
 use crate::{
-    connection::moment::Moment,
+    connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
     options::Global,
     process::output::notice,
@@ -85,8 +85,8 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
         return Err(CommandError::new(Exit::Usage, why));
     };
     let after = arguments.from.map(|from| match from {
-        Moment::Revision(first) => Until::Revision(Revision(first.0.saturating_sub(1))),
-        Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => Until::Time(time),
+        PointInTime::Revision(first) => Until::Revision(Revision(first.0.saturating_sub(1))),
+        PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => Until::Time(time),
     });
     let mut range_end = Vec::new();
     let printer = Printer::new(global, arguments);

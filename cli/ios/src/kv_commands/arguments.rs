@@ -2,7 +2,7 @@
 
 use crate::{
     backup::arguments::Identity,
-    connection::moment::Moment,
+    connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
     options::{duration_or_zero, ttl},
 };
@@ -89,7 +89,7 @@ pub enum KvCommand {
         prefix: Prefix,
         /// Count the keys that existed at this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
         #[arg(long, visible_alias = "rev", value_name = "WHEN")]
-        at: Option<Moment>,
+        at: Option<PointInTime>,
     },
     /// List keys and values in the order of their keys
     #[command(
@@ -168,7 +168,7 @@ pub enum KvCommand {
         prefix: Option<OsString>,
         /// Print the state as it was at this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
         #[arg(long, visible_alias = "rev", value_name = "WHEN", conflicts_with = "address")]
-        at: Option<Moment>,
+        at: Option<PointInTime>,
         #[command(flatten)]
         source: FromArchive,
         #[command(flatten)]
@@ -407,7 +407,7 @@ pub struct Revert {
     pub all: bool,
     /// The state to return to: a revision (17), an age (10m) or a time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, value_name = "WHEN")]
-    pub to: Moment,
+    pub to: PointInTime,
     #[command(flatten)]
     pub source: FromArchive,
     #[command(flatten)]
@@ -443,7 +443,7 @@ pub struct List {
 pub struct Selection {
     /// Read the state as it was at this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, visible_alias = "rev", value_name = "WHEN")]
-    pub at: Option<Moment>,
+    pub at: Option<PointInTime>,
     /// Print at most this many keys
     #[arg(long, value_name = "N", value_parser = limit)]
     pub limit: Option<u32>,
@@ -475,7 +475,7 @@ pub struct Watch {
     /// Begin with the changes of this revision, or with the first change after this time, which may be an age (10m). By
     /// default, and with 0, the watch begins with the next change
     #[arg(long, visible_alias = "rev", value_name = "WHEN")]
-    pub from: Option<Moment>,
+    pub from: Option<PointInTime>,
     /// Run this shell command at the start and after changes, in place of printing them. Runs never overlap:
     /// changes during a run cause one more run, and a failed run is retried. IOS_EVENT (start, put or delete), IOS_KEY
     /// and IOS_REVISION describe the latest change
@@ -491,10 +491,10 @@ pub struct History {
     pub prefix: Prefix,
     /// Show only changes since this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, alias = "since", value_name = "WHEN")]
-    pub from: Option<Moment>,
+    pub from: Option<PointInTime>,
     /// Show only changes up to this revision, age or time
     #[arg(long, alias = "until", value_name = "WHEN")]
-    pub to: Option<Moment>,
+    pub to: Option<PointInTime>,
     /// Show only changes by this user or address; without users, by this program, login or host
     #[arg(long, value_name = "NAME")]
     pub author: Option<String>,
@@ -514,10 +514,10 @@ pub struct Diff {
     pub prefix: Prefix,
     /// The older state: a revision (17), an age (10m) or a time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, value_name = "WHEN")]
-    pub from: Moment,
+    pub from: PointInTime,
     /// The newer state; the current one by default
     #[arg(long, value_name = "WHEN")]
-    pub to: Option<Moment>,
+    pub to: Option<PointInTime>,
 }
 
 #[derive(Args, Clone, Debug, Default)]

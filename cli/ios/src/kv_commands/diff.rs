@@ -6,7 +6,7 @@ use super::{
     history::{time_text, to_json},
 };
 use crate::{
-    connection::moment,
+    connection::point_in_time,
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::output::{cell, data, line, notice},
@@ -17,7 +17,7 @@ use iosdb_store::{ChangeQuery, ExecutionError, Keys};
 use std::collections::BTreeMap;
 
 pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, CommandError> {
-    let (from, to) = (arguments.from.revision(store)?, moment::resolve(arguments.to, store)?);
+    let (from, to) = (arguments.from.revision(store)?, point_in_time::resolve(arguments.to, store)?);
     if to.is_some_and(|to| to < from) {
         return Err(CommandError::new(Exit::Usage, "--from must be older than --to"));
     }

@@ -6,7 +6,7 @@ use super::{
     watch,
 };
 use crate::{
-    connection::moment,
+    connection::point_in_time,
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::output::{aligned, cell, data, notice},
@@ -185,7 +185,7 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
     let mut printer = Printer::new(global, arguments);
     let query = ChangeQuery {
         first: arguments.from.map_or(Ok(Revision(0)), |from| from.first_change(store))?,
-        last: moment::resolve(arguments.to, store)?.unwrap_or(Revision(u64::MAX)),
+        last: point_in_time::resolve(arguments.to, store)?.unwrap_or(Revision(u64::MAX)),
         ..printer.query(&mut range_end)?
     };
     let (mut is_limited, mut oldest) = (false, Revision(0));
@@ -221,7 +221,7 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
 }
 
 pub(super) fn time_text(change: &PastChange) -> String {
-    change.unix_time().map_or_else(|| "-".to_owned(), moment::local_text)
+    change.unix_time().map_or_else(|| "-".to_owned(), point_in_time::local_text)
 }
 
 fn verb(past: &PastChange) -> &'static str {

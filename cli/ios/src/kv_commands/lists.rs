@@ -2,7 +2,7 @@
 
 use super::{PAIR_HEADING, arguments::Selection, insert_bytes, insert_metadata, pair_row};
 use crate::{
-    connection::moment::{self, Moment},
+    connection::point_in_time::{self, PointInTime},
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::output::{aligned, cell, data, field, line, notice},
@@ -26,7 +26,7 @@ pub fn list(
     if values_only && format != Format::Simple {
         return Err(CommandError::new(Exit::Usage, "--values-only needs --output simple"));
     }
-    let range = store.select(keys).at(moment::resolve(at, store)?.unwrap_or_default()).limit(limit.unwrap_or(u32::MAX));
+    let range = store.select(keys).at(point_in_time::resolve(at, store)?.unwrap_or_default()).limit(limit.unwrap_or(u32::MAX));
     let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
     let (mut is_truncated, mut revision) = (false, Revision(0));
     for page in range.pages(if keys_only { Part::Keys } else { Part::Entries }) {
@@ -41,8 +41,8 @@ pub fn list(
     Ok(Exit::Ok)
 }
 
-pub fn count(store: &Store, global: &Global, prefix: &[u8], at: Option<Moment>) -> Result<Exit, CommandError> {
-    let (count, revision) = count_keys(store.range(prefix).at(moment::resolve(at, store)?.unwrap_or_default()))?;
+pub fn count(store: &Store, global: &Global, prefix: &[u8], at: Option<PointInTime>) -> Result<Exit, CommandError> {
+    let (count, revision) = count_keys(store.range(prefix).at(point_in_time::resolve(at, store)?.unwrap_or_default()))?;
     print_number(global, "count", prefix, count, revision)?;
     Ok(Exit::Ok)
 }

@@ -22,7 +22,7 @@ pub use etcd::EtcdClient;
 use crate::{
     connection::{
         self,
-        moment::{self, Moment},
+        point_in_time::{self, PointInTime},
         with_store,
     },
     exit::{CommandError, Exit},
@@ -46,17 +46,17 @@ use std::{
 
 pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     let mut command = command.clone();
-    moments(&mut command).into_iter().flatten().for_each(|moment| moment.announce());
+    points_in_time(&mut command).into_iter().flatten().for_each(|moment| moment.announce());
     if let Some(exit) = archived::run(global, &command)? {
         return Ok(exit);
     }
     // The value is read first, so that a missing file fails before connecting.
     let value = value_to_put(&command)?;
-    moment::count_ages_by_cluster(global, moments(&mut command))?;
+    point_in_time::count_ages_by_cluster(global, points_in_time(&mut command))?;
     with_store(global, |store| dispatch(store, global, &command, &value))
 }
 
-fn moments(command: &mut KvCommand) -> [Option<&mut Moment>; 2] {
+fn points_in_time(command: &mut KvCommand) -> [Option<&mut PointInTime>; 2] {
     match command {
         KvCommand::Get { selection, .. } | KvCommand::Ls(List { selection, .. }) => [selection.at.as_mut(), None],
         KvCommand::Export { at, .. } | KvCommand::Count { at, .. } => [at.as_mut(), None],
@@ -83,7 +83,7 @@ fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -
         }
         KvCommand::Export { prefix, at, .. } => {
             let prefix = prefix.as_ref().map_or(&b""[..], |prefix| prefix.as_bytes());
-            moment::resolve(*at, store).and_then(|at| dump::export(store, global, prefix, at))
+            point_in_time::resolve(*at, store).and_then(|at| dump::export(store, global, prefix, at))
         }
         KvCommand::Import { etcd: etcd @ Etcd { address: Some(url), .. }, replace, .. } => {
             etcd::import(store, global, url, etcd, *replace)
@@ -128,7 +128,7 @@ fn get(store: &Store, global: &Global, command: &KvCommand) -> Result<Exit, Comm
         (None, None) => {
             let mut resolved = command.clone();
             if let KvCommand::Get { selection: Selection { at: Some(at), .. }, .. } = &mut resolved {
-                *at = Moment::Revision(at.revision(store)?);
+                *at = PointInTime::Revision(at.revision(store)?);
             }
             return run_single(store, global, &resolved, &[]);
         }
@@ -229,7 +229,7 @@ fn operation(command: &KvCommand, value: &[u8]) -> iosdb_client::Operation {
     }
     let operation = match command {
         KvCommand::Get { key: Some(key), selection, .. } => {
-            let Moment::Revision(at) = selection.at.unwrap_or(Moment::Revision(Revision(0))) else {
+            let PointInTime::Revision(at) = selection.at.unwrap_or(PointInTime::Revision(Revision(0))) else {
                 unreachable!("`get` has converted `--at` to a revision")
             };
             Operation::Range(Range { at, ..single_key(key) })

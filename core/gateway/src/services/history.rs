@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, UnixTime, client::ExecutionMode, message::ReadMode};
-use iosdb_store::{Author, ChangeQuery, Keys, Operation, StampedEvent};
+use iosdb_store::{Author, ChangeQuery, Keys, Operation, TimestampedEvent};
 
 // The comments in `history.proto` repeat these numbers.
 const DEFAULT_PAGE_LEN: u32 = 100;
@@ -52,12 +52,12 @@ pub async fn revision(call: &Call, arguments: RevisionRequest) -> Result<Revisio
     Ok(RevisionResponse { revision: revision.cast_unsigned() })
 }
 
-fn change(reply: &Bytes, change: &StampedEvent<'_>) -> HistoryChange {
-    let &StampedEvent { event, stamp, value_len, previous_len, is_compacted } = change;
+fn change(reply: &Bytes, change: &TimestampedEvent<'_>) -> HistoryChange {
+    let &TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted } = change;
     HistoryChange {
         revision: event.revision.0,
-        time_ms: stamp.time.0.cast_signed(),
-        author: author(stamp.author),
+        time_ms: timestamp.time.0.cast_signed(),
+        author: author(timestamp.author),
         key: reply.slice_ref(event.pair.key),
         deleted: event.deleted,
         created: event.pair.metadata.version == 1,

@@ -2,7 +2,7 @@
 
 use super::flow::log_clock::LogClock;
 use crate::{
-    batch::{Batch, Stamp},
+    batch::{Batch, Timestamp},
     configuration::capacity::Capacities,
     ids::{Incarnation, Index, NodeId, View},
     time::{
@@ -49,7 +49,7 @@ pub(crate) struct Leader {
     /// Runs once the window is open.
     pub(super) clock: LogClock,
     /// The commit index when this leader began to issue log time.
-    pub(super) stamp_base_index: Index,
+    pub(super) timestamp_base_index: Index,
     /// The time of day for the next batches.
     pub(super) time_of_day: Option<ClusterTime>,
     /// Whether the next batch must report a step of that time.
@@ -115,11 +115,11 @@ impl Leader {
     }
 
     /// Issues log time for a batch proposed now.
-    pub(super) fn stamp(&mut self, now: Time) -> Stamp {
-        Stamp {
-            time: self.clock.stamp(now),
+    pub(super) fn timestamp(&mut self, now: Time) -> Timestamp {
+        Timestamp {
+            time: self.clock.timestamp(now),
             view: self.view,
-            base_index: self.stamp_base_index,
+            base_index: self.timestamp_base_index,
             time_of_day: self.time_of_day.map_or(UnixTime::UNKNOWN, |it| it.time),
             has_stepped: core::mem::take(&mut self.has_stepped),
         }

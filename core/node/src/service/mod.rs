@@ -27,7 +27,7 @@ pub use backup_filter::{BackupFilter, KeptParts};
 pub use capture::{Capture, Captured};
 pub use features::{Activity, Costs, Integrity, Rights, Timed, Watchable};
 pub use session::{
-    CommandResult, IN_FLIGHT_MAX, Lifetimes, Machine, SnapshotPart, StampFilter, classify_snapshot_part,
+    CommandResult, IN_FLIGHT_MAX, Lifetimes, Machine, SnapshotPart, TimestampFilter, classify_snapshot_part,
 };
 pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
 pub use sweep::{Scrubbed, Sweep};

@@ -256,7 +256,7 @@ impl LinkReader {
 mod tests {
     use super::*;
     use crate::{
-        batch::{BatchBuilder, Command, Stamp},
+        batch::{BatchBuilder, Command, Timestamp},
         ids::{Incarnation, Index, Sequence, SessionId, View},
         wire::Encoder,
     };
@@ -266,7 +266,7 @@ mod tests {
         let mut batch = BatchBuilder::default();
         let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![PIECE_MAGIC; payload_len].into());
         batch.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
-        let entries = vec![(Index(1), batch.finish(Stamp::without_leader(Time::ZERO)))];
+        let entries = vec![(Index(1), batch.finish(Timestamp::without_leader(Time::ZERO)))];
         PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries }
     }
 

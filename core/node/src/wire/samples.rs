@@ -1,7 +1,7 @@
 //! Sample messages of every variant, for the tests.
 
 use crate::{
-    batch::{Batch, BatchBuilder, Command, Stamp},
+    batch::{Batch, BatchBuilder, Command, Timestamp},
     caller::Caller,
     configuration::{
         Change, ConfigurationSpec,
@@ -22,7 +22,7 @@ pub(super) fn batch(payload_len: usize) -> Batch {
     let mut builder = BatchBuilder::default();
     let payload = Bytes::from(vec![b'x'; payload_len]);
     builder.push(&Command::Request { session: SESSION, sequence: Sequence(2), acked: Sequence(1), payload });
-    builder.finish(Stamp::without_leader(Time(1)))
+    builder.finish(Timestamp::without_leader(Time(1)))
 }
 
 fn startup_options() -> StartupOptions {

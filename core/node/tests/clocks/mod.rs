@@ -113,7 +113,7 @@ fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
         let now = clocks.true_time();
         write(&mut clocks.cluster, Operation::put(b"key", b""));
         let store = leader(&mut clocks.cluster).service();
-        assert!(store.key_stamp(b"key").unwrap().time.0.abs_diff(now.0) <= 1000, "the time of day stays wrong");
+        assert!(store.key_timestamp(b"key").unwrap().time.0.abs_diff(now.0) <= 1000, "the time of day stays wrong");
         assert!(!must_response || store.usage().backup.unwrap().time.0.abs_diff(backup_time.0) <= 1000);
         audit(&mut clocks.cluster);
     }

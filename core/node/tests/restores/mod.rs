@@ -7,7 +7,7 @@ use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Rejection},
     rights::Action,
-    service::{Machine, Restorer, Rights, StampFilter, Watchable},
+    service::{Machine, Restorer, Rights, TimestampFilter, Watchable},
 };
 use iosdb_store::{
     BackupFilter, ExecutionError, Keys, Operation, Range, Reply, Store, Watch,
@@ -49,7 +49,7 @@ fn restored(old: &mut Cluster) -> Cluster {
     for id in cluster.ids().iter() {
         let disk = Restoration::new(id, &cluster.configuration, backup.clone(), RestoredLeases::Keep, id.0.into());
         // A view of the old cluster would stop log time in the rare case that the new cluster has the same one.
-        assert_eq!(disk.as_ref().unwrap().state().stamp_filter(), StampFilter::ZERO);
+        assert_eq!(disk.as_ref().unwrap().state().timestamp_filter(), TimestampFilter::ZERO);
         cluster.replace_disk(id, disk.unwrap());
         cluster.start(id).unwrap();
         cluster.step(id, Input::TimeOfDay { unix_ns: UNIX_NS });

@@ -58,7 +58,7 @@ impl<'a> Replay<'a> {
                 if position < self.position {
                     continue;
                 }
-                if !self.until.includes(record.stamp.time, record.revision) {
+                if !self.until.includes(record.timestamp.time, record.revision) {
                     self.has_ended = true;
                     return Ok(());
                 }

@@ -34,7 +34,7 @@ fn only_names_in_the_exact_format_are_parsed_as_objects() {
 }
 
 #[test]
-fn a_moment_in_a_gap_cannot_be_restored() {
+fn a_point_in_time_in_a_gap_cannot_be_restored() {
     let catalog = catalog(&[2, 8], &[(1, 3), (3, 5), (3, 4), (6, 9), (10, 11)]);
     assert_eq!(catalog.covered(), [period(2, 5), period(8, 9)]);
     assert_eq!(catalog.gaps(), [period(5, 8), period(9, 11)]);

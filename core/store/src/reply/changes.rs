@@ -8,7 +8,7 @@
 
 use super::Pair;
 use crate::{
-    Stamp,
+    ChangeTimestamp,
     codec::{Codec, Cursor, List, encode_list, push_bytes, push_words},
 };
 use alloc::vec::Vec;
@@ -43,9 +43,9 @@ impl<'a> Codec<'a> for Event<'a> {
 
 /// A change with its time and author.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StampedEvent<'a> {
+pub struct TimestampedEvent<'a> {
     pub event: Event<'a>,
-    pub stamp: Stamp<'a>,
+    pub timestamp: ChangeTimestamp<'a>,
     /// The full length of the value, before it was cut to the query's `value_bytes`.
     pub value_len: u32,
     pub previous_len: u32,
@@ -57,7 +57,7 @@ pub struct StampedEvent<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangePage<'a> {
-    pub changes: List<'a, StampedEvent<'a>>,
+    pub changes: List<'a, TimestampedEvent<'a>>,
     /// Where to continue, if more changes may follow. The work for a page is bounded, so even an empty page may have a
     /// cursor.
     pub cursor: Option<u64>,
@@ -68,17 +68,17 @@ pub struct ChangePage<'a> {
     pub now: UnixTime,
 }
 
-impl<'a> Codec<'a> for StampedEvent<'a> {
+impl<'a> Codec<'a> for TimestampedEvent<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         self.event.encode(out);
-        self.stamp.encode(out);
+        self.timestamp.encode(out);
         out.extend_from_slice([self.value_len, self.previous_len].map(u32::to_le_bytes).as_flattened());
         out.push(u8::from(self.is_compacted));
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (event, stamp) = (Event::decode(from)?, Stamp::decode(from)?);
-        Some(Self { event, stamp, value_len: from.u32()?, previous_len: from.u32()?, is_compacted: from.flag()? })
+        let (event, timestamp) = (Event::decode(from)?, ChangeTimestamp::decode(from)?);
+        Some(Self { event, timestamp, value_len: from.u32()?, previous_len: from.u32()?, is_compacted: from.flag()? })
     }
 }
 

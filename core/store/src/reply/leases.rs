@@ -2,7 +2,7 @@
 
 use super::Pair;
 use crate::{
-    Stamp,
+    ChangeTimestamp,
     codec::{Codec, Cursor, List, push_bytes, push_words},
     request::leases::LeaseCursor,
 };
@@ -26,7 +26,7 @@ pub struct LeaseRow<'a> {
     /// allowed to read the lease's other keys.
     pub key_count: u64,
     /// Who has granted the lease, and when.
-    pub granted: Stamp<'a>,
+    pub granted: ChangeTimestamp<'a>,
     /// The key of this row, with the first bytes of its value. `None` for a lease without keys.
     pub pair: Option<Pair<'a>>,
     /// The time of the key's last write.

@@ -30,7 +30,7 @@ mod changes;
 pub(crate) mod leases;
 pub(crate) mod undo;
 
-pub use changes::{ChangePage, Event, StampedEvent};
+pub use changes::{ChangePage, Event, TimestampedEvent};
 
 use super::{
     Keys,

@@ -1,9 +1,9 @@
 //! Reads of the history, by key and by time. These reads see only retained changes, which are those that no compaction
 //! has removed. So all members give the same answers.
 
-use super::{Entry, Store, history::Position, key::Key, stamps::PackedStamp};
+use super::{Entry, Store, history::Position, key::Key, timestamps::PackedTimestamp};
 use crate::{
-    ChangePage, ChangeQuery, Event, ExecutionError, Keys, List, StampedEvent, Watch, codec::Codec, reply::Writer,
+    ChangePage, ChangeQuery, Event, ExecutionError, Keys, List, TimestampedEvent, Watch, codec::Codec, reply::Writer,
 };
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -36,7 +36,7 @@ impl Store {
         let bytes = page.bytes;
         writer.meter.charge(work::copying(bytes.len()));
         let (changes, cursor) = (List::new(&bytes), boundary.map(|boundary| boundary + 1));
-        let now = self.calendar().time_of_day(self.stamps.now());
+        let now = self.calendar().time_of_day(self.timestamps.now());
         writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now });
         Ok(())
     }
@@ -74,7 +74,7 @@ impl Store {
                     && !self.add(
                         page,
                         self.event(&watch, position, change, page.query.value_bytes as usize),
-                        change.stamp,
+                        change.timestamp,
                     )
             {
                 return Some(position.0);
@@ -105,11 +105,11 @@ impl Store {
         let entry = oldest.map_or(current, |change| change.before.as_ref()).filter(is_selected)?;
         let pair = self.checked_pair(key, entry, page.query.value_bytes as usize);
         let event = Event { revision: entry.metadata.modified, pair, deleted: false, previous: None };
-        (!self.add(page, event, entry.stamp)).then_some(history.first().0)
+        (!self.add(page, event, entry.timestamp)).then_some(history.first().0)
     }
 
     /// Adds a change, or returns false if the page is full. The first change of a page is exempt from the size limit.
-    fn add(&self, page: &mut Page<'_>, mut event: Event<'_>, stamp: PackedStamp) -> bool {
+    fn add(&self, page: &mut Page<'_>, mut event: Event<'_>, timestamp: PackedTimestamp) -> bool {
         if page.count == page.query.limit {
             return false;
         }
@@ -120,9 +120,9 @@ impl Store {
         };
         let value_len = truncate_value(&mut event.pair.value);
         let previous_len = event.previous.as_mut().map_or(0, |previous| truncate_value(&mut previous.value));
-        let (stamp, is_compacted) = (self.stamps.unpack(stamp), event.revision < self.history.compacted());
+        let (timestamp, is_compacted) = (self.timestamps.unpack(timestamp), event.revision < self.history.compacted());
         let start = page.bytes.len();
-        StampedEvent { event, stamp, value_len, previous_len, is_compacted }.encode(&mut page.bytes);
+        TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted }.encode(&mut page.bytes);
         if start > 0 && page.bytes.len() > self.work_limits.reply_bytes {
             page.bytes.truncate(start);
             return false;
@@ -134,12 +134,12 @@ impl Store {
     /// The revision that the store had reached at `time`. Fails if that revision is compacted, or might be, and if
     /// the time is doubtful.
     pub(super) fn revision_at(&self, time: UnixTime) -> Result<Revision, ExecutionError> {
-        let (history, calendar, first_revision) = (&self.history, self.calendar(), self.stamps.first_revision);
+        let (history, calendar, first_revision) = (&self.history, self.calendar(), self.timestamps.first_revision);
         let (now, first_time) = (calendar.now(), calendar.since());
         let doubt = |times: [_; 2]| ExecutionError::DoubtfulTime(times.map(|time| self.revision_at_steady_time(time)));
         let time = calendar.steady_time(time).map_err(doubt)?;
         let oldest = if history.compacted() > first_revision {
-            history.get(history.first()).map_or(now, |change| change.stamp.time())
+            history.get(history.first()).map_or(now, |change| change.timestamp.time())
         } else if first_revision > Revision(1) {
             first_time
         } else {
@@ -154,7 +154,7 @@ impl Store {
 
     /// The revision before the first change in the history that is later than `time`.
     pub fn revision_at_steady_time(&self, time: UnixTime) -> Revision {
-        let next = self.history.get(self.history.partition_point(|change| change.stamp.time() <= time));
+        let next = self.history.get(self.history.partition_point(|change| change.timestamp.time() <= time));
         next.map_or(self.revision, |change| Revision(change.revision.0.saturating_sub(1)))
     }
 }

@@ -65,8 +65,8 @@ impl Store {
             return None;
         }
         let (mut provenance, key_hash) = (Cursor::new(provenance), xxh3_64(key));
-        let (change, stamp) = (Position(provenance.u64()?), self.stamps.decode(&mut provenance)?);
-        self.restore_entry(Key::new(key), key_hash, Entry::new(key_hash, value.into(), metadata, change, stamp))
+        let (change, timestamp) = (Position(provenance.u64()?), self.timestamps.decode(&mut provenance)?);
+        self.restore_entry(Key::new(key), key_hash, Entry::new(key_hash, value.into(), metadata, change, timestamp))
     }
 
     /// `request` must change a user or a role, or enable authentication.

@@ -10,7 +10,7 @@ use super::{
     read::Pagination,
 };
 use crate::{
-    Author, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, Stamp, reply::Writer,
+    Author, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, ChangeTimestamp, reply::Writer,
     request::RAISED_REVISION_MAX, stream::StreamChange, watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
@@ -69,13 +69,13 @@ impl Store {
             self.count_authors(start);
             self.history.trim(self.history_bytes_max(), revision);
         }
-        self.stamps.authors.collect(self.history.compacted());
+        self.timestamps.authors.collect(self.history.compacted());
         self.free_compacted(added_bytes + FREED_BYTES_PER_REQUEST);
     }
 
     pub(super) fn free_compacted(&mut self, bytes: u64) {
         self.history.free(self.compacted_bytes_max(), bytes);
-        self.stamps.authors.free_retired(self.history.oldest_in_memory());
+        self.timestamps.authors.free_retired(self.history.oldest_in_memory());
     }
 
     fn run(
@@ -195,7 +195,7 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         execution.meter.charge(change_work(key) + work::copying(value.len()));
         let modified = execution.revision;
-        let (change, stamp) = (self.history.end(), self.stamps.current());
+        let (change, timestamp) = (self.history.end(), self.timestamps.current());
         if let PutLease::To(lease) = lease
             && lease != LeaseId::NONE
         {
@@ -214,8 +214,8 @@ impl Store {
             }
             let PutLease::To(lease) = lease else { return Err(ExecutionError::KeyNotFound(Box::from(key.as_slice()))) };
             let metadata = Metadata { created: modified, modified, version: 1, lease };
-            self.create(key.clone(), key_hash, Entry::new(key_hash, value, metadata, change, stamp));
-            self.history.push(modified, key, None, false, stamp);
+            self.create(key.clone(), key_hash, Entry::new(key_hash, value, metadata, change, timestamp));
+            self.history.push(modified, key, None, false, timestamp);
             return Ok(());
         };
         if entry.metadata.modified == modified && !execution.may_rewrite {
@@ -228,13 +228,13 @@ impl Store {
         }
         let lease = if let PutLease::To(lease) = lease { lease } else { entry.metadata.lease };
         let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
-        let before = mem::replace(entry, Entry::new(key_hash, value, metadata, change, stamp));
+        let before = mem::replace(entry, Entry::new(key_hash, value, metadata, change, timestamp));
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.users.quotas.count(key.as_slice(), entry.weight(&key), 0);
         self.reserved_bytes += entry.reserved_weight(&key);
         self.subtract_entry(&key, &before, lease);
-        self.history.push(modified, key, Some(before), false, stamp);
+        self.history.push(modified, key, Some(before), false, timestamp);
         Ok(())
     }
 
@@ -271,7 +271,7 @@ impl Store {
             } else {
                 pairs.add_to_count(1);
             }
-            self.history.push(execution.revision, key, Some(entry), true, self.stamps.current());
+            self.history.push(execution.revision, key, Some(entry), true, self.timestamps.current());
             push_result?;
         }
         pairs.end(next.is_some(), next.as_ref().map_or(b"", Key::as_slice))
@@ -350,7 +350,7 @@ impl Store {
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
         self.users.record_owner(lease, execution.at.caller);
-        self.stamps.set_grant(lease, Some(self.stamps.current()));
+        self.timestamps.set_grant(lease, Some(self.timestamps.current()));
         let (owner, id_counter) = (self.users.identify(execution.at.caller).ok().flatten(), self.leases.id_counter);
         self.record(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
         self.lease_counts.granted += 1;
@@ -379,7 +379,7 @@ impl Store {
         {
             let start = self.history.end();
             let revision = Revision(self.revision.0 + 1);
-            self.stamps.begin_as(Stamp { time: self.stamps.now(), author: Author::LeaseExpiry });
+            self.timestamps.begin_as(ChangeTimestamp { time: self.timestamps.now(), author: Author::LeaseExpiry });
             deleted_count += 1 + self.end_lease(lease, revision);
             self.lease_counts.expired += 1;
             self.end_changes(start, revision, 0);
@@ -391,12 +391,12 @@ impl Store {
         self.meter.charge(work::SEARCH + self.leases.deletion_work(lease));
         let keys = self.leases.remove(lease).unwrap_or_default();
         self.users.set_owner(lease, None);
-        self.stamps.set_grant(lease, None);
+        self.timestamps.set_grant(lease, None);
         let count = keys.len();
         self.record(StreamChange::EndLease { lease }, if count == 0 { self.revision } else { revision });
         for key in keys {
             let entry = self.remove(&key).expect("a key of a lease exists");
-            self.history.push(revision, key, Some(entry), true, self.stamps.current());
+            self.history.push(revision, key, Some(entry), true, self.timestamps.current());
         }
         count
     }

@@ -63,9 +63,9 @@ impl Store {
             ttl,
             left,
             key_count,
-            granted: self.lease_stamp(lease),
+            granted: self.lease_timestamp(lease),
             pair: pair.map(|it| Pair { value: &it.value[..it.value.len().min(SHOWN_VALUE_BYTES_MAX)], ..it }),
-            written: key.and_then(|key| self.key_stamp(key)).unwrap_or(crate::Stamp::UNKNOWN).time,
+            written: key.and_then(|key| self.key_timestamp(key)).unwrap_or(crate::ChangeTimestamp::UNKNOWN).time,
         }
     }
 }

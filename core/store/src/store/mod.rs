@@ -22,7 +22,7 @@ mod restore;
 mod scrub;
 mod sizes;
 mod snapshot;
-mod stamps;
+mod timestamps;
 mod stream;
 mod table;
 mod undo;
@@ -57,7 +57,7 @@ use iosdb_core::{
 };
 use key::Key;
 use leases::{LeaseCounts, Leases};
-use stamps::{PackedStamp, Stamps};
+use timestamps::{PackedTimestamp, Timestamps};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Limits for client requests, in bytes.
@@ -134,7 +134,7 @@ pub struct Store {
     alarms: BTreeSet<Alarm>,
     users: users::Users,
     /// The time of day and the author of changes.
-    stamps: Stamps,
+    timestamps: Timestamps,
     /// The state of the stream of changes that continuous backups read.
     stream: stream::Stream,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
@@ -150,26 +150,26 @@ struct Entry {
     /// The history position of the change that wrote this entry.
     change: Position,
     /// When and by whom this entry was written.
-    stamp: PackedStamp,
+    timestamp: PackedTimestamp,
     /// Hash of the key and the whole entry.
     hash: u64,
 }
 
 impl Entry {
-    fn new(key_hash: u64, value: Arc<[u8]>, metadata: Metadata, change: Position, stamp: PackedStamp) -> Self {
-        let hash = Self::hash_of(key_hash, &value, metadata, change, stamp);
-        Self { value, metadata, change, stamp, hash }
+    fn new(key_hash: u64, value: Arc<[u8]>, metadata: Metadata, change: Position, timestamp: PackedTimestamp) -> Self {
+        let hash = Self::hash_of(key_hash, &value, metadata, change, timestamp);
+        Self { value, metadata, change, timestamp, hash }
     }
 
     #[inline]
-    fn hash_of(key_hash: u64, value: &[u8], metadata: Metadata, change: Position, stamp: PackedStamp) -> u64 {
+    fn hash_of(key_hash: u64, value: &[u8], metadata: Metadata, change: Position, timestamp: PackedTimestamp) -> u64 {
         let Metadata { created, modified, version, lease } = metadata;
         let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
-        xxh3_64_with_seed(value, words ^ stamp.bits())
+        xxh3_64_with_seed(value, words ^ timestamp.bits())
     }
 
     fn is_intact(&self, key: &[u8]) -> bool {
-        self.hash == Self::hash_of(xxh3_64(key), &self.value, self.metadata, self.change, self.stamp)
+        self.hash == Self::hash_of(xxh3_64(key), &self.value, self.metadata, self.change, self.timestamp)
     }
 
     /// Approximate memory use of this entry and its key, in bytes.
@@ -214,7 +214,7 @@ impl Store {
             reserved_bytes: 0,
             alarms: BTreeSet::new(),
             users: users::Users::default(),
-            stamps: Stamps::new(&work_limits),
+            timestamps: Timestamps::new(&work_limits),
             stream: stream::Stream::default(),
             snapshot_progress: None,
             checks: scrub::Checks::default(),
@@ -321,7 +321,7 @@ impl Store {
 
 impl Service for Store {
     fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        self.stamps.begin(at.caller);
+        self.timestamps.begin(at.caller);
         self.execute(at, request, reply);
     }
 
@@ -361,7 +361,7 @@ impl Service for Store {
         let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
         let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
         let state = self.users.hash_with(state);
-        let state = self.stamps.hash_with(state);
+        let state = self.timestamps.hash_with(state);
         let state = self.stream.hash_with(state);
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
@@ -548,7 +548,7 @@ impl Costs for Store {
 
 impl Timed for Store {
     fn time_of_day(&self) -> Option<UnixTime> {
-        Some(self.calendar().time_of_day(self.stamps.now()))
+        Some(self.calendar().time_of_day(self.timestamps.now()))
     }
 
     fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
@@ -605,7 +605,7 @@ impl Integrity for Store {
         self.users.audit(has_snapshot, |lease| self.leases.exists(lease))?;
         self.audit_quotas()?;
         self.stream.audit(has_snapshot)?;
-        self.audit_stamps(has_snapshot)?;
+        self.audit_timestamps(has_snapshot)?;
         self.history.audit(has_snapshot)
     }
 }

@@ -23,14 +23,14 @@ impl Store {
         let expiry_cutoff = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
         while let Some(lease) = self.leases.next_expired(expiry_cutoff) {
             self.users.set_owner(lease, None);
-            self.stamps.set_grant(lease, None);
+            self.timestamps.set_grant(lease, None);
             for key in self.leases.remove(lease).unwrap_or_default() {
                 let entry = self.remove(&key).expect("an attached key exists");
-                self.stamps.authors.count(entry.stamp.author(), -1, Revision(0));
+                self.timestamps.authors.count(entry.timestamp.author(), -1, Revision(0));
             }
         }
         self.history = History::new(Position(next_position), self.revision);
-        self.stamps.forget_history();
+        self.timestamps.forget_history();
         self.alarms.clear();
         self.stream = self.stream.restored();
         self.users.forget_tokens();
@@ -51,16 +51,16 @@ impl Store {
             self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
             let owner = self.users.set_owner(old, None);
             self.users.set_owner(lease, owner);
-            let grant = self.stamps.set_grant(old, None);
-            self.stamps.set_grant(lease, grant);
+            let grant = self.timestamps.set_grant(old, None);
+            self.timestamps.set_grant(lease, grant);
             for key in self.leases.remove(old).unwrap_or_default() {
                 let entry = self.entries.get(key.as_slice()).expect("an attached key exists");
                 // The new hash would vouch for a damaged entry.
                 self.check_use(key.as_slice(), entry, usize::MAX);
-                let Entry { value, metadata, change, stamp, .. } = entry.clone();
+                let Entry { value, metadata, change, timestamp, .. } = entry.clone();
                 self.replace(
                     &key,
-                    Entry::new(xxh3_64(key.as_slice()), value, Metadata { lease, ..metadata }, change, stamp),
+                    Entry::new(xxh3_64(key.as_slice()), value, Metadata { lease, ..metadata }, change, timestamp),
                 );
             }
         }

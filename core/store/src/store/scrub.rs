@@ -131,7 +131,7 @@ impl Store {
 
     pub(super) fn summed(&mut self) -> impl Iterator<Item = &mut dyn Summed> {
         let own: [&mut dyn Summed; 3] = [&mut self.leases, self.stream.table(), &mut self.history];
-        self.users.tables().into_iter().chain(self.stamps.tables()).chain(own)
+        self.users.tables().into_iter().chain(self.timestamps.tables()).chain(own)
     }
 
     pub(super) fn scrub_next(&mut self, budget: &mut Work) -> Scrubbed {
@@ -179,7 +179,7 @@ impl Store {
             MemoryPart::Key => self.entries.pick(choice).map(|(key, _)| {
                 *key = Key::new(&key.as_slice().iter().map(|byte| byte ^ 1).collect::<alloc::vec::Vec<_>>());
             }),
-            MemoryPart::Change => self.history.pick(choice).map(|change| change.stamp.0[2] ^= 1),
+            MemoryPart::Change => self.history.pick(choice).map(|change| change.timestamp.0[2] ^= 1),
             MemoryPart::Lease => self.leases.pick(choice).map(|expiry| expiry.ttl.0 ^= 1),
             MemoryPart::User => self.users.pick_version(choice).map(|version| *version ^= 1),
             MemoryPart::Counter => {

@@ -20,7 +20,7 @@ use super::{
     history::{Change, History, Position},
     key::Key,
     leases::{Expiry, TTL_MAX},
-    stamps::{CLOCK, GRANT, Stamps},
+    timestamps::{CLOCK, GRANT, Timestamps},
     stream,
 };
 use crate::{
@@ -76,7 +76,7 @@ impl Store {
         self.history.snapshot_begin();
         self.users.capture(true);
         self.stream.capture(Some(self.stream_end()));
-        self.stamps.capture(true);
+        self.timestamps.capture(true);
         let mut head = Vec::from([HEAD]);
         let first = self.history.first();
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
@@ -100,7 +100,7 @@ impl Store {
         if let Some(captured) = self.stream.snapshot_next(part).or_else(|| self.users.snapshot_next(part)) {
             return captured;
         }
-        if let Some(captured) = self.stamps.snapshot_next(part) {
+        if let Some(captured) = self.timestamps.snapshot_next(part) {
             return captured;
         }
         let (captured, next) = match snapshot_progress.stage {
@@ -149,7 +149,7 @@ impl Store {
         self.history.snapshot_end();
         self.users.capture(false);
         self.stream.capture(None);
-        self.stamps.capture(false);
+        self.timestamps.capture(false);
     }
 
     /// Restores one part. Returns `None` if the part is invalid.
@@ -179,22 +179,22 @@ impl Store {
             ENTRY => {
                 let key = part.bytes()?;
                 let (key_hash, key) = (xxh3_64(key), Key::new(key));
-                let entry = decode_entry(key_hash, &mut part, &self.stamps)?;
+                let entry = decode_entry(key_hash, &mut part, &self.timestamps)?;
                 self.restore_entry(key, key_hash, entry)
             }
             CHANGE => {
                 let (revision, is_deletion) = (Revision(read_counter(&mut part)?), part.flag()?);
-                let (stamp, key) = (self.stamps.decode(&mut part)?, part.bytes()?);
+                let (timestamp, key) = (self.timestamps.decode(&mut part)?, part.bytes()?);
                 let before =
-                    if part.flag()? { Some(decode_entry(xxh3_64(key), &mut part, &self.stamps)?) } else { None };
-                for stamp in before.iter().map(|entry| entry.stamp).chain([stamp]) {
-                    self.stamps.authors.count(stamp.author(), 0, revision);
+                    if part.flag()? { Some(decode_entry(xxh3_64(key), &mut part, &self.timestamps)?) } else { None };
+                for timestamp in before.iter().map(|entry| entry.timestamp).chain([timestamp]) {
+                    self.timestamps.authors.count(timestamp.author(), 0, revision);
                 }
-                let change = Change { revision, key: Key::new(key), before, is_deletion, stamp };
+                let change = Change { revision, key: Key::new(key), before, is_deletion, timestamp };
                 let is_valid = part.is_empty() && revision <= self.revision;
                 (is_valid && self.history.restore(change)).then_some(())
             }
-            tag @ CLOCK..=GRANT => self.stamps.restore(tag, &mut part),
+            tag @ CLOCK..=GRANT => self.timestamps.restore(tag, &mut part),
             tag @ (stream::STATE | stream::ROW) => self.stream.restore(tag, &mut part),
             tag => self.users.restore(tag, part.rest()).map(|()| self.count_new_quotas()),
         }
@@ -206,7 +206,7 @@ impl Store {
         if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
             return None;
         }
-        self.stamps.authors.count(entry.stamp.author(), 1, Revision(0));
+        self.timestamps.authors.count(entry.timestamp.author(), 1, Revision(0));
         self.create(key, key_hash, entry);
         Some(())
     }
@@ -216,7 +216,7 @@ impl Store {
 fn encode_entry(part: &mut Vec<u8>, entry: &Entry) {
     entry.metadata.encode(part);
     push_words(part, [entry.change.0]);
-    part.extend_from_slice(&entry.stamp.0);
+    part.extend_from_slice(&entry.timestamp.0);
     part.extend_from_slice(&entry.value);
 }
 
@@ -224,7 +224,7 @@ fn encode_change(part: &mut Vec<u8>, change: &Change) {
     part.push(CHANGE);
     push_words(part, [change.revision.0]);
     part.push(u8::from(change.is_deletion));
-    part.extend_from_slice(&change.stamp.0);
+    part.extend_from_slice(&change.timestamp.0);
     push_bytes(part, change.key.as_slice());
     part.push(u8::from(change.before.is_some()));
     if let Some(before) = &change.before {
@@ -233,8 +233,8 @@ fn encode_change(part: &mut Vec<u8>, change: &Change) {
 }
 
 /// Decodes what [`encode_entry`] wrote.
-fn decode_entry(key_hash: u64, part: &mut Cursor<'_>, stamps: &Stamps) -> Option<Entry> {
+fn decode_entry(key_hash: u64, part: &mut Cursor<'_>, timestamps: &Timestamps) -> Option<Entry> {
     let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= SNAPSHOT_COUNTER_MAX)?;
-    let (change, stamp) = (Position(part.u64()?), stamps.decode(part)?);
-    Some(Entry::new(key_hash, part.rest().into(), metadata, change, stamp))
+    let (change, timestamp) = (Position(part.u64()?), timestamps.decode(part)?);
+    Some(Entry::new(key_hash, part.rest().into(), metadata, change, timestamp))
 }

@@ -155,7 +155,7 @@ impl Store {
 
     pub(super) fn stream_end(&self) -> Point {
         let position = self.history.end().0 + self.stream.state.next_row;
-        self.point(position, self.stamps.now(), self.revision)
+        self.point(position, self.timestamps.now(), self.revision)
     }
 
     fn point(&self, position: u64, time: UnixTime, revision: Revision) -> Point {
@@ -169,7 +169,7 @@ impl Store {
             return;
         }
         let (Point { position, time, revision: revision_before, .. }, mut bytes) = (self.stream_end(), Vec::new());
-        self.stamps.unpack(self.stamps.current()).author.encode(&mut bytes);
+        self.timestamps.unpack(self.timestamps.current()).author.encode(&mut bytes);
         change.encode(&mut bytes);
         let bytes_max = ROW_BYTES_MAX.min(self.history_bytes / 4).min(self.table_bytes_max());
         let Stream { state, rows, .. } = &mut self.stream;
@@ -218,7 +218,7 @@ impl Store {
     fn earliest_time_at(&self, position: u64) -> Option<UnixTime> {
         let Stream { state, rows, .. } = &self.stream;
         if state.first.is_none() || position > self.stream_end().position {
-            return Some(self.stamps.now());
+            return Some(self.timestamps.now());
         }
         let previous = position.checked_sub(1)?;
         let rows_before = match rows.range(previous..).next() {
@@ -226,7 +226,7 @@ impl Store {
             later => later.map_or(state.next_row, |(_, row)| row.number),
         };
         let mut changes = self.history.range(Position(previous.checked_sub(rows_before)?)..self.history.end());
-        changes.next().map(|(_, change)| change.stamp.time())
+        changes.next().map(|(_, change)| change.timestamp.time())
     }
 
     /// Writes the page of the stream that begins at position `first`. Compacted changes are served while they are in
@@ -261,17 +261,17 @@ impl Store {
                 continue;
             }
             let (at, change) = changes.next().ok_or_else(compacted)?;
-            let (revision, time) = (change.revision, change.stamp.time());
+            let (revision, time) = (change.revision, change.timestamp.time());
             if is_full {
                 end = self.point(position, time, Revision(revision.0.saturating_sub(1)));
                 break;
             }
-            let author = self.stamps.authors.row_at(change.stamp.author(), revision);
+            let author = self.timestamps.authors.row_at(change.timestamp.author(), revision);
             let known_number = authors.get(&author).copied();
             let number = records.begin(revision, time, known_number);
             if known_number.is_none() {
                 authors.insert(author, number);
-                self.stamps.authors.get_row(author).encode(&mut records.bytes);
+                self.timestamps.authors.get_row(author).encode(&mut records.bytes);
             }
             let crate::Pair { key, value, metadata: Metadata { lease, .. } } =
                 self.event(&watch_all, at, change, usize::MAX).pair;
@@ -295,7 +295,7 @@ impl Store {
         self.stream.state.last_backup = last_backup.or(Some(due));
         let changes = base.position.checked_sub(next_row)?;
         self.history = History::new(Position(changes), self.revision);
-        (changes < SNAPSHOT_COUNTER_MAX && base == self.point(base.position, self.stamps.now(), self.revision))
+        (changes < SNAPSHOT_COUNTER_MAX && base == self.point(base.position, self.timestamps.now(), self.revision))
             .then_some(())
     }
 
@@ -304,22 +304,22 @@ impl Store {
     pub(crate) fn replay(&mut self, record: &Record<'_>, keeps_history: bool) -> Option<()> {
         let revision = Some(record.revision).filter(|it| (self.revision.0..SNAPSHOT_COUNTER_MAX).contains(&it.0))?;
         let shift = if let StreamChange::Step { shift } = record.change { shift } else { self.calendar().shift() };
-        self.stamps.calendar.advance(record.stamp.time, shift);
-        self.stamps.begin_as(record.stamp);
-        let (start, stamp) = (self.history.end(), self.stamps.current());
+        self.timestamps.calendar.advance(record.timestamp.time, shift);
+        self.timestamps.begin_as(record.timestamp);
+        let (start, timestamp) = (self.history.end(), self.timestamps.current());
         match record.change {
             StreamChange::Put { lease, .. } if lease != LeaseId::NONE && !self.leases.exists(lease) => return None,
             StreamChange::Put { key, value, lease } => {
                 let (created, version) = self.get(key).map_or((revision, 0), |(_, it)| (it.created, it.version));
                 let metadata = Metadata { created, modified: revision, version: version + 1, lease };
-                let (entry, key) = (Entry::new(xxh3_64(key), value.into(), metadata, start, stamp), Key::new(key));
+                let (entry, key) = (Entry::new(xxh3_64(key), value.into(), metadata, start, timestamp), Key::new(key));
                 let before = self.replace(&key, entry);
-                self.history.push(revision, key, before, false, stamp);
+                self.history.push(revision, key, before, false, timestamp);
             }
             StreamChange::Delete { key } => {
                 let key = Key::new(key);
                 let before = self.remove(&key)?;
-                self.history.push(revision, key, Some(before), true, stamp);
+                self.history.push(revision, key, Some(before), true, timestamp);
             }
             StreamChange::Grant { lease, ttl, owner, id_counter } => {
                 if lease == LeaseId::NONE || self.leases.exists(lease) || ttl > TTL_MAX {
@@ -328,12 +328,12 @@ impl Store {
                 self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
                 self.leases.id_counter = id_counter;
                 self.users.set_owner(lease, owner);
-                self.stamps.set_grant(lease, Some(stamp));
+                self.timestamps.set_grant(lease, Some(timestamp));
             }
             StreamChange::EndLease { lease } => {
                 self.leases.remove(lease)?;
                 self.users.set_owner(lease, None);
-                self.stamps.set_grant(lease, None);
+                self.timestamps.set_grant(lease, None);
             }
             StreamChange::Auth(request) => {
                 let at = ApplyContext {

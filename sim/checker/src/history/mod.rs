@@ -185,15 +185,15 @@ pub struct Operation {
     pub request: Vec<Verb>,
     /// Whether the answer is allowed to come from an earlier state. That state must really have existed.
     pub stale: bool,
-    pub began: Moment,
+    pub began: EventPosition,
     /// `None` if no end was recorded.
-    pub ended: Option<Moment>,
+    pub ended: Option<EventPosition>,
     pub outcome: Outcome,
 }
 
 /// A position in the order of events.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Moment {
+pub struct EventPosition {
     /// The number of the event, counted from 0. It is unique within a history.
     pub event: u64,
     /// The time in nanoseconds.
@@ -343,10 +343,10 @@ impl History {
         merged
     }
 
-    fn next_moment(&mut self, time: u64) -> Moment {
+    fn next_moment(&mut self, time: u64) -> EventPosition {
         assert!(self.events < u64::from(u32::MAX), "a history has fewer than 2^32 events");
         self.events += 1;
-        Moment { event: self.events - 1, time }
+        EventPosition { event: self.events - 1, time }
     }
 }
 

@@ -12,7 +12,7 @@
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
 //! any clock. They are for information only: the order of the lines defines the order of events.
 
-use super::{CommandReply, Data, History, Moment, Operation, Outcome, Verb};
+use super::{CommandReply, Data, History, EventPosition, Operation, Outcome, Verb};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -56,7 +56,7 @@ impl fmt::Display for History {
         for (id, operation) in self.operations.iter().enumerate() {
             let Operation { process, request, stale, began, ended, outcome } = operation.clone();
             lines.push((began.event, Line::Invoke { id, process, time: began.time, request, stale }));
-            if let Some(Moment { event, time }) = ended {
+            if let Some(EventPosition { event, time }) = ended {
                 let line = match outcome {
                     Outcome::Done { revision, answers } => Line::Ok { id, time, revision, answers },
                     Outcome::NotDone => Line::Fail { id, time },

@@ -6,13 +6,13 @@
 //! next leader proposes at the index. The generator then adds faults that isolate this leader right after its proposal
 //! and delay its `Accept` messages. Up to that proposal, the next dry run is identical to the previous one.
 
-use super::{draw::Draw, dry_run::moments};
+use super::{draw::Draw, dry_run::trigger_points};
 use crate::{
     scenario::{
         Action, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target, Trigger,
         faults::Isolate,
     },
-    world::{Moment, workload::Registry},
+    world::{TriggerPoint, workload::Registry},
 };
 use iosdb_core::{Nanos, View};
 
@@ -27,13 +27,13 @@ pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &m
     if scenario.cluster.nodes < 3 {
         return;
     }
-    let mut last_interrupted: Option<Moment> = None;
+    let mut last_interrupted: Option<TriggerPoint> = None;
     for _ in 0..LEADERS {
         let mut dry_run = scenario.clone();
         dry_run.run = last_interrupted
             .map_or(Nanos(scenario.run.0 / 3), |moment| Nanos(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
-        let moments = moments(registry, &dry_run);
-        let proposals = moments.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
+        let trigger_points = trigger_points(registry, &dry_run);
+        let proposals = trigger_points.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
         let next = match last_interrupted {
             None => Some(proposals.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(|all| **draw.pick(&all)),
             Some(last) => proposals
@@ -49,7 +49,7 @@ pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &m
 
 /// Cuts a leader off right after its proposal. The `Accept` and `Accepted` messages of its view for this index arrive
 /// late, or not at all.
-fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
+fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &TriggerPoint) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);
     let mut delay_messages = |kind: MessageKind, view: Option<View>| {

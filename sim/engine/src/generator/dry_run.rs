@@ -2,12 +2,12 @@
 
 use crate::{
     scenario::{EtcdWorkload, Scenario},
-    world::{Moment, World, workload::Registry},
+    world::{TriggerPoint, World, workload::Registry},
 };
 
 /// The protocol events of a run of the scenario.
-pub(super) fn moments(registry: &Registry, scenario: &Scenario) -> Vec<Moment> {
-    World::new(registry.clone()).moments(&without_unregistered(registry, scenario.clone()))
+pub(super) fn trigger_points(registry: &Registry, scenario: &Scenario) -> Vec<TriggerPoint> {
+    World::new(registry.clone()).trigger_points(&without_unregistered(registry, scenario.clone()))
 }
 
 /// Removes the clients of workloads that are not registered. For example, a simulation of a user's own service has no

@@ -12,7 +12,7 @@ use crate::{
         Action, Condition, Line, NodeSelector, Scenario, Target, Trigger,
         faults::{Crash, Isolate, Pause, Power},
     },
-    world::{Moment, workload::Registry},
+    world::{TriggerPoint, workload::Registry},
 };
 use iosdb_core::Nanos;
 
@@ -22,19 +22,19 @@ const POINTS_MAX: u64 = 4;
 /// Replaces the plan by faults at a few points of a dry run.
 pub(super) fn faults_at_points(registry: &Registry, draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.clear();
-    let moments = dry_run::moments(registry, scenario);
-    if !moments.is_empty() {
+    let trigger_points = dry_run::trigger_points(registry, scenario);
+    if !trigger_points.is_empty() {
         for _ in 0..draw.range(1, POINTS_MAX) {
-            let line = fault_at_point(draw, scenario, &moments);
+            let line = fault_at_point(draw, scenario, &trigger_points);
             scenario.plan.push(line);
         }
     }
 }
 
 /// A plan line with a fault at one of the points of `run`.
-fn fault_at_point(draw: &mut Draw, scenario: &Scenario, run: &[Moment]) -> Line {
+fn fault_at_point(draw: &mut Draw, scenario: &Scenario, run: &[TriggerPoint]) -> Line {
     let moment = draw.pick(run);
-    let key = |moment: &Moment| (moment.event.kind, moment.event.node);
+    let key = |moment: &TriggerPoint| (moment.event.kind, moment.event.node);
     let nth = run[..=moment.number].iter().filter(|other| key(other) == key(moment)).count() as u32;
     let trigger = Trigger {
         who: NodeSelector::Node(moment.event.node),

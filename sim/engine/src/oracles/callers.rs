@@ -88,7 +88,7 @@ impl Callers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{BatchBuilder, Index, Stamp, Time};
+    use iosdb_core::{BatchBuilder, Index, Timestamp, Time};
 
     #[test]
     fn detects_lost_caller() {
@@ -99,7 +99,7 @@ mod tests {
                 caller.borrowed(),
                 &Command::Request { session, sequence, acked: Sequence(0), payload: "".into() },
             );
-            wrong_caller(&batch.finish(Stamp::without_leader(Time::ZERO)), |_| &CALLERS[1..2])
+            wrong_caller(&batch.finish(Timestamp::without_leader(Time::ZERO)), |_| &CALLERS[1..2])
         };
         assert_eq!(check(caller_of(session, sequence)), None);
         assert!(check(&Caller::ANONYMOUS).unwrap().contains("anonymous, not [ada@10.0.0.1:4000 (ios)]"));

@@ -32,7 +32,7 @@ fn allowance(name: &str, cluster: &Cluster) -> u64 {
         _ if is_in(&[
             "machine.service.entries",
             "machine.service.history",
-            "machine.service.stamps",
+            "machine.service.timestamps",
             "replica.requests.builder",
         ]) =>
         {

@@ -302,7 +302,7 @@ impl ModelCheck {
         let history_bytes = epochs.range_at_index(index).draft.history_bytes;
         let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
         let origin = event.cluster.node(id).map(|node| node.origin());
-        let stamp = timed_batch.and_then(Batch::stamp);
+        let timestamp = timed_batch.and_then(Batch::timestamp);
         let callers: Vec<_> =
             timed_batch.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
         let ModelCheck { model, states, writes, executions, owners, .. } = self;
@@ -315,7 +315,7 @@ impl ModelCheck {
             self.restored_revision = Some(Revision(first));
         }
         if has_log_time {
-            let (time, has_stepped) = stamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
+            let (time, has_stepped) = timestamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
             model.set_time_of_day(time, has_stepped.then_some(log_time));
             model.begin_batch(log_time, history_bytes);
         }
@@ -425,7 +425,7 @@ impl ModelCheck {
         let Some(store) = node.and_then(|node| node.service().store()) else { return Ok(()) };
         let difference = self
             .states_during((applied, applied))
-            .find_map(|state| state.difference(store).or_else(|| self.model.stamp_difference(state, store)));
+            .find_map(|state| state.difference(store).or_else(|| self.model.timestamp_difference(state, store)));
         difference.map_or(Ok(()), |difference| Err(format!("differs from the model at {applied}: {difference}")))
     }
 }

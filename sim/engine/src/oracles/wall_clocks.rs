@@ -5,7 +5,7 @@
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, Digest, Index, Input, NodeId, NodeSet, NodeEvent, Output, Nanos, Stamp, Time, UnixTime, View, message::PeerMessage,
+    Batch, Digest, Index, Input, NodeId, NodeSet, NodeEvent, Output, Nanos, Timestamp, Time, UnixTime, View, message::PeerMessage,
 };
 use std::collections::BTreeMap;
 
@@ -72,19 +72,19 @@ impl ClockCheck {
     }
 
     fn check_step(&mut self, event: &Event<'_>, local_time: Time, outputs: &[Output]) -> Verdict {
-        let mut stamp = None;
+        let mut timestamp = None;
         for output in outputs {
             match *output {
                 Output::Event(NodeEvent::Proposed { view, digest, .. }) => {
                     let true_time = self.knows_time(event, view).then(|| UnixTime::from_nanos(START.0 + event.now.0));
                     self.proposals.entry(digest).or_insert(Proposal { view, local_time, true_time });
                 }
-                Output::Event(NodeEvent::Timed { ref batch }) => stamp = batch.stamp(),
+                Output::Event(NodeEvent::Timed { ref batch }) => timestamp = batch.timestamp(),
                 Output::Event(NodeEvent::Applied { index, digest, .. }) => {
-                    let stamp = stamp.take();
+                    let timestamp = timestamp.take();
                     if index > self.applied {
                         self.applied = index;
-                        self.check_batch(event, digest, stamp)?;
+                        self.check_batch(event, digest, timestamp)?;
                     }
                 }
                 _ => {}
@@ -101,11 +101,11 @@ impl ClockCheck {
                 && event.ghost.epochs().range_of(view.epoch()).is_ok_and(|epoch| is_majority(epoch.draft.voters()))
     }
 
-    fn check_batch(&mut self, event: &Event<'_>, digest: Digest, stamp: Option<Stamp>) -> Verdict {
+    fn check_batch(&mut self, event: &Event<'_>, digest: Digest, timestamp: Option<Timestamp>) -> Verdict {
         let previous = self.previous.take();
         let has_time = digest != Batch::noop().digest() && !event.ghost.epochs().is_change(digest);
         let Some(&proposal) = self.proposals.get(&digest).filter(|_| has_time) else { return Ok(()) };
-        let (time, has_stepped) = stamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
+        let (time, has_stepped) = timestamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
         self.previous = time.is_known().then_some((proposal, time));
         let is_off = |expected: UnixTime, by: Nanos| expected.since(time).max(time.since(expected)) > by;
         let (leader, index) = (proposal.view.node, self.applied);
@@ -136,9 +136,9 @@ mod tests {
         let check = |true_time, has_stepped| {
             let proposal = Proposal { view: View::default(), local_time: Time::ZERO, true_time };
             let (proposals, previous) = ([(digest, proposal)].into(), Some((proposal, UnixTime(1))));
-            let stamp = Stamp { time_of_day: UnixTime(45_000), has_stepped, ..Stamp::without_leader(Time::ZERO) };
+            let timestamp = Timestamp { time_of_day: UnixTime(45_000), has_stepped, ..Timestamp::without_leader(Time::ZERO) };
             let mut check = ClockCheck { proposals, previous, ..ClockCheck::default() };
-            violated(check.check_batch(&fixture.event(Kind::Ended), digest, Some(stamp)))
+            violated(check.check_batch(&fixture.event(Kind::Ended), digest, Some(timestamp)))
         };
         assert_eq!([check(None, true), check(Some(UnixTime(45_500)), true)], [None; 2]);
         assert_eq!([check(None, false), check(Some(UnixTime(1)), true)], [Some(Oracle::Model); 2]);

@@ -10,7 +10,7 @@
 //! scenario shrinks to the same result on any machine.
 
 mod candidate;
-mod moments;
+mod trigger_points;
 mod passes;
 
 pub(crate) use candidate::Candidate;
@@ -21,7 +21,7 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::Outcome,
     scenario::{Expect, Scenario},
-    world::{Moment, World, workload::Registry},
+    world::{TriggerPoint, World, workload::Registry},
 };
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub trait Runner {
     /// Runs a scenario. A panic becomes a violation.
     fn run(&mut self, scenario: &Scenario) -> Outcome;
     /// The protocol events of a run in order. Each is a moment at which a plan line could be triggered.
-    fn moments(&mut self, scenario: &Scenario) -> Vec<Moment>;
+    fn trigger_points(&mut self, scenario: &Scenario) -> Vec<TriggerPoint>;
     /// All events of a run as text.
     fn trace(&mut self, scenario: &Scenario) -> Vec<String>;
     /// The workloads that the runner supports.
@@ -47,8 +47,8 @@ impl Runner for World {
         run_catching_panics(&mut |scenario| World::run(self, scenario), scenario)
     }
 
-    fn moments(&mut self, scenario: &Scenario) -> Vec<Moment> {
-        World::moments(self, scenario)
+    fn trigger_points(&mut self, scenario: &Scenario) -> Vec<TriggerPoint> {
+        World::trigger_points(self, scenario)
     }
 
     fn trace(&mut self, scenario: &Scenario) -> Vec<String> {

@@ -7,7 +7,7 @@
 //!    defaults.
 //! 4. Make numbers rounder, and replace each fixed time by a protocol event that happens just before it.
 
-use super::{Candidate, FailingCandidate, RUN_COST_EVENTS, Shrinker, candidate::simpler_values, moments};
+use super::{Candidate, FailingCandidate, RUN_COST_EVENTS, Shrinker, candidate::simpler_values, trigger_points};
 use crate::{
     generator::{Profile, dry_run::without_unregistered, generate},
     oracle::Oracle,
@@ -248,9 +248,9 @@ impl Shrinker<'_> {
             if self.remaining_budget == 0 || !matches!(self.best.scenario.plan[position].condition, Condition::At(_)) {
                 continue;
             }
-            let moments = self.runner.moments(&self.best.scenario);
+            let trigger_points = self.runner.trigger_points(&self.best.scenario);
             self.remaining_budget = self.remaining_budget.saturating_sub(self.best.outcome.events + RUN_COST_EVENTS);
-            for line in moments::event_triggered_lines(&self.best.scenario, position, &moments) {
+            for line in trigger_points::event_triggered_lines(&self.best.scenario, position, &trigger_points) {
                 let mut scenario = self.best.scenario.clone();
                 scenario.plan[position] = line;
                 if self.attempt(&Candidate::of(&scenario)) {

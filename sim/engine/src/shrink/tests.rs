@@ -21,7 +21,7 @@ impl Runner for FakeRunner {
         }
     }
 
-    fn moments(&mut self, _: &Scenario) -> Vec<Moment> {
+    fn trigger_points(&mut self, _: &Scenario) -> Vec<TriggerPoint> {
         Vec::new()
     }
 
@@ -155,14 +155,14 @@ fn check_real_run_shrinks(before: &Scenario, budget_events: u64) {
 fn the_time_of_a_line_is_replaced_by_a_trigger_on_the_preceding_event() {
     let scenario = read("at 300ms c0 put a b\nat 700ms crash n0 process\nat 800ms heal\nrun 1s");
     let mut world = World::default();
-    let moments = Runner::moments(&mut world, &scenario);
-    assert!(moments.windows(2).all(|pair| pair[0].time <= pair[1].time && pair[0].number + 1 == pair[1].number));
+    let trigger_points = Runner::trigger_points(&mut world, &scenario);
+    assert!(trigger_points.windows(2).all(|pair| pair[0].time <= pair[1].time && pair[0].number + 1 == pair[1].number));
     assert!(
-        moments::event_triggered_lines(&scenario, 0, &moments).is_empty(),
+        trigger_points::event_triggered_lines(&scenario, 0, &trigger_points).is_empty(),
         "the time of an operation is not replaced"
     );
     let lines: Vec<String> =
-        moments::event_triggered_lines(&scenario, 1, &moments).iter().map(ToString::to_string).collect();
+        trigger_points::event_triggered_lines(&scenario, 1, &trigger_points).iter().map(ToString::to_string).collect();
     assert!(lines[0].starts_with("when n0 ") && lines[0].ends_with(" crash n0 process"), "{lines:?}");
     let replaced: Scenario = scenario.to_string().replace("at 700ms crash n0 process", &lines[0]).parse().unwrap();
     let outcome = world.run(&replaced);

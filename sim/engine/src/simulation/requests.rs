@@ -5,7 +5,7 @@ use crate::{
     outcome::Outcome,
     scenario::{Liveness, Scenario},
     shrink::{Runner, SHRINK_BUDGET_EVENTS, Shrunk, shrink},
-    world::{Moment, World, trace_event::TraceEvent, workload::Registry},
+    world::{TriggerPoint, World, trace_event::TraceEvent, workload::Registry},
 };
 use iosdb_core::Nanos;
 
@@ -36,8 +36,8 @@ impl Runner for WithoutWorkload {
         if has_random_requests { Outcome::default() } else { Runner::run(&mut self.0, scenario) }
     }
 
-    fn moments(&mut self, scenario: &Scenario) -> Vec<Moment> {
-        self.0.moments(scenario)
+    fn trigger_points(&mut self, scenario: &Scenario) -> Vec<TriggerPoint> {
+        self.0.trigger_points(scenario)
     }
 
     fn trace(&mut self, scenario: &Scenario) -> Vec<String> {

@@ -11,7 +11,7 @@ mod limits;
 mod random_requests;
 mod reads;
 mod restored;
-mod stamps;
+mod timestamps;
 mod sizes;
 #[cfg(test)]
 mod tests;
@@ -31,7 +31,7 @@ use iosdb_core::{
 use iosdb_store::{
     Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Store, WorkLimits, encode_list,
 };
-use stamps::ModelStamp;
+use timestamps::ModelTimestamp;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -69,7 +69,7 @@ struct Lease {
     /// The index of the batch with the grant or the latest refresh.
     renewed_at: Index,
     owner: Option<u64>,
-    stamp: ModelStamp,
+    timestamp: ModelTimestamp,
 }
 
 /// The store at one point of the log.
@@ -82,7 +82,7 @@ pub struct State {
     /// A read counts remaining times from here, unless `log_time` is later.
     leader_time: Time,
     /// The stamp (steady time and author) for the next change.
-    stamp: ModelStamp,
+    timestamp: ModelTimestamp,
     /// The store's own type. `core/node/tests/clocks/` checks it against the true time.
     calendar: iosdb_store::Calendar,
     /// The first steady time that the store learned, and the store's revision at that moment.
@@ -111,7 +111,7 @@ pub struct StoreModel {
     /// All changes, including the compacted ones.
     changes: Vec<Change>,
     /// The stamp of each revision that changed a key.
-    stamps: BTreeMap<Revision, ModelStamp>,
+    timestamps: BTreeMap<Revision, ModelTimestamp>,
     /// The encoding of every author seen so far. Authors are never removed.
     authors: Vec<Vec<u8>>,
     /// The revision and the size in bytes of each change that is not compacted.
@@ -182,7 +182,7 @@ impl State {
 
     /// The steady time.
     pub fn time(&self) -> UnixTime {
-        self.stamp.time
+        self.timestamp.time
     }
 
     /// The log time of the lease's grant or latest refresh; `None` if the lease does not exist.
@@ -241,7 +241,7 @@ impl StoreModel {
             state: State { revision: Revision(1), ..State::default() },
             copies: BTreeMap::from([(Revision(0), Entries::default())]),
             changes: Vec::new(),
-            stamps: BTreeMap::new(),
+            timestamps: BTreeMap::new(),
             authors: vec![encode_list(&[Author::Unknown])],
             history: VecDeque::new(),
             history_bytes: 0,
@@ -347,7 +347,7 @@ impl StoreModel {
         }
         if has_changes {
             self.state.revision = before.revision.next();
-            self.stamps.insert(self.state.revision, self.state.stamp);
+            self.timestamps.insert(self.state.revision, self.state.timestamp);
             self.copies.insert(self.state.revision, self.state.entries.clone());
         }
         let history_bytes_max = self.history_bytes_max.min(self.state.history_room());

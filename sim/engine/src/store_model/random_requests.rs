@@ -86,7 +86,7 @@ impl RandomRequests<'_> {
     pub fn history_request(&mut self) -> Vec<u8> {
         if self.one_in(3) {
             let age_max = *self.random.pick(&[2, 50, 2000]);
-            let time = self.state.stamp.time - Nanos::millis(self.random.below(age_max));
+            let time = self.state.timestamp.time - Nanos::millis(self.random.below(age_max));
             return encode_list(&[Operation::RevisionAt { time }]);
         }
         // The cursor counts changes, and the cluster has made about one change per revision since its start.

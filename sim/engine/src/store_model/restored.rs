@@ -53,7 +53,7 @@ impl StoreModel {
         } else if !state.has_same_owners(store) {
             "owners of leases"
         } else {
-            return self.stamp_difference(state, store);
+            return self.timestamp_difference(state, store);
         };
         Some(format!("its {wrong_part} at revision {} are not those of revision {}", store.revision(), state.revision))
     }

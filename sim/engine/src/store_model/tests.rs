@@ -45,7 +45,7 @@ impl Comparison {
             raises_alarms: true,
             aligns_leases: false,
         };
-        let reads_history = state.stamp.time.is_known() && self.batches.is_multiple_of(5);
+        let reads_history = state.timestamp.time.is_known() && self.batches.is_multiple_of(5);
         let request = if reads_history { requests.history_request() } else { requests.request() };
         self.run(&request);
     }
@@ -89,7 +89,7 @@ impl Comparison {
         assert_eq!(self.model.state().difference(&self.store), None, "{operations:?}");
         // One row at a time, so that the state changes during a pass.
         assert!(self.store.scrub(&mut 1) != Scrubbed::Corrupt && !self.store.is_corrupt(), "{operations:?}");
-        assert_eq!(self.model.stamp_difference(self.model.state(), &self.store), None, "{operations:?}");
+        assert_eq!(self.model.timestamp_difference(self.model.state(), &self.store), None, "{operations:?}");
         let (first_revision, mut events) = (first_revision.max(self.store.oldest()), Vec::new());
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
         let mut from = EventCursor::from(first_revision);

@@ -77,11 +77,11 @@ impl Execution<'_> {
                     ttl: self.lease(lease).map_or(Nanos::ZERO, |it| it.ttl),
                     left: self.lease(lease).map_or(Nanos::ZERO, |it| state.time_until(it.end)),
                     key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
-                    granted: model.stamp(state, details.stamp),
+                    granted: model.timestamp(state, details.timestamp),
                     pair: pair.map(|it| Pair { value: truncated(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),
                     written: state
                         .calendar
-                        .time_of_day(pair.map(|it| model.stamps[&it.metadata.modified]).unwrap_or_default().time),
+                        .time_of_day(pair.map(|it| model.timestamps[&it.metadata.modified]).unwrap_or_default().time),
                 }
             }));
         }

@@ -6,7 +6,7 @@
 //! early. Such a timer is rescheduled and does not count as an event.
 
 use super::{
-    Moment, World,
+    TriggerPoint, World,
     client_driver::OPERATOR,
     disk::UnsyncedWrite,
     event_queue::Class,
@@ -306,9 +306,9 @@ impl World {
     #[cold]
     fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
-        if before && let Some(moments) = &mut self.moments {
-            let number = moments.len();
-            moments.push(Moment { time, number, event: *event });
+        if before && let Some(trigger_points) = &mut self.trigger_points {
+            let number = trigger_points.len();
+            trigger_points.push(TriggerPoint { time, number, event: *event });
         }
         let process = &self.processes[usize::from(event.node.0)];
         let incarnation = process.incarnation;

@@ -165,13 +165,13 @@ pub struct World {
     /// The configuration that every node opens with. Only the node id differs.
     pub config: Option<NodeConfig>,
     /// Present in runs that record their protocol events.
-    moments: Option<Vec<Moment>>,
+    trigger_points: Option<Vec<TriggerPoint>>,
     tracer: Tracer,
 }
 
 /// A protocol event that occurred in a run and could serve as the trigger of a plan line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Moment {
+pub struct TriggerPoint {
     pub time: Time,
     /// The event's position among the recorded events of the run, from 0.
     pub number: usize,
@@ -251,10 +251,10 @@ impl World {
     }
 
     /// The protocol events of the safety phase of a run, up to its violation if there is one.
-    pub fn moments(&mut self, scenario: &Scenario) -> Vec<Moment> {
-        self.moments = Some(Vec::new());
+    pub fn trigger_points(&mut self, scenario: &Scenario) -> Vec<TriggerPoint> {
+        self.trigger_points = Some(Vec::new());
         run_catching_panics(&mut |scenario| self.run(scenario), scenario);
-        self.moments.take().unwrap_or_default()
+        self.trigger_points.take().unwrap_or_default()
     }
 
     /// The client history of the last run.
@@ -398,7 +398,7 @@ impl World {
 
     /// Whether the run serves only to record the events of its safety phase. If so, its outcome does not matter.
     fn is_recording_only(&self) -> bool {
-        self.moments.is_some()
+        self.trigger_points.is_some()
     }
 
     pub fn now(&self) -> Time {

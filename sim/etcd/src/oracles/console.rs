@@ -54,9 +54,9 @@ fn agrees(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) ->
                 let user = it.author.as_ref().filter(|author| author.verified).map(|author| &author.user[..]);
                 (it.revision, &it.key[..], &it.value[..], &it.prev_value[..], it.deleted, it.time_ms as u64, user)
             });
-            let expected = page.changes.items().map(|iosdb_store::StampedEvent { event, stamp, .. }| {
+            let expected = page.changes.items().map(|iosdb_store::TimestampedEvent { event, timestamp, .. }| {
                 let (pair, previous) = (event.pair, event.previous.map_or(&[][..], |it| it.value));
-                (event.revision.0, pair.key, pair.value, previous, event.deleted, stamp.time.0, stamp.author.user())
+                (event.revision.0, pair.key, pair.value, previous, event.deleted, timestamp.time.0, timestamp.author.user())
             });
             found.eq(expected)
                 && (reply.more.then_some(reply.cursor), reply.oldest_revision) == (page.cursor, page.oldest.0)

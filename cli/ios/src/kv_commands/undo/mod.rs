@@ -12,7 +12,7 @@ use super::{
     operations::{self, OperationId, Stretch, Writer},
 };
 use crate::{
-    connection::moment::Moment,
+    connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
     options::Global,
     process::output::notice,
@@ -127,7 +127,7 @@ fn revert_from(
         Some(source) => plan_from_source(store, source, Merge::new(keys, at, options.with_leases))?,
         None => plan_from_history(store, Planner::new(keys, Scope::after(at, options.with_leases)), Spool::default())?,
     };
-    if let Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) = to {
+    if let PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) = to {
         // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later moment, perhaps
         // one after the mistake that is being reverted.
         notice(format_args!("to repeat or continue this revert, use --to {time}"));

@@ -5,7 +5,7 @@ use super::{
     cluster_query::{ClusterQueryClient, missing_to_json},
 };
 use crate::{
-    connection::moment::{Moment, count_ages_by_cluster, local_text},
+    connection::point_in_time::{PointInTime, count_ages_by_cluster, local_text},
     exit::{CommandError, Exit},
     options::Global,
     process::output::{columns, data, is_unprintable, line, notice},
@@ -20,11 +20,11 @@ const DEFAULT_ROWS: usize = 50;
 
 pub fn run(
     global: &Global,
-    mut period: [Option<Moment>; 2],
+    mut period: [Option<PointInTime>; 2],
     only_errors: bool,
     limit: Option<usize>,
 ) -> Result<Exit, CommandError> {
-    period.into_iter().flatten().for_each(Moment::announce);
+    period.into_iter().flatten().for_each(PointInTime::announce);
     count_ages_by_cluster(global, period.each_mut().map(Option::as_mut))?;
     let [from, to] = period.map(|moment| match moment.map(Until::from) {
         None => Ok(None),

@@ -8,7 +8,7 @@ mod cluster_query;
 mod top;
 
 use crate::{
-    connection::moment::Moment,
+    connection::point_in_time::PointInTime,
     exit::{CommandError, Exit},
     options::{Format, Global, duration},
     process::output::{self, columns},
@@ -29,10 +29,10 @@ pub enum UsageCommand {
     Events {
         /// Begin at this age or time, such as 15m or 2026-12-28T11:40Z
         #[arg(long, value_name = "WHEN", alias = "since")]
-        from: Option<Moment>,
+        from: Option<PointInTime>,
         /// End at this age or time
         #[arg(long, value_name = "WHEN", alias = "until")]
-        to: Option<Moment>,
+        to: Option<PointInTime>,
         /// Show only errors, such as a lost quorum or a full quota, and their ends
         #[arg(long)]
         errors: bool,

@@ -15,7 +15,7 @@ mod transient;
 
 use super::{Journal, JournalError, Record, Recovered, format, record::footprint};
 use crate::{
-    batch::{Batch, BatchBuilder, Command, Stamp},
+    batch::{Batch, BatchBuilder, Command, Timestamp},
     configuration::{Configuration, ConfigurationSpec},
     ids::{DiskNonce, Index, NodeId, Sequence, SessionId, View},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
@@ -262,7 +262,7 @@ fn batch(tag: u64, length: usize) -> Batch {
         acked: Sequence(0),
         payload: Bytes::from(vec![tag as u8; length]),
     });
-    builder.finish(Stamp::without_leader(Time(tag)))
+    builder.finish(Timestamp::without_leader(Time(tag)))
 }
 
 fn accepted(view_round: u64, index: u64) -> Record {

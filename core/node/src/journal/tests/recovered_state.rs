@@ -43,7 +43,7 @@ fn committed(index: u64, batch: Batch) -> Record {
 
 /// The tag with which the batch was built. For [`accepted`], that is 1000 times the view's round, plus the index.
 fn batch_tag(batch: &Batch) -> u64 {
-    batch.stamp().map_or(0, |stamp| stamp.time.0)
+    batch.timestamp().map_or(0, |timestamp| timestamp.time.0)
 }
 
 /// A summary line, and one line per index. `1: 2001 in 2.n2` means that index 1 holds the batch with tag 2001, accepted

@@ -197,14 +197,14 @@ impl ExpiryGuard {
     pub(super) fn defer_for_queued<'q>(
         &mut self,
         now: Time,
-        last_stamp: Time,
+        last_timestamp: Time,
         wanted: Time,
         queued: impl Iterator<Item = (Time, &'q Command)>,
         lifetimes: &dyn Lifetimes,
     ) -> Time {
         let renewed_expiries = queued.filter_map(|(arrived, command)| {
             let is_late = arrived > self.deferral.since;
-            let after = if is_late { last_stamp.max(self.deferral.expiry) } else { last_stamp };
+            let after = if is_late { last_timestamp.max(self.deferral.expiry) } else { last_timestamp };
             lifetimes.renewed_expiry(command, after)
         });
         let Some(expiry) = renewed_expiries.min().filter(|expiry| *expiry <= wanted) else { return wanted };
@@ -254,16 +254,16 @@ mod tests {
         let mut guard = ExpiryGuard::default();
         guard.proposed(Index(1), at(0), Nanos::secs(5));
         guard.executed(at(900), Index(1), at(0));
-        let stamp = just_before(at(5));
+        let timestamp = just_before(at(5));
         // Growing TTLs keep each entry from being implied by another one.
         for number in 2..100 {
-            guard.log_time_reached(stamp);
-            guard.proposed(Index(number), stamp, Nanos::secs(number));
-            guard.executed(at(906) + Nanos::millis(number), Index(number), stamp);
+            guard.log_time_reached(timestamp);
+            guard.proposed(Index(number), timestamp, Nanos::secs(number));
+            guard.executed(at(906) + Nanos::millis(number), Index(number), timestamp);
         }
         assert_eq!(guard.executed.len(), EXECUTED_MAX);
         assert_eq!(guard.allows_at(at(5), at(5)), Some(at(905)));
-        assert_eq!(guard.allows_at(stamp + Nanos::secs(99), at(5)), Some(at(906 + 99) + Nanos::millis(99)));
+        assert_eq!(guard.allows_at(timestamp + Nanos::secs(99), at(5)), Some(at(906 + 99) + Nanos::millis(99)));
     }
 
     /// Every command is a refresh of a lease that expires at 5 s.
@@ -282,13 +282,13 @@ mod tests {
     #[test]
     fn refreshes_that_have_no_effect_delay_an_expiry_only_once() {
         let mut guard = ExpiryGuard::default();
-        let mut stamp = |now, arrived| {
+        let mut timestamp = |now, arrived| {
             let queued = [(at(arrived), &Command::Register)].into_iter();
             guard.defer_for_queued(at(now), at(4), at(now), queued, &OneLease)
         };
-        assert_eq!(stamp(6, 4), just_before(at(5)));
-        assert_eq!(stamp(7, 6), just_before(at(5)));
-        assert_eq!(stamp(8, 7), at(8));
+        assert_eq!(timestamp(6, 4), just_before(at(5)));
+        assert_eq!(timestamp(7, 6), just_before(at(5)));
+        assert_eq!(timestamp(8, 7), at(8));
     }
 
     #[test]

@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     audit::{self, AuditResult},
-    batch::{Batch, BatchBuilder, Stamp},
+    batch::{Batch, BatchBuilder, Timestamp},
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, Output},
     message::{ForwardOptions, ForwardOutcome, PeerMessage, Rejection, RequestKey},
@@ -344,7 +344,7 @@ impl Forwards {
         }
         self.waiting += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
-        let (nonce, batch) = ((member.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
+        let (nonce, batch) = ((member.sender_incarnation(), number), batch.finish(Timestamp::without_leader(Time::ZERO)));
         let view = if member.votes() { member.promised() } else { self.observed_view };
         let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
         context.send_to(leader, PeerMessage::Forward { nonce, batch, forward_options });

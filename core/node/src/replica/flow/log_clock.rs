@@ -20,7 +20,7 @@
 //! [`expiry_guard`](super::expiry_guard).
 //!
 //! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
-//! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
+//! committed after batches of another leader ([`TimestampFilter`](crate::service::session::TimestampFilter)).
 //!
 //! # Ticks
 //! A *tick* is an empty batch. It costs a sync on every disk, so an idle leader proposes one only in these cases:
@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// The longest step of log time, unless two heartbeats take longer or commits are slow.
-pub const STAMP_STEP_MAX: Nanos = Nanos::secs(1);
+pub const TIMESTAMP_STEP_MAX: Nanos = Nanos::secs(1);
 /// The longest step while commits are slow. A commit may wait for two syncs, and a cluster works with syncs of 5 s.
 const SLOW_STEP_MAX: Nanos = Nanos::secs(10);
 /// The shortest time between two ticks.
@@ -66,7 +66,7 @@ pub(crate) struct LogClock {
     /// The part of the current step that does not count, because log time has had to wait before an expiry.
     waited: Nanos,
     pub(super) guard: ExpiryGuard,
-    last_stamp: Time,
+    last_timestamp: Time,
     /// The longest step while commits are quick.
     quick_step_max: Nanos,
     /// The times from proposal to commit of the last batches that did not overlap, the newest first.
@@ -77,8 +77,8 @@ pub(crate) struct LogClock {
 
 impl LogClock {
     pub(super) fn new(start: Time, now: Time, options: &Options) -> Self {
-        let quick_step_max = STAMP_STEP_MAX.max(options.heartbeat.times(2));
-        Self { start, reading: (start, now), last_stamp: start, quick_step_max, ..Self::default() }
+        let quick_step_max = TIMESTAMP_STEP_MAX.max(options.heartbeat.times(2));
+        Self { start, reading: (start, now), last_timestamp: start, quick_step_max, ..Self::default() }
     }
 
     fn step_max(&self) -> Nanos {
@@ -116,18 +116,18 @@ impl LogClock {
         lifetimes: &dyn Lifetimes,
     ) {
         let reading = self.read(now);
-        let mut allowed = reading.min(self.guard.limit(now, expiries.next())).max(self.last_stamp);
+        let mut allowed = reading.min(self.guard.limit(now, expiries.next())).max(self.last_timestamp);
         if allowed >= expiries.next() {
-            allowed = self.guard.defer_for_queued(now, self.last_stamp, allowed, queued, lifetimes);
+            allowed = self.guard.defer_for_queued(now, self.last_timestamp, allowed, queued, lifetimes);
         }
         self.waited = self.waited + reading.since(allowed);
         self.guard.log_time_reached(allowed);
     }
 
     /// Issues log time for a batch proposed now.
-    pub(crate) fn stamp(&mut self, now: Time) -> Time {
-        self.last_stamp = self.read(now);
-        self.last_stamp
+    pub(crate) fn timestamp(&mut self, now: Time) -> Time {
+        self.last_timestamp = self.read(now);
+        self.last_timestamp
     }
 
     /// Records the expiries that the batch with the last timestamp can set.
@@ -135,7 +135,7 @@ impl LogClock {
         // A TTL may be unknown because an earlier batch sets it. Assuming less than one step would slow log time down.
         let assumed = self.guard.shortest_proposed_ttl().unwrap_or(Nanos::FOREVER).min(self.step_max());
         if let Some(ttl) = lifetimes.shortest_ttl(batch, assumed) {
-            self.guard.proposed(index, self.last_stamp, ttl);
+            self.guard.proposed(index, self.last_timestamp, ttl);
         }
     }
 
@@ -148,7 +148,7 @@ impl LogClock {
         let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
         let (last, at) = self.reading;
         let step = (target + self.waited).since(last);
-        if self.last_stamp >= target || step > self.step_max() {
+        if self.last_timestamp >= target || step > self.step_max() {
             return None;
         }
         let allowed_at = self.guard.allows_at(target, expiries.next())?;
@@ -173,9 +173,9 @@ mod tests {
             clock.advance(at(*second));
             let is_due = clock.tick_at(&expiries).is_some_and(|tick| tick <= at(*second));
             if is_due {
-                let stamp = clock.stamp(at(*second));
-                assert_eq!((stamp, clock.tick_at(&expiries)), (at(*second), None));
-                expiries.log_time = stamp;
+                let timestamp = clock.timestamp(at(*second));
+                assert_eq!((timestamp, clock.tick_at(&expiries)), (at(*second), None));
+                expiries.log_time = timestamp;
             }
             is_due
         };
@@ -229,9 +229,9 @@ mod tests {
     #[test]
     fn time_without_a_commit_counts_as_one_step() {
         let mut clock = LogClock::new(at(7), Time::ZERO, &Options::default());
-        assert_eq!([100, 101, 102].map(|second| clock.stamp(at(second))), [at(8); 3]);
+        assert_eq!([100, 101, 102].map(|second| clock.timestamp(at(second))), [at(8); 3]);
         assert_eq!(clock.tick_at(&Expiries { log_time: at(7), session: Some(at(9)), service: None }), None);
         clock.advance(at(103));
-        assert_eq!(clock.stamp(at(108)), at(9));
+        assert_eq!(clock.timestamp(at(108)), at(9));
     }
 }

@@ -181,7 +181,7 @@ impl Replica {
                 Next::Capacities => {
                     let leader = self.member.role.leader_mut();
                     leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
-                    let batch = Batch::capacities(leader.stamp(context.now), &leader.capacities);
+                    let batch = Batch::capacities(leader.timestamp(context.now), &leader.capacities);
                     self.propose(context, batch, None);
                 }
                 Next::Change => {
@@ -192,7 +192,7 @@ impl Replica {
                 Next::Queued => self.propose_queued(context, has_executed, execution_time, lifetimes),
                 Next::Tick => {
                     let leader = self.member.role.leader_mut();
-                    let tick = BatchBuilder::default().finish(leader.stamp(context.now));
+                    let tick = BatchBuilder::default().finish(leader.timestamp(context.now));
                     self.propose(context, tick, None);
                 }
             }
@@ -210,7 +210,7 @@ impl Replica {
         let leader = self.member.role.leader_mut();
         let inputs = BatchInputs {
             index: self.member.paxos.next_index(),
-            stamp: leader.stamp(context.now),
+            timestamp: leader.timestamp(context.now),
             has_executed,
             execution_time,
             has_lagging_learner,
@@ -241,7 +241,7 @@ impl Replica {
         self.member.paxos.finish_recovery();
         leader.clock = LogClock::new(log_time, context.now, &self.member.options);
         leader.clock.guard = ExpiryGuard::new(context.now, log_time, &self.execution_delay);
-        leader.stamp_base_index = commit_index;
+        leader.timestamp_base_index = commit_index;
         if self.member.paxos.log().history().epoch_after(commit_index).epoch > Epoch::ZERO {
             // Make sure that the epoch gets a first entry, because the operator and removed members wait for it.
             leader.fill_until(Some(self.member.paxos.epoch_start()));

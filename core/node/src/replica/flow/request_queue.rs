@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     audit::{self, AuditResult},
-    batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Stamp},
+    batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Timestamp},
     ids::{ConnectionId, Index, NodeId, Sequence, SessionId},
     interface::NodeEvent,
     message::{Rejection, RequestKey},
@@ -114,7 +114,7 @@ impl ProposedBatch {
 /// The inputs with which a leader cuts its next batch.
 pub(crate) struct BatchInputs<'a> {
     pub(super) index: Index,
-    pub(super) stamp: Stamp,
+    pub(super) timestamp: Timestamp,
     pub(super) has_executed: HasExecuted<'a>,
     pub(super) execution_time: ExecutionTime<'a>,
     /// Whether a learner is lagging: see [`Throttle`].
@@ -244,7 +244,7 @@ impl RequestQueue {
         {
             self.throttle = Throttle::BusySince(now);
         }
-        let batch = builder.finish(inputs.stamp);
+        let batch = builder.finish(inputs.timestamp);
         forwarding::report_positions(context, (index, batch.digest()), 0, waiters.range(first_waiter..));
         self.batch_delay.record_proposal();
         self.durable = self.durable.min(index.minus(1));

@@ -18,28 +18,28 @@
 //! proposals.
 
 use crate::{
-    batch::Stamp,
+    batch::Timestamp,
     ids::{Index, View},
 };
 use serde::{Deserialize, Serialize};
 
 /// Decides whether a stamp advances log time. To do so, it remembers the view and index of the last stamped batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct StampFilter {
+pub struct TimestampFilter {
     view: View,
     index: Index,
     /// Whether the stamp of the batch at `index` counted.
     counts: bool,
 }
 
-impl StampFilter {
+impl TimestampFilter {
     /// The state before the first batch.
-    pub const ZERO: StampFilter = StampFilter { view: View::ZERO, index: Index::ZERO, counts: true };
+    pub const ZERO: TimestampFilter = TimestampFilter { view: View::ZERO, index: Index::ZERO, counts: true };
 
     /// Records the stamp of the batch at `index`, and returns whether it counts.
-    pub(super) fn counts(&mut self, index: Index, stamp: &Stamp) -> bool {
-        let counts = if stamp.view == self.view { self.counts } else { self.index <= stamp.base_index };
-        *self = Self { view: stamp.view, index, counts };
+    pub(super) fn counts(&mut self, index: Index, timestamp: &Timestamp) -> bool {
+        let counts = if timestamp.view == self.view { self.counts } else { self.index <= timestamp.base_index };
+        *self = Self { view: timestamp.view, index, counts };
         counts
     }
 

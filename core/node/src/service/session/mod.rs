@@ -16,7 +16,7 @@
 //! abandons them: copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do
 //! nothing more except expire. A session that a member has [offered](offers) needs no registration.
 //!
-//! **Log time** advances only by the stamps (timestamps) of client batches, and never goes back; [`StampFilter`]
+//! **Log time** advances only by the stamps (timestamps) of client batches, and never goes back; [`TimestampFilter`]
 //! decides which stamps count. A session expires after `ttl` of log time without a request. It expires at the start of
 //! the first batch that moves log time that far, so a request of the session in that same batch is too late. Because
 //! expiry depends only on the log, replicas that have applied the same batches have the same sessions.
@@ -47,7 +47,7 @@ mod offers;
 mod replies;
 mod table;
 
-pub use counting::StampFilter;
+pub use counting::TimestampFilter;
 pub use lifetimes::Lifetimes;
 pub use replies::IN_FLIGHT_MAX;
 
@@ -140,7 +140,7 @@ pub struct Machine<S> {
     sessions: Sessions,
     applied: Index,
     log_time: Time,
-    stamp_filter: StampFilter,
+    timestamp_filter: TimestampFilter,
     origin: Origin,
     capacities: Capacities,
     /// The lowest of `capacities`.
@@ -214,7 +214,7 @@ impl<S: Service> Machine<S> {
             sessions: Sessions::new(ttl),
             applied: Index::ZERO,
             log_time: Time::ZERO,
-            stamp_filter: StampFilter::ZERO,
+            timestamp_filter: TimestampFilter::ZERO,
             origin: Origin::Empty,
             capacities: Capacities::default(),
             capacity: Capacity::UNLIMITED,
@@ -285,15 +285,15 @@ impl<S: Service> Machine<S> {
             Output::put_event(out, NodeEvent::Resized { batch: batch.clone() });
             self.set_capacities(capacities);
         }
-        let Some(stamp) = batch.stamp() else { return };
+        let Some(timestamp) = batch.timestamp() else { return };
         let previous = self.log_time;
-        if self.stamp_filter.counts(index, &stamp) {
-            self.log_time = self.log_time.max(stamp.time);
+        if self.timestamp_filter.counts(index, &timestamp) {
+            self.log_time = self.log_time.max(timestamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Event(NodeEvent::Expired { session })));
-        if stamp.time_of_day.is_known() {
+        if timestamp.time_of_day.is_known() {
             Output::put_event(out, NodeEvent::Timed { batch: batch.clone() });
-            self.service.set_time_of_day(stamp.time_of_day, stamp.has_stepped.then(|| self.log_time.since(previous)));
+            self.service.set_time_of_day(timestamp.time_of_day, timestamp.has_stepped.then(|| self.log_time.since(previous)));
         }
         self.service.advance(&ApplyContext {
             index,
@@ -500,14 +500,14 @@ impl<S: Service> Machine<S> {
         self.service.free_garbage();
     }
 
-    /// The current log time: the highest time of any stamp that passed the [`StampFilter`].
+    /// The current log time: the highest time of any stamp that passed the [`TimestampFilter`].
     pub fn log_time(&self) -> Time {
         self.log_time
     }
 
     /// The filter that decides which later stamps advance log time.
-    pub fn stamp_filter(&self) -> StampFilter {
-        self.stamp_filter
+    pub fn timestamp_filter(&self) -> TimestampFilter {
+        self.timestamp_filter
     }
 
     /// Whether the state comes from a backup and, if so, whether the restored cluster has started.
@@ -524,7 +524,7 @@ impl<S: Service> Machine<S> {
     /// whatever the state's size.
     pub fn state_hash(&self) -> u64 {
         let state = hash_state(self.service.fingerprint(), self.sessions.fingerprint(), self.log_time, self.revision());
-        self.origin.hash_with(self.stamp_filter.hash_with(state ^ self.capacities_hash))
+        self.origin.hash_with(self.timestamp_filter.hash_with(state ^ self.capacities_hash))
     }
 
     /// Number of open sessions.
@@ -629,11 +629,11 @@ impl<S: Service> Machine<S> {
     }
 
     /// An empty state with the given log time and stamp filter, ready to restore a snapshot taken at `applied`.
-    pub fn blank(&self, applied: Index, log_time: Time, stamp_filter: StampFilter) -> Self {
+    pub fn blank(&self, applied: Index, log_time: Time, timestamp_filter: TimestampFilter) -> Self {
         Self {
             applied,
             log_time,
-            stamp_filter,
+            timestamp_filter,
             ..Self::new(self.service.blank(), self.sessions.ttl()).with_limits(self.limits)
         }
     }
@@ -649,11 +649,11 @@ impl<S: Service> Machine<S> {
         };
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(highest_session_index) };
         // View numbers restart in the new cluster, so an old view must not decide which stamps count.
-        let (applied, log_time, stamp_filter) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, StampFilter::ZERO);
+        let (applied, log_time, timestamp_filter) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, TimestampFilter::ZERO);
         Self {
             applied,
             log_time,
-            stamp_filter,
+            timestamp_filter,
             origin,
             ..Self::new(self.service, self.sessions.ttl()).with_limits(self.limits)
         }

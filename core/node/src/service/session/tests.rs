@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::{
-    batch::{BatchBuilder, Stamp},
+    batch::{BatchBuilder, Timestamp},
     ids::{NodeId, View},
     service::tape::Tape,
 };
@@ -44,13 +44,13 @@ impl Log {
     }
 
     fn apply(&mut self, time: u64, commands: &[Command]) -> Vec<CommandResult> {
-        self.apply_stamped(Stamp::without_leader(Time(time)), commands)
+        self.apply_timestamped(Timestamp::without_leader(Time(time)), commands)
     }
 
-    fn apply_stamped(&mut self, stamp: Stamp, commands: &[Command]) -> Vec<CommandResult> {
+    fn apply_timestamped(&mut self, timestamp: Timestamp, commands: &[Command]) -> Vec<CommandResult> {
         let mut batch = BatchBuilder::default();
         commands.iter().for_each(|command| batch.push(command));
-        self.apply_batch(&batch.finish(stamp))
+        self.apply_batch(&batch.finish(timestamp))
     }
 
     fn apply_batch(&mut self, batch: &Batch) -> Vec<CommandResult> {
@@ -234,8 +234,8 @@ fn a_longer_session_ttl_applies_to_open_sessions() {
 }
 
 /// A stamp from the leader of `round`, which had executed the log up to `base_index` when it began to stamp batches.
-fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
-    Stamp {
+fn timestamp(round: u64, base_index: u64, time: u64) -> Timestamp {
+    Timestamp {
         time: Time(time),
         view: View { round, node: NodeId(1) },
         base_index: Index(base_index),
@@ -245,21 +245,21 @@ fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
 }
 
 #[test]
-fn stamp_of_concurrent_leader_does_not_age_sessions() {
+fn timestamp_of_concurrent_leader_does_not_age_sessions() {
     for (first_round, other_round) in [(2, 1), (1, 2)] {
         let mut log = Log::new(0);
         assert!(matches!(
-            log.apply_stamped(stamp(first_round, 0, 10), &[Command::Register])[..],
+            log.apply_timestamped(timestamp(first_round, 0, 10), &[Command::Register])[..],
             [CommandResult::Registered { .. }]
         ));
         // The other leader started counting from the same log time, but earlier in real time, so its stamps are
         // ahead. Its batches are applied, but their stamps do not advance log time.
-        assert_eq!(log.apply_stamped(stamp(other_round, 0, 500), &[]), []);
-        assert_eq!(log.apply_stamped(stamp(other_round, 0, 700), &[]), []);
+        assert_eq!(log.apply_timestamped(timestamp(other_round, 0, 500), &[]), []);
+        assert_eq!(log.apply_timestamped(timestamp(other_round, 0, 700), &[]), []);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(10), 1));
-        log.apply_stamped(stamp(3, 3, 109), &[]);
+        log.apply_timestamped(timestamp(3, 3, 109), &[]);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(109), 1));
-        log.apply_stamped(stamp(3, 3, 110), &[]);
+        log.apply_timestamped(timestamp(3, 3, 110), &[]);
         assert_eq!(log.machine.sessions(), 0);
     }
 }
@@ -321,7 +321,7 @@ fn full_session_table_rejects_registration_without_eviction() {
     let mut log = Log::new(1);
     let mut batch = BatchBuilder::default();
     (0..Limits::DEFAULT.sessions).for_each(|_| batch.push(&Command::Register));
-    let answers = log.apply_batch(&batch.finish(Stamp::without_leader(Time(0))));
+    let answers = log.apply_batch(&batch.finish(Timestamp::without_leader(Time(0))));
     assert_eq!(answers.iter().filter(|answer| **answer == CommandResult::Overloaded).count(), 1);
     assert_eq!((answers.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), Limits::DEFAULT.sessions));
     assert_eq!(CommandResult::Overloaded.rejection(), Some(Rejection::OVERLOADED));
@@ -365,7 +365,7 @@ fn the_replies_of_one_batch_are_bounded() {
     for sequence in 1..=30 {
         (0..60).for_each(|session| batch.push(&log.long_request(session, sequence, 0, 255)));
     }
-    let batch = batch.finish(Stamp::without_leader(Time(0)));
+    let batch = batch.finish(Timestamp::without_leader(Time(0)));
     let answers = log.apply_batch(&batch);
     let admitted_count = Limits::DEFAULT.batch_reply_bytes / 25_508 + 1;
     assert_eq!(log.executed(), admitted_count);
@@ -410,7 +410,7 @@ fn random_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -
         });
     }
     let (round, base_index) = (u64::from(rng.next_u32() % 3), u64::from(rng.next_u32() % 300));
-    batch.finish(stamp(round, base_index, time))
+    batch.finish(timestamp(round, base_index, time))
 }
 
 #[test]

@@ -18,7 +18,7 @@
 //! configurations that follow the cluster's first configuration. Those configurations are covered by the snapshot's
 //! checksum.
 
-use super::{Captured, Machine, Service, session::StampFilter};
+use super::{Captured, Machine, Service, session::TimestampFilter};
 use crate::{
     configuration::{Change, Configuration, ConfigurationSpec},
     history::ConfigurationHistory,
@@ -39,15 +39,15 @@ pub const SNAPSHOT_PART_MAX: usize = 64 << 20;
 struct Head {
     index: Index,
     log_time: Time,
-    stamp_filter: StampFilter,
+    timestamp_filter: TimestampFilter,
     /// The configurations, each with the first index that it governs.
     configurations: Vec<(Index, Change)>,
 }
 
 impl Head {
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
-        let (index, log_time, stamp_filter) = (machine.applied(), machine.log_time(), machine.stamp_filter());
-        let head = Self { index, log_time, stamp_filter, configurations: history.parts() };
+        let (index, log_time, timestamp_filter) = (machine.applied(), machine.log_time(), machine.timestamp_filter());
+        let head = Self { index, log_time, timestamp_filter, configurations: history.parts() };
         postcard::to_allocvec(&head).expect("plain values encode")
     }
 
@@ -161,7 +161,7 @@ pub struct Restorer<S> {
 impl<S: Service> Restorer<S> {
     /// Starts an empty state of the same kind as `machine`, for a cluster with the first configuration `genesis`.
     pub fn begin(machine: &Machine<S>, genesis: &Configuration) -> Self {
-        let machine = machine.blank(Index::ZERO, Time::ZERO, StampFilter::ZERO);
+        let machine = machine.blank(Index::ZERO, Time::ZERO, TimestampFilter::ZERO);
         Self { genesis: Some(genesis.clone()), ..Self::begin_foreign(machine) }
     }
 
@@ -201,7 +201,7 @@ impl<S: Service> Restorer<S> {
                     None => ConfigurationHistory::from_latest_part(head.configurations),
                 };
                 let history = self.history.insert(history.ok_or(SnapshotError)?);
-                self.machine = self.machine.blank(head.index, head.log_time, head.stamp_filter);
+                self.machine = self.machine.blank(head.index, head.log_time, head.timestamp_filter);
                 self.machine.configure(&history.epoch_after(head.index).configuration);
             }
             consumed_bytes += 4 + length;

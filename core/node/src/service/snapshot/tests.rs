@@ -73,7 +73,7 @@ fn snapshot_with_overflowing_counter_is_rejected() {
     };
     let head = |index, time| {
         let (index, log_time) = (Index(index), Time(time));
-        Head { index, log_time, configurations: configurations.clone(), stamp_filter: StampFilter::ZERO }
+        Head { index, log_time, configurations: configurations.clone(), timestamp_filter: TimestampFilter::ZERO }
     };
     assert_eq!(restore(head(SNAPSHOT_COUNTER_MAX, SNAPSHOT_COUNTER_MAX), &[]), Ok(()));
     for [index, time] in [[SNAPSHOT_COUNTER_MAX + 1, 0], [0, SNAPSHOT_COUNTER_MAX + 1]] {

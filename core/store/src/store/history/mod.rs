@@ -13,7 +13,7 @@ mod blocks;
 
 pub(super) use blocks::Candidates;
 
-use super::{Entry, deletions::Deletions, key::Key, scrub::Summed, stamps::PackedStamp};
+use super::{Entry, deletions::Deletions, key::Key, scrub::Summed, timestamps::PackedTimestamp};
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
@@ -81,7 +81,7 @@ pub(super) struct Change {
     pub before: Option<Entry>,
     /// Whether the change deletes the key.
     pub is_deletion: bool,
-    pub stamp: PackedStamp,
+    pub timestamp: PackedTimestamp,
 }
 
 impl Change {
@@ -102,7 +102,7 @@ impl Change {
     fn hash(&self, position: u64) -> u64 {
         // The hash of an entry covers its key.
         let before = self.before.as_ref().map_or_else(|| xxh3_64(self.key.as_slice()), |entry| entry.hash);
-        hash_words([position, self.revision.0 << 1 | u64::from(self.is_deletion), before ^ self.stamp.bits()])
+        hash_words([position, self.revision.0 << 1 | u64::from(self.is_deletion), before ^ self.timestamp.bits()])
     }
 }
 
@@ -343,7 +343,7 @@ impl History {
     }
 
     /// Adds a change. `before` is the entry that the change replaced or deleted.
-    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool, stamp: PackedStamp) {
+    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool, timestamp: PackedTimestamp) {
         let previous = match &before {
             Some(entry) => entry.change,
             None => self.deleted_keys.remove(&key).unwrap_or(Position::NONE),
@@ -352,7 +352,7 @@ impl History {
             self.deleted_keys.insert(key.clone(), self.end());
         }
         let links = self.link(previous);
-        let change = Change { revision, key, before, is_deletion, stamp };
+        let change = Change { revision, key, before, is_deletion, timestamp };
         let (weight, hash) = (change.weight(), change.hash(self.end));
         self.bytes += weight;
         self.fingerprint = self.fingerprint.wrapping_add(hash);
@@ -373,11 +373,11 @@ impl History {
     }
 
     /// Adds a change from a snapshot. Returns false if its revision is out of order or compacted.
-    pub fn restore(&mut self, Change { revision, key, before, is_deletion, stamp }: Change) -> bool {
+    pub fn restore(&mut self, Change { revision, key, before, is_deletion, timestamp }: Change) -> bool {
         if revision < self.latest().max(self.compacted) {
             return false;
         }
-        self.push(revision, key, before, is_deletion, stamp);
+        self.push(revision, key, before, is_deletion, timestamp);
         true
     }
 
@@ -617,7 +617,7 @@ mod tests {
         let first_after_trim = |end| {
             let mut history = History::default();
             for revision in [1, 2] {
-                history.push(Revision(revision), Key::new(&[revision as u8]), None, false, PackedStamp::default());
+                history.push(Revision(revision), Key::new(&[revision as u8]), None, false, PackedTimestamp::default());
             }
             // Trimming visits only the oldest changes, so the others need not exist.
             history.end = end;

@@ -14,7 +14,7 @@ mod quota;
 mod restore;
 mod sessions;
 mod snapshot;
-mod stamps;
+mod timestamps;
 mod watches;
 mod work;
 
@@ -100,8 +100,8 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
         OperationReply::LeasePage(_) | OperationReply::UndoPlan(_) => format!("{outcome:?}"),
         OperationReply::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
         OperationReply::Changes(page) => {
-            let show = |it: StampedEvent<'_>| {
-                format!("{} at {} by {}", show_pair(&it.event.pair), it.stamp.time.0, it.stamp.author)
+            let show = |it: TimestampedEvent<'_>| {
+                format!("{} at {} by {}", show_pair(&it.event.pair), it.timestamp.time.0, it.timestamp.author)
             };
             page.changes.items().map(show).collect::<Vec<_>>().join(", ")
         }

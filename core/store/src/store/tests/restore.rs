@@ -5,7 +5,7 @@ use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
     Batch, BatchBuilder, Command, Configuration, ConfigurationSpec, ConfigurationHistory, Index, LeaseId, Node,
-    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Nanos, Stamp, Time,
+    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Nanos, Timestamp, Time,
     backup::*,
     service::{CommandResult, Machine, Restorer, Snapshotter, Timed, Watchable},
 };
@@ -29,8 +29,8 @@ fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId 
     let mut submit = |command: Command| {
         let mut batch = BatchBuilder::default();
         batch.push(&command);
-        let stamp = Stamp::without_leader(machine.log_time() + Nanos::millis(1));
-        apply(machine, &batch.finish(stamp)).remove(0)
+        let timestamp = Timestamp::without_leader(machine.log_time() + Nanos::millis(1));
+        apply(machine, &batch.finish(timestamp)).remove(0)
     };
     let CommandResult::Registered { session, .. } = submit(Command::Register) else { panic!("there is no session") };
     for (operation, sequence) in operations.iter().zip(1..) {
@@ -152,7 +152,7 @@ fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
         assert_eq!(machine.service().next_expiry(), Some(end));
         run(&mut machine, &[Operation::Revoke { lease: old }]);
         assert_eq!(machine.service().get(b"b").unwrap().0, b"2");
-        apply(&mut machine, &BatchBuilder::default().finish(Stamp::without_leader(end)));
+        apply(&mut machine, &BatchBuilder::default().finish(Timestamp::without_leader(end)));
         assert_eq!((machine.service().get(b"b"), machine.service().len()), (None, 1));
     }
     let machine = restart_from(&state(LeaseId(7)), RestoredLeases::Drop, NOON_MICROS);

@@ -4,7 +4,7 @@ use crate::Store;
 use alloc::{format, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
-    BatchBuilder, Command, Index, Sequence, Nanos, Stamp, Time,
+    BatchBuilder, Command, Index, Sequence, Nanos, Timestamp, Time,
     service::{CommandResult, Machine},
 };
 
@@ -17,7 +17,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
         let mut batch = BatchBuilder::default();
         batch.push(&command);
         let mut answers = Vec::new();
-        machine.apply(index, &batch.finish(Stamp::without_leader(Time(0))), &mut out, &mut answers);
+        machine.apply(index, &batch.finish(Timestamp::without_leader(Time(0))), &mut out, &mut answers);
         answers.remove(0)
     };
     let CommandResult::Registered { session, .. } = apply(&mut machine, Command::Register) else {

@@ -4,7 +4,7 @@ use crate::{Operation, Store, request::encode};
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
     Batch, BatchBuilder, Command, Configuration, ConfigurationSpec, ConfigurationHistory, Index, NodeId, Sequence,
-    SessionId, Nanos, Stamp, Time, View,
+    SessionId, Nanos, Timestamp, Time, View,
     service::{CommandResult, Machine, Service, *},
 };
 use rand_chacha::{
@@ -12,8 +12,8 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-fn stamp(millis: u64) -> Stamp {
-    Stamp {
+fn timestamp(millis: u64) -> Timestamp {
+    Timestamp {
         time: Time::ZERO + Nanos::millis(millis),
         view: View { round: 1, node: NodeId(1) },
         base_index: Index::ZERO,
@@ -55,7 +55,7 @@ impl<S: Service> Workload<S> {
             let command = self.random_command();
             builder.push(&command);
         }
-        self.apply_batch(&builder.finish(stamp(self.time_ms)));
+        self.apply_batch(&builder.finish(timestamp(self.time_ms)));
     }
 
     fn random_command(&mut self) -> Command {
@@ -132,7 +132,7 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
             let mut builder = BatchBuilder::default();
             (0..3).for_each(|_| builder.push(&replay.random_command()));
             replay.time_ms += replay.random_below(60);
-            let batch = builder.finish(stamp(replay.time_ms));
+            let batch = builder.finish(timestamp(replay.time_ms));
             let index = original.applied().next();
             let (mut original_responses, mut restored_responses) = (vec![], vec![]);
             original.apply(index, &batch, &mut vec![], &mut original_responses);
@@ -169,7 +169,7 @@ fn a_repeated_key_is_rejected() {
     let mut harness = super::Harness::default();
     harness.run(&[Operation::put(b"~", b"")]);
     let mut copy = harness.store.blank();
-    let parts = super::stamps::snapshot_parts(&mut harness.store);
+    let parts = super::timestamps::snapshot_parts(&mut harness.store);
     let entry = parts.iter().position(|part| part.contains(&b'~') && !crate::store::snapshot::is_change(part)).unwrap();
     assert!(parts[..=entry].iter().all(|part| copy.restore(part)));
     assert!(!copy.restore(&parts[entry]));

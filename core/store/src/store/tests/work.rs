@@ -101,7 +101,7 @@ fn a_batch_of_puts_that_keep_a_large_value_is_bounded() {
     let mut apply = |index, commands: &[Command]| {
         let (mut batch, mut answers) = (BatchBuilder::default(), Vec::new());
         commands.iter().for_each(|command| batch.push(command));
-        let batch = batch.finish(iosdb_core::Stamp::without_leader(Time::ZERO));
+        let batch = batch.finish(iosdb_core::Timestamp::without_leader(Time::ZERO));
         machine.apply(Index(index), &batch, &mut Vec::new(), &mut answers);
         answers
     };

@@ -203,7 +203,7 @@ impl Ghost {
         self.check_batch_size(node, batch)?;
         self.checks.count(Oracle::Proposal);
         self.log.record_proposal(view, index, batch.digest())?;
-        self.check_stamp(view, index, batch)
+        self.check_timestamp(view, index, batch)
     }
 
     fn check_hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), Finding> {
@@ -386,7 +386,7 @@ impl Ghost {
                 self.check_reply_executed(node, index)
             }
             ClientResponse::Registered { session, .. } => {
-                self.check_reply_executed(node, self.stamps.registration_index(*session))
+                self.check_reply_executed(node, self.timestamps.registration_index(*session))
             }
             _ => Ok(()),
         }

@@ -37,7 +37,7 @@ use loss::Losses;
 use member::{MemberModel, PendingRead, ReportedEntry};
 use messages::{ReportScope, VIEW_MAX};
 use refinement::{Checked, Mapping};
-use time::Stamps;
+use time::Timestamps;
 
 use crate::{
     oracle::{Checks, Oracle, Violation},
@@ -110,7 +110,7 @@ pub struct Ghost {
     pub(crate) snapshot_encodings: usize,
     /// The highest index executed anywhere.
     highest_executed: Index,
-    stamps: Stamps,
+    timestamps: Timestamps,
     losses: Losses,
     credits: Credits,
     /// The configuration changes that a follower has forwarded and a leader has answered. Each is identified by the
@@ -148,7 +148,7 @@ impl Ghost {
             snapshot_metas: BTreeMap::new(),
             snapshot_encodings: 1,
             highest_executed: Index::ZERO,
-            stamps: Stamps::default(),
+            timestamps: Timestamps::default(),
             losses: Losses::default(),
             credits: Credits::default(),
             event_count: 0,
@@ -183,7 +183,7 @@ impl Ghost {
     /// Records that a member has executed the entry at `index` that starts a restored cluster. From that entry on,
     /// session ids are offset from log indexes: a session registered at `index` has `first_session_index` in its id.
     pub fn record_restored_start(&mut self, index: Index, first_session_index: u64) {
-        self.stamps.restored_start.get_or_insert((index, first_session_index));
+        self.timestamps.restored_start.get_or_insert((index, first_session_index));
     }
 
     /// Records a forward jump of a node's clock, which may advance log time.

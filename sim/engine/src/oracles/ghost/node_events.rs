@@ -42,7 +42,7 @@ impl Ghost {
                 self.check_leader(node, view, "proposes in")?;
                 // The heartbeat of an idle leader may leave after a proposal of the same step.
                 self.record_heartbeat(view);
-                self.stamps.record_proposal(now, view, index);
+                self.timestamps.record_proposal(now, view, index);
                 self.checks.count(Oracle::Window);
                 self.checks.count(Oracle::Proposal);
                 self.checks.count(Oracle::Agreement);
@@ -74,7 +74,7 @@ impl Ghost {
             NodeEvent::SnapshotLost { index } => self.on_snapshot_lost(node, index),
             NodeEvent::Expired { session } => {
                 self.check_not_closed(node, session)?;
-                self.stamps.record_expiry(node, session)
+                self.timestamps.record_expiry(node, session)
             }
             NodeEvent::LeaseRead { index } => self.check_lease_read(node, index),
             NodeEvent::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "reports", index),
@@ -94,7 +94,7 @@ impl Ghost {
         loss: bool,
     ) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
-        self.stamps.clear_expired(node);
+        self.timestamps.clear_expired(node);
         self.on_start(node, loss);
         let event_number = self.event_count;
         self.member(node).open(promised, incarnation, event_number)
@@ -153,7 +153,7 @@ impl Ghost {
         if self.log.execute(node, index, outcome)? {
             self.check_log_time(now, node, index, outcome)?;
         }
-        self.stamps.clear_expired(node);
+        self.timestamps.clear_expired(node);
         Ok(())
     }
 
@@ -164,7 +164,7 @@ impl Ghost {
         self.member(node).execute(index, position)?;
         let effect = Effect { index, position, revision: None, reply_hash: None };
         let first = *self.effects.entry((session, sequence)).or_insert_with(|| {
-            self.stamps.record_activity(session, index);
+            self.timestamps.record_activity(session, index);
             effect
         });
         if (first.index, first.position) != (index, position) {

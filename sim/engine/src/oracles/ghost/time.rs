@@ -7,21 +7,21 @@
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
-use iosdb_core::{Batch, Index, NodeId, STAMP_STEP_MAX, SessionId, Nanos, Time, View};
+use iosdb_core::{Batch, Index, NodeId, TIMESTAMP_STEP_MAX, SessionId, Nanos, Time, View};
 use std::collections::BTreeMap;
 
 /// Slack for log time. A node's clock never returns the same time twice, so each repeated reading adds a nanosecond.
-const STAMP_SLACK_NANOS: u64 = 1_000_000;
+const TIMESTAMP_SLACK_NANOS: u64 = 1_000_000;
 
 /// Known stamps, and the latest activity of sessions.
 #[derive(Debug, Default)]
-pub(super) struct Stamps {
+pub(super) struct Timestamps {
     /// Log time after the highest index executed anywhere.
     log_time: Time,
     /// The real time and log time of the batch at which log time lagged most behind real time. From that batch to any
     /// later one, log time must not advance by more than the real time that passed.
     baseline: Option<TimeSample>,
-    views: BTreeMap<View, ViewStamps>,
+    views: BTreeMap<View, ViewTimestamps>,
     /// The index of the latest request of each session.
     last_activity: BTreeMap<SessionId, Index>,
     /// The sessions that each member has expired while executing its current batch.
@@ -33,7 +33,7 @@ pub(super) struct Stamps {
 
 /// The log time that the leader of one view may issue.
 #[derive(Debug, Default)]
-struct ViewStamps {
+struct ViewTimestamps {
     /// The index and time of the latest stamp. At first, those at which the leader took over.
     last: (Index, Time),
     /// When the leader last committed something, or was awake with nothing to commit.
@@ -66,7 +66,7 @@ impl TimeSample {
     }
 }
 
-impl Stamps {
+impl Timestamps {
     /// The log index at which a session was registered.
     pub(super) fn registration_index(&self, session: SessionId) -> Index {
         self.restored_start.map_or(session.index, |(index, first)| index.plus(session.index.0.wrapping_sub(first)))
@@ -79,10 +79,10 @@ impl Stamps {
     }
 
     pub(super) fn record_proposal(&mut self, now: Time, view: View, index: Index) {
-        if let Some(stamps) = self.views.get_mut(&view) {
-            stamps.last_proposed = index;
-            stamps.proposals.insert(index, (stamps.working_time, stamps.slow_step));
-            stamps.in_flight.insert(index, (now, false));
+        if let Some(timestamps) = self.views.get_mut(&view) {
+            timestamps.last_proposed = index;
+            timestamps.proposals.insert(index, (timestamps.working_time, timestamps.slow_step));
+            timestamps.in_flight.insert(index, (now, false));
         }
     }
 
@@ -110,65 +110,65 @@ impl Ghost {
         };
         if let Some(start_time) = start_time {
             let (last, baseline) = ((commit_index, start_time), (start_time, Nanos::ZERO));
-            self.stamps.views.insert(view, ViewStamps { last, baseline, worked_at: self.now, ..ViewStamps::default() });
+            self.timestamps.views.insert(view, ViewTimestamps { last, baseline, worked_at: self.now, ..ViewTimestamps::default() });
         }
     }
 
     /// How much of a period without commits may count as log time, while commits are quick.
     fn step_max(&self) -> Nanos {
-        STAMP_STEP_MAX.max(self.options.heartbeat.times(2))
+        TIMESTAMP_STEP_MAX.max(self.options.heartbeat.times(2))
     }
 
     pub(super) fn record_heartbeat(&mut self, view: View) {
-        if self.stamps.views.get(&view).is_some_and(|stamps| stamps.last_proposed <= self.chosen_prefix()) {
+        if self.timestamps.views.get(&view).is_some_and(|timestamps| timestamps.last_proposed <= self.chosen_prefix()) {
             self.record_work(view);
         }
     }
 
     pub(super) fn record_commit(&mut self, view: View, index: Index) {
         self.record_work(view);
-        let Some(mut stamps) = self.stamps.views.remove(&view) else { return };
-        stamps.in_flight.entry(index).and_modify(|(_, is_committed)| *is_committed = true);
-        while let Some(first) = stamps.in_flight.first_entry().filter(|first| first.get().1) {
+        let Some(mut timestamps) = self.timestamps.views.remove(&view) else { return };
+        timestamps.in_flight.entry(index).and_modify(|(_, is_committed)| *is_committed = true);
+        while let Some(first) = timestamps.in_flight.first_entry().filter(|first| first.get().1) {
             let (proposed_at, _) = first.remove();
             let latency = self.max_clock_advance(self.now.since(proposed_at));
-            stamps.slow_since = (latency > self.step_max()).then(|| stamps.slow_since.unwrap_or(self.now));
-            let is_lasting = stamps.slow_since.is_some_and(|since| since <= proposed_at);
-            stamps.slow_step = if is_lasting { latency } else { Nanos::ZERO };
+            timestamps.slow_since = (latency > self.step_max()).then(|| timestamps.slow_since.unwrap_or(self.now));
+            let is_lasting = timestamps.slow_since.is_some_and(|since| since <= proposed_at);
+            timestamps.slow_step = if is_lasting { latency } else { Nanos::ZERO };
         }
-        self.stamps.views.insert(view, stamps);
+        self.timestamps.views.insert(view, timestamps);
     }
 
     fn record_work(&mut self, view: View) {
-        let Some(stamps) = self.stamps.views.get(&view) else { return };
-        let step = self.step_max().max(stamps.slow_step);
-        let total = stamps.working_time + self.max_clock_advance(self.now.since(stamps.worked_at)).min(step);
-        self.stamps.views.entry(view).and_modify(|stamps| (stamps.worked_at, stamps.working_time) = (self.now, total));
+        let Some(timestamps) = self.timestamps.views.get(&view) else { return };
+        let step = self.step_max().max(timestamps.slow_step);
+        let total = timestamps.working_time + self.max_clock_advance(self.now.since(timestamps.worked_at)).min(step);
+        self.timestamps.views.entry(view).and_modify(|timestamps| (timestamps.worked_at, timestamps.working_time) = (self.now, total));
     }
 
     /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below an earlier
     /// stamp, and may exceed it by the working time between them, and one step.
-    pub(super) fn check_stamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
+    pub(super) fn check_timestamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
         let step = self.step_max();
-        let (Some(stamp), Some(stamps)) = (batch.stamp(), self.stamps.views.get_mut(&view)) else { return Ok(()) };
-        let (stamp, (last_index, last_time)) = (stamp.time, stamps.last);
+        let (Some(timestamp), Some(timestamps)) = (batch.timestamp(), self.timestamps.views.get_mut(&view)) else { return Ok(()) };
+        let (timestamp, (last_index, last_time)) = (timestamp.time, timestamps.last);
         if index <= last_index {
             return Ok(());
         }
-        stamps.last = (index, stamp);
+        timestamps.last = (index, timestamp);
         self.checks.count(Oracle::LogTime);
         let (working_time, slow_step) =
-            stamps.proposals.remove(&index).unwrap_or((stamps.working_time, stamps.slow_step));
-        let earned = stamps.baseline.0 + Nanos(working_time.0.saturating_sub(stamps.baseline.1.0));
-        stamps.baseline = (earned.min(stamp), working_time);
+            timestamps.proposals.remove(&index).unwrap_or((timestamps.working_time, timestamps.slow_step));
+        let earned = timestamps.baseline.0 + Nanos(working_time.0.saturating_sub(timestamps.baseline.1.0));
+        timestamps.baseline = (earned.min(timestamp), working_time);
         let limit = earned + step.max(slow_step);
-        if (last_time..=limit).contains(&stamp) {
+        if (last_time..=limit).contains(&timestamp) {
             return Ok(());
         }
         Err((
             Oracle::LogTime,
             format!(
-                "{index} is stamped {stamp} in {view}, where log time was {last_time} after {last_index}; \
+                "{index} is stamped {timestamp} in {view}, where log time was {last_time} after {last_index}; \
                  the limit is {limit}"
             ),
         ))
@@ -184,20 +184,20 @@ impl Ghost {
     ) -> Result<(), Finding> {
         self.checks.count(Oracle::LogTime);
         let Outcome { digest, log_time, .. } = outcome;
-        let before = self.stamps.log_time;
+        let before = self.timestamps.log_time;
         if log_time < before {
             return Err((
                 Oracle::LogTime,
                 format!("{node} at {index}: log time goes from {before} back to {log_time}"),
             ));
         }
-        self.stamps.log_time = log_time;
+        self.timestamps.log_time = log_time;
         if digest == Batch::noop().digest() || self.log.epochs().is_change(digest) {
             // No-ops and changes of the configuration carry no log time, so sessions neither start nor expire in them.
             return Ok(());
         }
         let sample = TimeSample { real: self.log.proposed_at(index, digest).unwrap_or(now), log: log_time };
-        let baseline = *self.stamps.baseline.get_or_insert(sample);
+        let baseline = *self.timestamps.baseline.get_or_insert(sample);
         let (real, log) = (sample.real.since(baseline.real), log_time.since(baseline.log));
         // If the batch's stamp was ignored, log time equals that of the previous batch and needs no check.
         if log_time > before && log > self.max_clock_advance(real) {
@@ -205,7 +205,7 @@ impl Ghost {
             return Err((Oracle::LogTime, format!("{node} at {index}: {log} of log time in {real}, with {clocks}")));
         }
         if sample.is_further_behind(&baseline) {
-            self.stamps.baseline = Some(sample);
+            self.timestamps.baseline = Some(sample);
         }
         self.check_expirations(node, &sample, self.log.epochs().range_at_index(index).draft.session_ttl)
     }
@@ -213,7 +213,7 @@ impl Ghost {
     /// The most that any clock of the cluster can advance during the real time `real`.
     pub fn max_clock_advance(&self, real: Nanos) -> Nanos {
         let drift = u128::from(real.0) * u128::from(self.max_drift_ppm) / 1_000_000;
-        let limit = u128::from(real.0) + drift + u128::from(self.total_clock_jump.0) + u128::from(STAMP_SLACK_NANOS);
+        let limit = u128::from(real.0) + drift + u128::from(self.total_clock_jump.0) + u128::from(TIMESTAMP_SLACK_NANOS);
         Nanos(u64::try_from(limit).unwrap_or(u64::MAX))
     }
 
@@ -230,11 +230,11 @@ impl Ghost {
     /// batch's times. Each session must have sent no request for at least `ttl`, both in log time and in real time.
     /// Other activity of a session is ignored here, because such activity can only delay the expiry.
     fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Nanos) -> Result<(), Finding> {
-        let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
+        let expired = self.timestamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
             let last_active_index =
-                self.stamps.last_activity.get(&session).copied().unwrap_or(self.stamps.registration_index(session));
+                self.timestamps.last_activity.get(&session).copied().unwrap_or(self.timestamps.registration_index(session));
             let Some(outcome) = self.log.outcome(last_active_index) else { continue };
             let proposed_at = self.log.proposed_at(last_active_index, outcome.digest).unwrap_or(Time::ZERO);
             let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed_at));

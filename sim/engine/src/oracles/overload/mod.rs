@@ -196,7 +196,7 @@ impl Overload {
     /// Records a proposal. If the batch has a large request that the same leader already put into another batch,
     /// returns that request.
     fn observe_proposal(&mut self, batch: &Batch) -> Option<(SessionId, Sequence)> {
-        let view = batch.stamp().filter(|_| self.batches.insert(batch.digest()))?.view;
+        let view = batch.timestamp().filter(|_| self.batches.insert(batch.digest()))?.view;
         self.observe_requests(batch);
         let mut large = batch.commands().filter_map(|command| match command {
             Command::Request { session, sequence, payload, .. } if payload.len() as u64 >= LARGE_BYTES => {

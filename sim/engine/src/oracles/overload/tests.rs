@@ -3,7 +3,7 @@
 use super::*;
 use crate::oracles::fixture::{Fixture, violated};
 use bytes::Bytes;
-use iosdb_core::{BatchBuilder, Stamp};
+use iosdb_core::{BatchBuilder, Timestamp};
 
 const N0: NodeId = NodeId(0);
 const N1: NodeId = NodeId(1);
@@ -41,12 +41,12 @@ fn loaded() -> Run {
     run
 }
 
-/// A proposal of one fixed request. Different values of `stamp_time` give different batches.
-fn accept(stamp_time: u64) -> PeerMessage {
+/// A proposal of one fixed request. Different values of `timestamp_time` give different batches.
+fn accept(timestamp_time: u64) -> PeerMessage {
     let (session, payload) = (SessionId { index: Index(1), position: 0 }, Bytes::from(vec![0; 20_000]));
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Request { session, sequence: Sequence(9), acked: Sequence(0), payload });
-    let batch = batch.finish(Stamp::without_leader(Time(stamp_time)));
+    let batch = batch.finish(Timestamp::without_leader(Time(timestamp_time)));
     PeerMessage::Accept { view: View::ZERO, index: Index(9), batch, commit_index: Index::ZERO, coordinator: N0 }
 }
 

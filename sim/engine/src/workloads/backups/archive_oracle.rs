@@ -26,7 +26,7 @@ use iosdb_store::archive::{Catalog, FollowError, Object, Plan, Replay, Uncovered
 use std::collections::BTreeMap;
 
 const CLUSTER: ClusterId = ClusterId(1);
-const RESTORED_MOMENTS: usize = 6;
+const RESTORED_POINTS_IN_TIME: usize = 6;
 
 #[derive(Debug, Default)]
 pub struct Archive {
@@ -118,7 +118,7 @@ impl ArchiveCheck {
         if let Some(gap) = catalog.gaps().iter().find(|gap| last_segment.is_some_and(|last| gap.end <= last.end)) {
             return Err(Inconsistency(format!("the archive has a gap from {gap}")));
         }
-        for _ in 0..RESTORED_MOMENTS {
+        for _ in 0..RESTORED_POINTS_IN_TIME {
             let time = random.pick(&states).time();
             let state = *states.iter().rfind(|state| state.time() <= time).expect("one state has this time");
             let until = *random.pick(&[Until::Time(time), Until::Time(time), Until::Revision(state.revision)]);

@@ -492,17 +492,17 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
 #[test]
 fn detects_log_time_that_passes_without_commits() {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    for (index, stamp) in [(1, 500), (2, 1_000), (3, 1_500)] {
+    for (index, timestamp) in [(1, 500), (2, 1_000), (3, 1_500)] {
         test.assert_ok();
         test.now = test.now + Nanos::millis(500);
-        test.sends_accept(view(1, N0), index, stamp, 0);
+        test.sends_accept(view(1, N0), index, timestamp, 0);
     }
     test.assert_violation(Oracle::LogTime, "is stamped");
 }
 
 #[test]
-fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
-    for (stamp, valid) in [(100, true), (1_000, true), (99, false), (1_101, false)] {
+fn each_timestamp_exceeds_the_previous_one_by_at_most_timestamp_step_max() {
+    for (timestamp, valid) in [(100, true), (1_000, true), (99, false), (1_101, false)] {
         // The number of a batch is also its stamp, in milliseconds of log time.
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 100);
@@ -518,14 +518,14 @@ fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
         failover.stores_identity(N1, new_view, 1);
         failover.emit_event(N1, NodeEvent::WindowOpened { view: new_view, commit_index: Index(1) });
         for (mut test, view) in [(test, view(1, N0)), (failover, new_view)] {
-            test.sends_accept(view, 2, stamp, 0);
+            test.sends_accept(view, 2, timestamp, 0);
             if valid {
                 test.assert_ok()
             } else {
                 test.assert_violation(Oracle::LogTime, "is stamped")
             }
             // A repeated message does not count as a newer stamp.
-            test.sends_accept(view, 2, stamp, 0);
+            test.sends_accept(view, 2, timestamp, 0);
         }
     }
 }
@@ -575,7 +575,7 @@ fn detects_oversized_batch_and_message_to_self() {
         let mut builder = BatchBuilder::default();
         (0..command_count).for_each(|_| builder.push(&keep_alive));
         let mut test = Fixture::with_leader(N0, N1, 1);
-        let (view, index, batch) = (view(1, N0), Index(1), builder.finish(Stamp::without_leader(Time::ZERO)));
+        let (view, index, batch) = (view(1, N0), Index(1), builder.finish(ChangeTimestamp::without_leader(Time::ZERO)));
         test.sends(N0, PeerMessage::Accept { view, index, batch, commit_index: Index::ZERO, coordinator: N0 });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Bounds, "batch holds 3") }
     }

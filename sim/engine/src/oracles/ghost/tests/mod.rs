@@ -10,7 +10,7 @@ mod refinement;
 use super::*;
 use iosdb_core::{
     Batch, BatchBuilder, Command, ConfigurationSpec, ConnectionId, Digest, DiskNonce, Incarnation, Learned,
-    QuorumSpec, Nanos, Stamp, StepDown,
+    QuorumSpec, Nanos, Timestamp, StepDown,
     journal::{Identity, RecoveredEntry},
     message::{Hello, Promise, PromiseEntry, ReadMode, Rejection, RequestKey, Unknown},
 };
@@ -26,14 +26,14 @@ fn view(round: u64, node: NodeId) -> View {
 
 /// The batch that the tests identify by `number`. It is stamped with `number` milliseconds, so its digest is unique.
 fn batch(number: u64) -> Batch {
-    BatchBuilder::default().finish(Stamp::without_leader(Time::ZERO + Nanos::millis(number)))
+    BatchBuilder::default().finish(Timestamp::without_leader(Time::ZERO + Nanos::millis(number)))
 }
 
 /// A batch with one client command.
 fn client_batch(number: u64) -> Batch {
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Register);
-    batch.finish(Stamp::without_leader(Time::ZERO + Nanos::millis(number)))
+    batch.finish(Timestamp::without_leader(Time::ZERO + Nanos::millis(number)))
 }
 
 fn digest(number: u64) -> Digest {

@@ -4,13 +4,13 @@
 use super::{Change, State, StoreModel, execution::Outcome};
 use iosdb_core::{Revision, Time, UnixTime};
 use iosdb_store::{
-    Author, ChangePage, ChangeQuery, Codec, Cursor, ExecutionError, Keys, List, Pair, Stamp, StampedEvent, Store,
+    Author, ChangePage, ChangeQuery, Codec, Cursor, ExecutionError, Keys, List, Pair, ChangeTimestamp, TimestampedEvent, Store,
     encode_list,
 };
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct ModelStamp {
+pub(super) struct ModelTimestamp {
     pub time: UnixTime,
     /// An index into the model's authors.
     author: usize,
@@ -26,17 +26,17 @@ impl StoreModel {
     pub fn set_time_of_day(&mut self, time: UnixTime, step_at: Option<Time>) {
         self.state.calendar.set(time, step_at.map(|at| at.since(self.state.log_time)));
         let time = self.state.calendar.now();
-        if time.is_known() && !self.state.stamp.time.is_known() {
+        if time.is_known() && !self.state.timestamp.time.is_known() {
             self.state.first_time = (time, self.state.revision);
         }
-        self.state.stamp.time = self.state.stamp.time.max(time);
+        self.state.timestamp.time = self.state.timestamp.time.max(time);
     }
 
     /// Sets the author of the next request.
     pub fn set_author(&mut self, author: Author<'_>) {
-        if self.state.stamp.time.is_known() {
+        if self.state.timestamp.time.is_known() {
             let encoded = encode_list(&[self.recorded_form(author)]);
-            self.state.stamp.author = self.authors.iter().position(|known| *known == encoded).unwrap_or_else(|| {
+            self.state.timestamp.author = self.authors.iter().position(|known| *known == encoded).unwrap_or_else(|| {
                 self.authors.push(encoded);
                 self.authors.len() - 1
             });
@@ -53,9 +53,9 @@ impl StoreModel {
         }
         let history_entries =
             self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
-        let stamps = state.entries.0.iter().chain(history_entries).map(|entry| self.stamps[&entry.metadata.modified]);
+        let timestamps = state.entries.0.iter().chain(history_entries).map(|entry| self.timestamps[&entry.metadata.modified]);
         let used_indexes: BTreeSet<usize> =
-            stamps.chain(state.leases.values().map(|it| it.stamp)).map(|it| it.author).collect();
+            timestamps.chain(state.leases.values().map(|it| it.timestamp)).map(|it| it.author).collect();
         let authors_in_use: Vec<Author<'_>> =
             used_indexes.into_iter().map(|index| self.author(index)).filter(is_client).collect();
         let short_author = shortened(author);
@@ -78,8 +78,8 @@ impl StoreModel {
             .expect("the model stores only authors that it has encoded itself")
     }
 
-    pub(super) fn stamp(&self, state: &State, ModelStamp { time, author }: ModelStamp) -> Stamp<'_> {
-        Stamp { time: state.calendar.time_of_day(time), author: self.author(author) }
+    pub(super) fn timestamp(&self, state: &State, ModelTimestamp { time, author }: ModelTimestamp) -> ChangeTimestamp<'_> {
+        ChangeTimestamp { time: state.calendar.time_of_day(time), author: self.author(author) }
     }
 
     /// The changes that have not been compacted.
@@ -88,26 +88,26 @@ impl StoreModel {
     }
 
     /// Describes the first key or lease whose stamp in `store` differs from that in `state`.
-    pub fn stamp_difference(&self, state: &State, store: &Store) -> Option<String> {
-        let keys = state.entries.0.iter().map(|it| (store.key_stamp(&it.key), self.stamps[&it.metadata.modified]));
-        let leases = state.leases.iter().map(|(id, lease)| (Some(store.lease_stamp(*id)), lease.stamp));
-        let (found, expected) = keys.chain(leases).find(|(found, stamp)| *found != Some(self.stamp(state, *stamp)))?;
-        Some(format!("a key or lease has {found:?}, not {:?}", self.stamp(state, expected)))
+    pub fn timestamp_difference(&self, state: &State, store: &Store) -> Option<String> {
+        let keys = state.entries.0.iter().map(|it| (store.key_timestamp(&it.key), self.timestamps[&it.metadata.modified]));
+        let leases = state.leases.iter().map(|(id, lease)| (Some(store.lease_timestamp(*id)), lease.timestamp));
+        let (found, expected) = keys.chain(leases).find(|(found, timestamp)| *found != Some(self.timestamp(state, *timestamp)))?;
+        Some(format!("a key or lease has {found:?}, not {:?}", self.timestamp(state, expected)))
     }
 
     pub(super) fn revision_at(&self, state: &State, time: UnixTime) -> Result<Revision, ExecutionError> {
-        let time_of = |change: &Change| self.stamps[&change.revision].time;
+        let time_of = |change: &Change| self.timestamps[&change.revision].time;
         let revision_at = |time| {
             let later = self.retained(state).iter().find(|change| time_of(change) > time);
             later.map_or(state.revision, |change| Revision(change.revision.0 - 1))
         };
         let time = state.calendar.steady_time(time).map_err(|it| ExecutionError::DoubtfulTime(it.map(revision_at)))?;
         let oldest_time = match state.first_time {
-            (_, revision) if revision < state.oldest => self.retained(state).first().map_or(state.stamp.time, time_of),
+            (_, revision) if revision < state.oldest => self.retained(state).first().map_or(state.timestamp.time, time_of),
             (_, Revision(1)) => UnixTime::UNKNOWN,
             (time, _) => time,
         };
-        if time < oldest_time || !state.stamp.time.is_known() && state.revision > Revision(1) {
+        if time < oldest_time || !state.timestamp.time.is_known() && state.revision > Revision(1) {
             return Err(ExecutionError::TimeTooOld(state.calendar.time_of_day(oldest_time)));
         }
         // The model searches the compacted changes too. So if a compaction makes the store's answer wrong, the two
@@ -150,7 +150,7 @@ impl StoreModel {
             count += u32::from(encoded.is_some());
             bytes.extend(encoded.unwrap_or_default());
         }
-        let now = state.calendar.time_of_day(state.stamp.time);
+        let now = state.calendar.time_of_day(state.timestamp.time);
         let page = ChangePage { changes: List::new(&bytes), cursor, oldest: state.oldest, now };
         Ok([vec![13], encode_list(&[page])].concat())
     }
@@ -162,7 +162,7 @@ impl StoreModel {
         let (value_len, previous_len) = (length(event.pair), previous.map_or(0, length));
         let cut = |pair: Pair<'c>| Pair { value: &pair.value[..length(pair).min(query.value_bytes) as usize], ..pair };
         (event.pair, event.previous) = (cut(event.pair), previous.map(cut));
-        let stamp = self.stamp(state, self.stamps[&change.revision]);
-        encode_list(&[StampedEvent { event, stamp, value_len, previous_len, is_compacted }])
+        let timestamp = self.timestamp(state, self.timestamps[&change.revision]);
+        encode_list(&[TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted }])
     }
 }

@@ -1,9 +1,9 @@
 //! Rewrites a line of a scenario's plan that runs at a fixed time, so that a protocol event just before that time
-//! triggers the line instead. A [`Moment`] is one such event, as recorded in a run.
+//! triggers the line instead. A [`TriggerPoint`] is one such event, as recorded in a run.
 
 use crate::{
     scenario::{Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger},
-    world::Moment,
+    world::TriggerPoint,
 };
 use iosdb_core::Nanos;
 
@@ -16,7 +16,7 @@ const NTH_MAX: u32 = 3;
 /// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
 /// time; the latest event comes first. The list is empty if the line has no fixed time, starts a client operation, or
 /// corrupts a disk.
-pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
+pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, trigger_points: &[TriggerPoint]) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
     if matches!(action, Action::Client { .. } | Action::Call { .. } | Action::Rot(_)) {
         return Vec::new();
@@ -25,12 +25,12 @@ pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, moment
         Some(Target::Node(node)) => Some(node),
         _ => None,
     };
-    let preceding_count = moments.partition_point(|moment| moment.time <= *time);
-    let is_relevant = |moment: &&Moment| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
-    let candidates: Vec<&Moment> =
-        moments[..preceding_count].iter().rev().filter(is_relevant).take(CANDIDATES_MAX).collect();
-    let line = |moment: &&Moment| {
-        let trigger = trigger(moment, &moments[..preceding_count], node.map_or(NodeSelector::Any, NodeSelector::Node));
+    let preceding_count = trigger_points.partition_point(|moment| moment.time <= *time);
+    let is_relevant = |moment: &&TriggerPoint| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
+    let candidates: Vec<&TriggerPoint> =
+        trigger_points[..preceding_count].iter().rev().filter(is_relevant).take(CANDIDATES_MAX).collect();
+    let line = |moment: &&TriggerPoint| {
+        let trigger = trigger(moment, &trigger_points[..preceding_count], node.map_or(NodeSelector::Any, NodeSelector::Node));
         Line { condition: Condition::Event(trigger), action: action.clone() }
     };
     candidates.iter().map(line).collect()
@@ -38,7 +38,7 @@ pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, moment
 
 /// Whether an event makes a good trigger. Outputs, writes, syncs, heartbeats and client messages do not, because they
 /// happen all the time.
-fn is_distinctive(moment: &Moment) -> bool {
+fn is_distinctive(moment: &TriggerPoint) -> bool {
     use crate::scenario::MessageKind::{Heartbeat, HeartbeatAck, Request, Response};
     match moment.event.kind {
         EventKind::Outputs | EventKind::Writes | EventKind::Syncs => false,
@@ -49,9 +49,9 @@ fn is_distinctive(moment: &Moment) -> bool {
     }
 }
 
-/// A trigger that fires at `moment`, which must be one of `moments`. The trigger counts the events of the same kind. If
+/// A trigger that fires at `moment`, which must be one of `trigger_points`. The trigger counts the events of the same kind. If
 /// that count would exceed [`NTH_MAX`], the trigger counts only those that also have the same index and peer.
-fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
+fn trigger(moment: &TriggerPoint, trigger_points: &[TriggerPoint], who: NodeSelector) -> Trigger {
     let event = &moment.event;
     let unfiltered = Trigger {
         who,
@@ -65,7 +65,7 @@ fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
     };
     let filtered = Trigger { index: event.index.map(|index| index.0), peer: event.peer, ..unfiltered.clone() };
     let count = |trigger: &Trigger| {
-        let matching = |other: &&Moment| {
+        let matching = |other: &&TriggerPoint| {
             let other_event = &other.event;
             other.number <= moment.number
                 && other_event.kind == event.kind
@@ -73,7 +73,7 @@ fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
                 && (trigger.index.is_none() || other_event.index == event.index)
                 && (trigger.peer.is_none() || other_event.peer == event.peer)
         };
-        moments.iter().filter(matching).count() as u32
+        trigger_points.iter().filter(matching).count() as u32
     };
     let nth = count(&unfiltered);
     if nth <= NTH_MAX { Trigger { nth, ..unfiltered } } else { Trigger { nth: count(&filtered).max(1), ..filtered } }

@@ -10,7 +10,7 @@ use super::{
     table::Table,
 };
 use crate::{
-    Author, Calendar, Stamp, WorkLimits,
+    Author, Calendar, ChangeTimestamp, WorkLimits,
     calendar::LAST_TIME,
     codec::{Cursor, push_numbers, push_words},
     stream::StreamChange,
@@ -33,9 +33,9 @@ const _: () = assert!(LAST_TIME.0 < 1 << (56 - ID_BITS));
 /// A steady time and the id of an author, packed into seven bytes so that they fit into the padding of the struct that
 /// stores a change. In the default value, both the time and the author are unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct PackedStamp(pub [u8; 7]);
+pub(super) struct PackedTimestamp(pub [u8; 7]);
 
-impl PackedStamp {
+impl PackedTimestamp {
     #[inline]
     fn new(time: UnixTime, author: AuthorId) -> Self {
         let [bytes @ .., _] = (time.0 << ID_BITS | u64::from(author)).to_le_bytes();
@@ -60,29 +60,29 @@ impl PackedStamp {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stamps {
+pub(super) struct Timestamps {
     pub calendar: Calendar,
     /// The store's revision when this cluster began to record stamps.
     pub first_revision: Revision,
     pub authors: Authors,
     authors_max: usize,
     /// Who has granted each lease, and when.
-    grants: Table<u64, PackedStamp, GRANT>,
+    grants: Table<u64, PackedTimestamp, GRANT>,
     /// The stamp of the request that is being executed.
-    current: PackedStamp,
+    current: PackedTimestamp,
     /// The part [`CLOCK`] as it was when the current snapshot started. `None` once it is written to the snapshot.
     captured_clock: Option<Vec<u8>>,
 }
 
-impl PartialEq for Stamps {
+impl PartialEq for Timestamps {
     fn eq(&self, other: &Self) -> bool {
         (self.clock_part(), &self.authors, &self.grants) == (other.clock_part(), &other.authors, &other.grants)
     }
 }
 
-impl Eq for Stamps {}
+impl Eq for Timestamps {}
 
-impl Stamps {
+impl Timestamps {
     pub fn new(limits: &WorkLimits) -> Self {
         Self { authors_max: limits.authors, ..Self::default() }
     }
@@ -103,36 +103,36 @@ impl Stamps {
     #[inline]
     pub fn begin(&mut self, caller: CallerRef<'_>) {
         if self.now().is_known() {
-            self.current = PackedStamp::new(self.now(), self.authors.intern(caller.author_bytes(), self.authors_max));
+            self.current = PackedTimestamp::new(self.now(), self.authors.intern(caller.author_bytes(), self.authors_max));
         }
     }
 
     /// Sets the stamp of the changes that follow. Its steady time is capped at that of the last batch.
-    pub fn begin_as(&mut self, Stamp { time, author }: Stamp<'_>) {
+    pub fn begin_as(&mut self, ChangeTimestamp { time, author }: ChangeTimestamp<'_>) {
         let author = match author {
             _ if !self.now().is_known() => authors::UNKNOWN,
             Author::LeaseExpiry => authors::LEASE_EXPIRY,
             _ => author.with_parts(|parts| self.authors.intern(parts, self.authors_max)),
         };
-        self.current = PackedStamp::new(time.min(self.now()), author);
+        self.current = PackedTimestamp::new(time.min(self.now()), author);
     }
 
     #[inline]
-    pub fn current(&self) -> PackedStamp {
+    pub fn current(&self) -> PackedTimestamp {
         self.current
     }
 
     /// Unpacks a stamp and looks up its author. The stamp must not come from a compacted change, because the id of that
     /// change's author may have been reused.
-    pub fn unpack(&self, stamp: PackedStamp) -> Stamp<'_> {
-        Stamp { time: self.calendar.time_of_day(stamp.time()), author: self.authors.get(stamp.author()) }
+    pub fn unpack(&self, timestamp: PackedTimestamp) -> ChangeTimestamp<'_> {
+        ChangeTimestamp { time: self.calendar.time_of_day(timestamp.time()), author: self.authors.get(timestamp.author()) }
     }
 
     /// Sets or removes the stamp of a lease. Returns the previous one.
-    pub fn set_grant(&mut self, lease: LeaseId, stamp: Option<PackedStamp>) -> Option<PackedStamp> {
-        let stamp = stamp.filter(|stamp| stamp.time().is_known());
-        stamp.into_iter().for_each(|stamp| self.authors.count(stamp.author(), 1, Revision(0)));
-        self.grants.set(lease.0, stamp).inspect(|before| self.authors.count(before.author(), -1, Revision(0)))
+    pub fn set_grant(&mut self, lease: LeaseId, timestamp: Option<PackedTimestamp>) -> Option<PackedTimestamp> {
+        let timestamp = timestamp.filter(|timestamp| timestamp.time().is_known());
+        timestamp.into_iter().for_each(|timestamp| self.authors.count(timestamp.author(), 1, Revision(0)));
+        self.grants.set(lease.0, timestamp).inspect(|before| self.authors.count(before.author(), -1, Revision(0)))
     }
 
     fn clock(&self) -> [u64; 3] {
@@ -183,26 +183,26 @@ impl Stamps {
             }
             AUTHOR => self.authors.restore(part.rest()),
             GRANT => {
-                let (lease, stamp) = self.grants.decode(part.rest())?;
-                self.authors.exists(stamp.author()).then(|| _ = self.set_grant(LeaseId(lease), Some(stamp)))
+                let (lease, timestamp) = self.grants.decode(part.rest())?;
+                self.authors.exists(timestamp.author()).then(|| _ = self.set_grant(LeaseId(lease), Some(timestamp)))
             }
             _ => None,
         }
     }
 
     /// Decodes the stamp of an entry or a change.
-    pub fn decode(&self, part: &mut Cursor<'_>) -> Option<PackedStamp> {
-        part.array().map(PackedStamp).filter(|stamp| self.authors.exists(stamp.author()))
+    pub fn decode(&self, part: &mut Cursor<'_>) -> Option<PackedTimestamp> {
+        part.array().map(PackedTimestamp).filter(|timestamp| self.authors.exists(timestamp.author()))
     }
 }
 
 impl Store {
     pub fn calendar(&self) -> &Calendar {
-        &self.stamps.calendar
+        &self.timestamps.calendar
     }
 
     pub(super) fn set_time(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
-        let Stamps { calendar, first_revision, .. } = &mut self.stamps;
+        let Timestamps { calendar, first_revision, .. } = &mut self.timestamps;
         if time.is_known() && !calendar.since().is_known() {
             *first_revision = self.revision;
         }
@@ -210,20 +210,20 @@ impl Store {
         calendar.set(time, stepped_after);
         let (time, shift) = (calendar.now(), calendar.shift());
         if shift != before {
-            self.stamps.current = PackedStamp::new(time, authors::UNKNOWN);
+            self.timestamps.current = PackedTimestamp::new(time, authors::UNKNOWN);
             self.record(StreamChange::Step { shift }, self.revision);
         }
     }
 
     /// The stamp of a key's last write. The stamp is kept even after that write is compacted. `None` if the key does
     /// not exist.
-    pub fn key_stamp(&self, key: &[u8]) -> Option<Stamp<'_>> {
-        self.entries.get(key).map(|entry| self.stamps.unpack(entry.stamp))
+    pub fn key_timestamp(&self, key: &[u8]) -> Option<ChangeTimestamp<'_>> {
+        self.entries.get(key).map(|entry| self.timestamps.unpack(entry.timestamp))
     }
 
     /// Who has granted a lease, and when.
-    pub fn lease_stamp(&self, lease: LeaseId) -> Stamp<'_> {
-        self.stamps.unpack(self.stamps.grants.get(&lease.0).copied().unwrap_or_default())
+    pub fn lease_timestamp(&self, lease: LeaseId) -> ChangeTimestamp<'_> {
+        self.timestamps.unpack(self.timestamps.grants.get(&lease.0).copied().unwrap_or_default())
     }
 
     /// Updates the authors' reference counts for the changes from `start` on. Called only once those changes are final,
@@ -231,27 +231,27 @@ impl Store {
     #[inline]
     pub(super) fn count_authors(&mut self, start: Position) {
         for (_, change) in self.history.range(start..self.history.end()) {
-            self.stamps.authors.count(change.stamp.author(), i64::from(!change.is_deletion), change.revision);
+            self.timestamps.authors.count(change.timestamp.author(), i64::from(!change.is_deletion), change.revision);
             if let Some(before) = &change.before {
-                self.stamps.authors.count(before.stamp.author(), -1, change.revision);
+                self.timestamps.authors.count(before.timestamp.author(), -1, change.revision);
             }
         }
     }
 
-    pub(super) fn audit_stamps(&self, has_snapshot: bool) -> AuditResult {
-        let Stamps { authors, grants, calendar, .. } = &self.stamps;
+    pub(super) fn audit_timestamps(&self, has_snapshot: bool) -> AuditResult {
+        let Timestamps { authors, grants, calendar, .. } = &self.timestamps;
         let changes = || self.history.range(self.history.first()..self.history.end()).map(|(_, change)| change);
         audit::require(
-            changes().map(|it| it.stamp.time()).chain([calendar.now()]).is_sorted(),
+            changes().map(|it| it.timestamp.time()).chain([calendar.now()]).is_sorted(),
             "steady time goes back",
         )?;
         audit::require(grants.keys().all(|lease| self.leases.exists(LeaseId(*lease))), "an ended lease has a stamp")?;
-        let current_stamps =
-            self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.stamp).chain(grants.values().copied());
-        let history_stamps =
-            changes().flat_map(|change| change.before.iter().map(|entry| entry.stamp).chain([change.stamp]));
+        let current_timestamps =
+            self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.timestamp).chain(grants.values().copied());
+        let history_timestamps =
+            changes().flat_map(|change| change.before.iter().map(|entry| entry.timestamp).chain([change.timestamp]));
         authors.audit(
-            current_stamps.map(|it| (it.author(), true)).chain(history_stamps.map(|it| (it.author(), false))),
+            current_timestamps.map(|it| (it.author(), true)).chain(history_timestamps.map(|it| (it.author(), false))),
             has_snapshot,
         )?;
         grants.audit(has_snapshot)

@@ -15,34 +15,34 @@ use jiff::{SignedDuration, Timestamp, civil, tz::TimeZone};
 use std::{fmt, str::FromStr};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Moment {
+pub enum PointInTime {
     Revision(Revision),
     Time(UnixTime),
-    /// A time that was given without its date or its zone. See [`Moment::announce`].
+    /// A time that was given without its date or its zone. See [`PointInTime::announce`].
     Completed(UnixTime),
     /// The time that an age means by this machine's clock. See [`count_ages_by_cluster`].
     Age(UnixTime),
 }
 
-impl Moment {
+impl PointInTime {
     fn parse(text: &str, now: UnixTime, zone: impl Fn() -> Result<TimeZone, String>) -> Result<Self, String> {
         if let Ok(revision) = text.parse() {
-            Ok(Moment::Revision(Revision(revision)))
+            Ok(PointInTime::Revision(Revision(revision)))
         } else if let Ok(age) = units::duration(text) {
-            Ok(Moment::Age(now - age))
+            Ok(PointInTime::Age(now - age))
         } else if let Ok(time) = text.parse() {
-            Ok(Moment::Time(time))
+            Ok(PointInTime::Time(time))
         } else if text == "now" {
-            Ok(Moment::Age(now))
+            Ok(PointInTime::Age(now))
         } else {
             let time = complete(text, timestamp(now).ok_or("this machine's clock is wrong")?, zone)?;
-            Ok(Moment::Completed(UnixTime(time.as_millisecond().try_into().map_err(|_| "that is before 1970")?)))
+            Ok(PointInTime::Completed(UnixTime(time.as_millisecond().try_into().map_err(|_| "that is before 1970")?)))
         }
     }
 
     /// Tells the user which date and zone were assumed.
     pub fn announce(self) {
-        if let Moment::Completed(time) = self {
+        if let PointInTime::Completed(time) = self {
             let local = Some(local_text(time)).filter(|text| !text.ends_with('Z'));
             let local = local.map(|text| format!("{text} in this machine's time zone, which is "));
             notice(format_args!("the time means {}{time} (UTC)", local.unwrap_or_default()));
@@ -52,8 +52,8 @@ impl Moment {
     /// The revision of the state at this moment.
     pub fn revision(self, store: &Store) -> Result<Revision, CommandError> {
         let time = match self {
-            Moment::Revision(revision) => return Ok(revision),
-            Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => time,
+            PointInTime::Revision(revision) => return Ok(revision),
+            PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => time,
         };
         let ((revision, current), future) = (search(store, time)?, future());
         // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
@@ -71,8 +71,8 @@ impl Moment {
     /// Where a list of changes begins: with the given revision, or with the first one after the given time.
     pub fn first_change(self, store: &Store) -> Result<Revision, CommandError> {
         match self {
-            Moment::Revision(revision) => Ok(revision),
-            Moment::Time(_) | Moment::Completed(_) | Moment::Age(_) => self.revision(store).map(Revision::next),
+            PointInTime::Revision(revision) => Ok(revision),
+            PointInTime::Time(_) | PointInTime::Completed(_) | PointInTime::Age(_) => self.revision(store).map(Revision::next),
         }
     }
 }
@@ -140,11 +140,11 @@ fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, Stri
     })
 }
 
-impl From<Moment> for Until {
-    fn from(moment: Moment) -> Self {
+impl From<PointInTime> for Until {
+    fn from(moment: PointInTime) -> Self {
         match moment {
-            Moment::Revision(revision) => Until::Revision(revision),
-            Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => Until::Time(time),
+            PointInTime::Revision(revision) => Until::Revision(revision),
+            PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => Until::Time(time),
         }
     }
 }
@@ -176,22 +176,22 @@ pub fn clock_error(global: &Global) -> Result<i64, CommandError> {
 }
 
 /// Makes ages independent of this machine's clock.
-pub fn count_ages_by_cluster(global: &Global, moments: [Option<&mut Moment>; 2]) -> Result<(), CommandError> {
+pub fn count_ages_by_cluster(global: &Global, moments: [Option<&mut PointInTime>; 2]) -> Result<(), CommandError> {
     for moment in moments.into_iter().flatten() {
-        if let Moment::Age(time) = *moment {
-            *moment = Moment::Time(time.shifted(clock_error(global)?));
+        if let PointInTime::Age(time) = *moment {
+            *moment = PointInTime::Time(time.shifted(clock_error(global)?));
         }
     }
     Ok(())
 }
 
 /// The revision of an option such as `--at`, if it is given.
-pub fn resolve(at: Option<Moment>, store: &Store) -> Result<Option<Revision>, CommandError> {
+pub fn resolve(at: Option<PointInTime>, store: &Store) -> Result<Option<Revision>, CommandError> {
     at.map(|moment| moment.revision(store)).transpose()
 }
 
 /// An age is subtracted from the current time on this machine.
-impl FromStr for Moment {
+impl FromStr for PointInTime {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -199,11 +199,11 @@ impl FromStr for Moment {
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for PointInTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Moment::Revision(revision) => revision.fmt(f),
-            Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => time.fmt(f),
+            PointInTime::Revision(revision) => revision.fmt(f),
+            PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => time.fmt(f),
         }
     }
 }
@@ -212,11 +212,11 @@ impl fmt::Display for Moment {
 mod tests {
     use super::*;
 
-    fn parse_at(text: &str, now: &str) -> Result<Moment, String> {
-        Moment::parse(text, now.parse().unwrap(), || Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()))
+    fn parse_at(text: &str, now: &str) -> Result<PointInTime, String> {
+        PointInTime::parse(text, now.parse().unwrap(), || Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()))
     }
 
-    fn parse(text: &str) -> Result<Moment, String> {
+    fn parse(text: &str) -> Result<PointInTime, String> {
         parse_at(text, "2026-12-28T12:00Z")
     }
 
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_bare_number_is_a_revision_and_a_number_with_a_unit_is_an_age() {
-        assert_eq!(parse("90"), Ok(Moment::Revision(Revision(90))));
+        assert_eq!(parse("90"), Ok(PointInTime::Revision(Revision(90))));
         for text in ["90m", "1h30m", "2026-12-28T11:30+01:00"] {
             assert_eq!(parse(text).unwrap().to_string(), "2026-12-28T10:30:00.000Z");
         }

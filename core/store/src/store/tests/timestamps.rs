@@ -48,7 +48,7 @@ fn changes_have_authors_and_monotonic_times() {
     run(store, 20, &client(2, "ada"), put(b"k", b"1"));
     run(store, 10, &ada, Operation::Grant { lease: LeaseId(7), ttl: TTL_MIN });
     run(store, 10, &ada, Operation::put_with_lease(b"k", b"2", LeaseId(7)));
-    assert_eq!(store.lease_stamp(LeaseId(7)), Stamp { time: UnixTime(20), author: Author::of(ada.borrowed()) });
+    assert_eq!(store.lease_timestamp(LeaseId(7)), ChangeTimestamp { time: UnixTime(20), author: Author::of(ada.borrowed()) });
     run(store, 500, &ada, GET);
     let expected = "k=@0.5.0 at 500 by (lease expired), k=2@2.4.3^7 at 20 by ada, \
                     k=1@2.3.2 at 20 by 10.0.0.2 \"ada\" (unverified), k=0@2.2.1 at 0 by (unknown)";
@@ -59,7 +59,7 @@ fn changes_have_authors_and_monotonic_times() {
 }
 
 #[test]
-fn a_restore_keeps_stamps_and_corrects_a_time_in_the_future() {
+fn a_restore_keeps_timestamps_and_corrects_a_time_in_the_future() {
     let (store, ada) = (&mut Store::default(), client(1, "").with_user("ada").unwrap());
     run(store, 10, &client(2, "replaced"), put(b"k", b"0"));
     run(store, 20, &ada, put(b"k", b"1"));
@@ -72,8 +72,8 @@ fn a_restore_keeps_stamps_and_corrects_a_time_in_the_future() {
         restored.start_restored(100);
         run(restored, 30, &ada, put(b"k", b"2"));
         assert_eq!(history(restored, b"k"), "k=2@2.101.3 at 30 by ada, k=1@2.3.2 at 20 by ada");
-        assert_eq!(restored.lease_stamp(LeaseId(100)).author.program(), holder);
-        assert_eq!(restored.stamps.authors.names.len(), authors);
+        assert_eq!(restored.lease_timestamp(LeaseId(100)).author.program(), holder);
+        assert_eq!(restored.timestamps.authors.names.len(), authors);
         assert!(read(restored, Operation::RevisionAt { time: UnixTime(29) }).starts_with("refused"));
     }
 }
@@ -83,7 +83,7 @@ fn a_client_with_many_program_names_cannot_fill_the_author_table_and_unused_auth
     let store = &mut Store::with_work_limits(Limits::default(), WorkLimits { authors: 16, ..WorkLimits::DEFAULT });
     let mut write = |host, name: &str| {
         run(store, 5, &client(host, name), put(name.as_bytes(), b""));
-        (store.key_stamp(name.as_bytes()).unwrap().author.to_string(), store.stamps.authors.names.len())
+        (store.key_timestamp(name.as_bytes()).unwrap().author.to_string(), store.timestamps.authors.names.len())
     };
     (0..50).for_each(|number| _ = write(1, &number.to_string()));
     assert_eq!(write(1, "evil"), ("10.0.0.1 (unverified)".into(), 7));
@@ -94,22 +94,22 @@ fn a_client_with_many_program_names_cannot_fill_the_author_table_and_unused_auth
     run(store, 5, &Caller::ANONYMOUS, put(b"k", b""));
     let revision = store.revision;
     run(store, 5, &client(1, "last"), Operation::Compact { revision });
-    assert_eq!(store.stamps.authors.names.len(), 0);
+    assert_eq!(store.timestamps.authors.names.len(), 0);
 }
 
 #[test]
-fn a_stamp_adds_at_most_16_bytes_to_a_change() {
+fn a_timestamp_adds_at_most_16_bytes_to_a_change() {
     type PlainEntry = (Arc<[u8]>, Metadata, Position, u64);
     type PlainChange = (Revision, Key, Option<PlainEntry>, bool);
     // A change that creates a key also adds an `Entry`, so the cost is 8 bytes in the change plus 8 in the entry.
     assert_eq!(size_of::<Option<Change>>() - size_of::<Option<PlainChange>>(), 8);
     assert_eq!(size_of::<Entry>() - size_of::<PlainEntry>(), 8);
     // In a snapshot, a change has its own stamp and that of the previous entry.
-    assert_eq!(2 * size_of::<PackedStamp>(), 14);
+    assert_eq!(2 * size_of::<PackedTimestamp>(), 14);
 }
 
 #[test]
-fn corrupted_stamps_of_a_snapshot_cause_no_panic() {
+fn corrupted_timestamps_of_a_snapshot_cause_no_panic() {
     let store = &mut Store::default();
     run(store, 5, &client(1, "a"), Operation::Grant { lease: LeaseId(7), ttl: TTL_MAX });
     (2..4).for_each(|host| _ = run(store, 5, &client(host, "b"), Operation::put_with_lease(b"k", b"", LeaseId(7))));
