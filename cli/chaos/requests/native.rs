@@ -8,7 +8,7 @@ use iosdb_core::{
     Change, ClusterId, ConfigurationSpec, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Nanos,
     UnixTime,
     message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotMeta, Topic},
-    rights::{Right, UserLimits},
+    permissions::{ClusterPermission, UserLimits},
 };
 use iosdb_store::{
     ChangeQuery, Compare, Keys, List, Measure, Operation, Order, Part, Put, PutLease, Range, Relation, SizeQuery,
@@ -76,7 +76,7 @@ fn about_users(name: &str) -> Vec<AuthRequest<'_>> {
         ShowLimits { subject: Subject::User, name: "eve" },
         Users,
         Roles,
-        Check(Right::Monitor),
+        Check(ClusterPermission::Monitor),
         PasswordOf { name },
         IssueToken { name, version: 0, hash },
         RenewToken { hash },

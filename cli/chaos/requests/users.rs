@@ -12,7 +12,7 @@ use iosdb_core::{
     Credentials, Index, Revision, Sequence, SessionId, Nanos,
     client::{ClientOptions, Outcome},
     message::{Body, ClientRequest, ClientResponse},
-    rights::UserLimits,
+    permissions::UserLimits,
     service::Access,
 };
 use iosdb_gateway::{

@@ -16,7 +16,7 @@ use iosdb_chaos::{Caller, Case, Effect, Ports, Scene, Sender, Stage, User, Wire,
 use iosdb_core::{
     LeaseId, Nanos, Time, View,
     message::{Admin, ClientResponse, Status},
-    rights::UserLimits,
+    permissions::UserLimits,
     units,
 };
 use iosdb_harness::{Addresses, LocalCluster, MemberProcess, unique_loopback_address};

@@ -232,7 +232,7 @@ impl From<LaunchError> for CommandError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::rights::Denial;
+    use iosdb_core::permissions::Denial;
 
     #[test]
     fn no_response_and_a_rejection_have_different_exit_codes() {

@@ -9,7 +9,7 @@ use iosdb_core::{
     Revision,
     client::{Outcome, WhyNotDone},
     message::{AlarmKind, Rejection},
-    rights::Denial,
+    permissions::Denial,
 };
 use iosdb_store::{ExecutionError, ReplyError, auth::AuthError};
 use std::borrow::Cow;

@@ -5,7 +5,7 @@ pub use iosdb_core::member_id;
 use iosdb_core::{
     Revision, Unavailability,
     message::{Role, Status, Storage, Usage},
-    rights::AuthStatus,
+    permissions::AuthStatus,
 };
 
 /// The state of the member, which the driver passes to every [turn](crate::Gateway::run_iteration).

@@ -56,7 +56,7 @@ mod time;
 pub mod wire;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Timestamp};
-pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair, rights};
+pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair, permissions};
 pub use configuration::{
     Change, Configuration, ConfigurationSpec, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     Reservation, WINDOW_MAX,

@@ -8,7 +8,7 @@ use alloc::{string::String, vec::Vec};
 use core::ops::RangeInclusive;
 use iosdb_core::{
     Caller, Index, Nanos, Time,
-    rights::{AuthStatus, Right, UserLimits},
+    permissions::{AuthStatus, ClusterPermission, UserLimits},
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 pub const ROOT: &str = "root";
 /// The built-in roles. Their `ios:` prefix ensures that a script written for etcd does not grant such a role by
 /// accident.
-pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
-    (ROOT, Right::Root),
-    ("ios:monitor", Right::Monitor),
-    ("ios:backup", Right::Backup),
-    ("ios:operator", Right::Operate),
+pub const BUILT_IN_ROLES: [(&str, ClusterPermission); 4] = [
+    (ROOT, ClusterPermission::Root),
+    ("ios:monitor", ClusterPermission::Monitor),
+    ("ios:backup", ClusterPermission::Backup),
+    ("ios:operator", ClusterPermission::Operate),
 ];
 /// A token expires this long after it was issued or renewed, in log time. [`AuthRequest::SetTokenTtl`] overrides this
 /// default.
@@ -127,7 +127,7 @@ pub enum AuthRequest<'a> {
     },
     Roles,
     /// Only checks that the caller has this right.
-    Check(Right),
+    Check(ClusterPermission),
     /// Returns a user's password hash. Only a member may send this request, or any of the three token requests below.
     PasswordOf {
         name: &'a str,

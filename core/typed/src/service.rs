@@ -24,7 +24,7 @@ use iosdb_core::{
     CallerRef, Capacity, Program, Programs, Revision, Nanos, Time,
     service::{
         Access, ApplyContext, BRIEF_REPLY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
-        RequestError, Rights, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
+        RequestError, Permissions, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
     },
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -386,4 +386,4 @@ impl<M: StateMachine> Timed for Typed<M> {
     }
 }
 
-impl<M> Rights for Typed<M> {}
+impl<M> Permissions for Typed<M> {}

@@ -53,7 +53,7 @@ pub use iosdb_core::{
     Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Membership, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},
     message::{ReadMode, Rejection},
-    rights::Denial,
+    permissions::Denial,
 };
 pub use iosdb_engine_client::{
     ChangeError, EditOutcome, Effect, MemberError, MemberErrors, Operator, Unreachable, WrongPort,

@@ -32,7 +32,7 @@ pub enum Silence {
     /// The member runs a version that does not support surveys, or that answers in another format.
     OtherVersion,
     /// The member's copy of the users and roles is out of date.
-    StaleRights,
+    StalePermissions,
 }
 
 impl Silence {
@@ -41,7 +41,7 @@ impl Silence {
             Self::NoLink => "there is no link to it",
             Self::Timeout => "it did not answer in time",
             Self::OtherVersion => "it runs another version",
-            Self::StaleRights => "its copy of the users and roles is out of date",
+            Self::StalePermissions => "its copy of the users and roles is out of date",
         }
     }
 }

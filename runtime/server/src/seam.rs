@@ -12,7 +12,7 @@ use crate::overview::Overview;
 use iosdb_core::{
     Caller, Input, Latencies, Output, Revision, SessionId, Nanos, Unavailability,
     message::{Certificate, Rejections, Report, Status, Storage, Usage, Utilization},
-    rights::AuthStatus,
+    permissions::AuthStatus,
     service::Activity,
 };
 use std::sync::Arc;

@@ -12,7 +12,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Wakeup => 50.0,
         Oracle::Lock => 20.0,
         Oracle::Watch => 30.0,
-        Oracle::Lease | Oracle::Rights | Oracle::Roles | Oracle::Scrub => 10.0,
+        Oracle::Lease | Oracle::Permissions | Oracle::Roles | Oracle::Scrub => 10.0,
         Oracle::Undo => 1.5,
         Oracle::Survival => 1.0,
         Oracle::Etcd => 33.4,

@@ -95,7 +95,7 @@ oracles! {
     /// Nothing is executed, read or delivered unless the caller has the right to it at that point of the log, and a
     /// caller that has the right is never denied. A session and an empty lease serve only their owner, and a token is
     /// valid at every member.
-    Rights = "rights", "Callers can do exactly what their rights allow.",
+    Permissions = "rights", "Callers can do exactly what their rights allow.",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
     Linearizability = "linearizability", "A single store could have given all answers that the clients got.",

@@ -68,7 +68,7 @@ fn rotate_leadership(cluster: &Cluster, clients: &Clients, old: &Path) {
 }
 
 /// Checks that the user `app` can log in with its password, and still cannot write outside its prefix.
-fn assert_rights(cluster: &Cluster) {
+fn assert_permissions(cluster: &Cluster) {
     let new = IOS.as_ref();
     cluster.ios(new, &format!("put app/login 1 --user app:{}", cluster::PASSWORD));
     let (code, text) = cluster.try_ios(new, &format!("put other 1 --user app:{}", cluster::PASSWORD));
@@ -92,7 +92,7 @@ fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
     // Each member reads a directory that both programs have written.
     (0..3).for_each(|id| replace_program(&mut cluster, &clients, id, new));
     clients.finish(&cluster);
-    assert_rights(&cluster);
+    assert_permissions(&cluster);
     cluster.stop();
 }
 
@@ -115,7 +115,7 @@ fn a_backup_of_the_old_program_is_restored() {
     restored.start(new);
     assert!(restored.ios(new, "ls -o simple") == keys, "the keys differ");
     restored.ios(new, "cluster upgrade");
-    assert_rights(&restored);
+    assert_permissions(&restored);
     restored.ios(new, &format!("lease revoke {}", restored.ios(new, "lease ls -o simple")));
     assert_eq!(restored.try_ios(new, "exists app/leased").0, 3);
     restored.stop();

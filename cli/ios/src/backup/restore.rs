@@ -19,7 +19,7 @@ use iosdb_backup::{
 use iosdb_config::Listen;
 use iosdb_core::{
     backup::{Origin, RestoredLeases},
-    service::Rights,
+    service::Permissions,
 };
 use iosdb_net::clock::unix_ns;
 use iosdb_server::{DirectoryError, ServerError};

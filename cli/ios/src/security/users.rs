@@ -8,7 +8,7 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use iosdb_client::Store;
-use iosdb_core::{Nanos, rights::UserLimits, units};
+use iosdb_core::{Nanos, permissions::UserLimits, units};
 use iosdb_store::{
     Keys, Operation, OperationReply,
     auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, Permission, Quota, ROOT, Subject},
@@ -295,7 +295,7 @@ impl Session<'_> {
             UserCommand::Show(Name { name }) => {
                 let (mut lines, mut roles) = (Vec::new(), serde_json::Map::new());
                 for role in self.names(AuthRequest::ShowUser { name })? {
-                    let (rights, value) = self.rights(&role)?;
+                    let (rights, value) = self.describe_permissions(&role)?;
                     lines.push(role.clone());
                     lines.extend(rights.iter().map(|right| format!("  {right}")));
                     roles.insert(role, value);
@@ -398,7 +398,7 @@ impl Session<'_> {
                 self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
             }
             RoleCommand::Show(Name { name }) => {
-                let ((lines, rights), (limit_lines, limits)) = (self.rights(name)?, self.limits(Subject::Role, name)?);
+                let ((lines, rights), (limit_lines, limits)) = (self.describe_permissions(name)?, self.limits(Subject::Role, name)?);
                 Ok(([lines, limit_lines].concat(), json!({ "rights": rights, "limits": limits })))
             }
             RoleCommand::Limit(arguments) => self.set_limits(Subject::Role, arguments),
@@ -473,7 +473,7 @@ impl Session<'_> {
         Ok(permissions)
     }
 
-    fn rights(&mut self, name: &str) -> Result<Printed, CommandError> {
+    fn describe_permissions(&mut self, name: &str) -> Result<Printed, CommandError> {
         let (lines, values): (Vec<_>, Vec<_>) = self.permissions(name)?.iter().map(describe).unzip();
         Ok((lines, values.into()))
     }

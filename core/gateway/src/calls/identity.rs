@@ -19,7 +19,7 @@ use iosdb_core::{
     client::ExecutionMode,
     fair::Tenant,
     message::ReadMode,
-    rights::{AuthStatus, Right},
+    permissions::{AuthStatus, ClusterPermission},
     tick_interval,
 };
 use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash, VALID_TOKEN_TTLS};
@@ -37,7 +37,7 @@ pub(crate) enum Need {
     Nothing,
     /// Any authenticated user. The method accesses data only through the store, which authorizes each request.
     Store,
-    Right(Right),
+    Permission(ClusterPermission),
 }
 
 /// A token that the store has verified. The entry is valid only while the auth revision is unchanged.
@@ -80,8 +80,8 @@ impl Call {
             _ if !self.auth_status().is_enabled => Ok(()),
             Need::Nothing => Ok(()),
             Need::Store if self.caller.borrowed().user().is_some() => self.check_certified_user().await,
-            Need::Store => self.authorize(AuthRequest::Check(Right::User).to_bytes()).await,
-            Need::Right(right) => self.authorize(AuthRequest::Check(right).to_bytes()).await,
+            Need::Store => self.authorize(AuthRequest::Check(ClusterPermission::User).to_bytes()).await,
+            Need::Permission(right) => self.authorize(AuthRequest::Check(right).to_bytes()).await,
         }
     }
 
@@ -91,7 +91,7 @@ impl Call {
         let Principal::Certified(name) = self.caller.borrowed().principal() else { return Ok(()) };
         let revision = self.auth_status().revision;
         if self.shared.borrow().certified_users.get(name) != Some(&revision) {
-            self.authorize(AuthRequest::Check(Right::User).to_bytes()).await?;
+            self.authorize(AuthRequest::Check(ClusterPermission::User).to_bytes()).await?;
             let users = &mut self.shared.borrow_mut().certified_users;
             users.retain(|_, checked_at| *checked_at >= revision);
             users.insert(name.into(), revision);
@@ -201,7 +201,7 @@ impl Call {
         // This read makes the login count against the user's rate limit. The write below does not count, because the
         // member sends it under its own identity.
         let rate_check =
-            self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
+            self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(ClusterPermission::User).to_bytes()).await;
         rate_check.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
         let token_ttl = self.limits().token_ttl;
         if let Some(ttl) = token_ttl.map(|ttl| ttl.duration().max(*VALID_TOKEN_TTLS.start()))

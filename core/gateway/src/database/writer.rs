@@ -15,7 +15,7 @@ use crate::messages::{
 use bytes::Bytes;
 use iosdb_core::{
     Nanos,
-    rights::AuthStatus,
+    permissions::AuthStatus,
     service::{SnapshotError, SnapshotPart, classify_snapshot_part},
 };
 use iosdb_store::{BackupFilter, Pair, Record, files::backup::Head};

@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use iosdb_core::{Credentials, client::ExecutionMode, message::ReadMode, rights::AuthStatus};
+use iosdb_core::{Credentials, client::ExecutionMode, message::ReadMode, permissions::AuthStatus};
 use iosdb_store::auth::{AuthReply, AuthRequest};
 
 async fn execute(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, AuthReply), Error> {

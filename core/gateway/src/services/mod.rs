@@ -28,7 +28,7 @@ use crate::{
     messages::mvccpb::KeyValue,
 };
 use bytes::Bytes;
-use iosdb_core::rights::Right;
+use iosdb_core::permissions::ClusterPermission;
 use iosdb_store::{Keys, Operation, OperationReply as OperationResult, Pair, Reply, encode_list};
 use prost::Message;
 
@@ -38,11 +38,11 @@ pub(crate) type Serve = fn(Call) -> CallFuture;
 
 const ANYONE: Need = Need::Nothing;
 const STORE: Need = Need::Store;
-const USER: Need = Need::Right(Right::User);
-const MONITOR: Need = Need::Right(Right::Monitor);
-const BACKUP: Need = Need::Right(Right::Backup);
-const OPERATE: Need = Need::Right(Right::Operate);
-const ROOT: Need = Need::Right(Right::Root);
+const USER: Need = Need::Permission(ClusterPermission::User);
+const MONITOR: Need = Need::Permission(ClusterPermission::Monitor);
+const BACKUP: Need = Need::Permission(ClusterPermission::Backup);
+const OPERATE: Need = Need::Permission(ClusterPermission::Operate);
+const ROOT: Need = Need::Permission(ClusterPermission::Root);
 
 macro_rules! methods {
     ($($path:literal: $need:ident => $serve:ident($function:path),)*) => {

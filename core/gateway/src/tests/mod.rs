@@ -35,7 +35,7 @@ use iosdb_core::{
         Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection, RequestKey, Role, Status,
         Storage,
     },
-    service::{Access, ApplyContext, Costs, EventCursor, Rights, Service, Timed, Watchable},
+    service::{Access, ApplyContext, Costs, EventCursor, Permissions, Service, Timed, Watchable},
 };
 use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;

@@ -12,8 +12,8 @@ use crate::{
 use iosdb_core::{
     Caller, Principal, Nanos,
     message::{Body, ReadMode},
-    rights::Right,
-    service::{Access, Rights, Watchable},
+    permissions::ClusterPermission,
+    service::{Access, Permissions, Watchable},
 };
 use iosdb_store::{Operation, auth::AuthRequest};
 use prost::Message;
@@ -101,7 +101,7 @@ fn automatic_compaction_works_with_authentication_enabled() {
     world.wait(Nanos::secs(1));
     let is_allowed_write = |(_, request): &&(_, iosdb_core::message::ClientRequest)| {
         let Body::Write { payload, .. } = &request.body else { return false };
-        world.store.authorize(request.caller.borrowed(), iosdb_core::rights::Action::Request(payload)).is_ok()
+        world.store.authorize(request.caller.borrowed(), iosdb_core::permissions::Action::Request(payload)).is_ok()
     };
     assert!(world.requests.iter().filter(is_allowed_write).count() > 0 && world.store.oldest().0 > 0);
 }
@@ -150,7 +150,7 @@ fn the_request_of_an_open_stream_counts_as_memory() {
 
 /// The user names whose existence the gateway has checked.
 fn checked_users(world: &World) -> Vec<&str> {
-    let check = Body::Read { mode: ReadMode::Stale, payload: AuthRequest::Check(Right::User).to_bytes() };
+    let check = Body::Read { mode: ReadMode::Stale, payload: AuthRequest::Check(ClusterPermission::User).to_bytes() };
     world.requests.iter().filter(|(_, it)| it.body == check).filter_map(|(_, it)| it.caller.borrowed().user()).collect()
 }
 

@@ -13,7 +13,7 @@
 //! tags are control characters, which names cannot contain.
 
 pub mod fair;
-pub mod rights;
+pub mod permissions;
 
 use crate::caller::fair::Tenant;
 use alloc::{string::String, sync::Arc, vec::Vec};

@@ -9,7 +9,7 @@ use super::{
     session::Session,
 };
 use crate::{
-    caller::{Caller, rights::Denial},
+    caller::{Caller, permissions::Denial},
     ids::{NodeId, SessionId},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Rejection, RequestKey, is_address},
     quorum::MEMBERS_MAX,

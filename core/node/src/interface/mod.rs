@@ -14,7 +14,7 @@ pub use fault::Fault;
 pub use node_event::{Ignored, Learned, NodeEvent, StepDown, Timer};
 
 use crate::{
-    caller::{CallerRef, rights::Denial},
+    caller::{CallerRef, permissions::Denial},
     ids::{ConnectionId, NodeId, NodeSet, OpId},
     limits::Limit,
     message::{ClientRequest, ClientResponse, Hello, PeerMessage, Quarantine, lineage::Start},

@@ -250,7 +250,7 @@ pub enum NodeEvent {
     /// The node executed a request that belongs in the audit log.
     Audit { index: Index, caller: Caller, what: Box<str> },
     /// Access control refused a request.
-    Denied { caller: Caller, denial: crate::caller::rights::Denial, request: Box<str> },
+    Denied { caller: Caller, denial: crate::caller::permissions::Denial, request: Box<str> },
     /// The node begins to execute a batch that is stamped with a time of day. The resulting changes get their times and
     /// authors from this batch.
     Timed { batch: Batch },

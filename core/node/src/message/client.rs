@@ -4,7 +4,7 @@ use super::{AlarmKind, Report, SnapshotMeta, Status, Topic};
 use crate::{
     caller::{
         Caller, Credentials,
-        rights::{Denial, Need, Right},
+        permissions::{Denial, Need, ClusterPermission},
     },
     configuration::{Change, Configuration, membership::Membership},
     ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
@@ -168,19 +168,19 @@ impl Body {
             Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => Need::Nothing,
             Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
             Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
-            Body::Admin(request) => Need::Right(request.right()),
-            Body::Relay { request, .. } => Need::Right(request.right()),
+            Body::Admin(request) => Need::Permission(request.required_permission()),
+            Body::Relay { request, .. } => Need::Permission(request.required_permission()),
         }
     }
 }
 
 impl Admin {
-    pub fn right(&self) -> Right {
+    pub fn required_permission(&self) -> ClusterPermission {
         match self {
-            Admin::Status | Admin::Membership | Admin::ClusterQuery(Topic::Top | Topic::Clients | Topic::Overview) => Right::User,
-            Admin::Report | Admin::ClusterQuery(Topic::Events) => Right::Monitor,
-            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } => Right::Backup,
-            Admin::Transfer { .. } | Admin::ChangeMembers { .. } => Right::Operate,
+            Admin::Status | Admin::Membership | Admin::ClusterQuery(Topic::Top | Topic::Clients | Topic::Overview) => ClusterPermission::User,
+            Admin::Report | Admin::ClusterQuery(Topic::Events) => ClusterPermission::Monitor,
+            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } => ClusterPermission::Backup,
+            Admin::Transfer { .. } | Admin::ChangeMembers { .. } => ClusterPermission::Operate,
         }
     }
 

@@ -12,7 +12,7 @@ use super::{Node, availability::Progress};
 use crate::{
     caller::{
         CallerRef, Principal,
-        rights::{Action, Right},
+        permissions::{Action, ClusterPermission},
     },
     ids::Index,
     service::Service,
@@ -106,14 +106,14 @@ impl<S: Service> Node<S> {
     }
 
     /// Whether the state of this member is recent enough to decide what `caller` may see.
-    pub fn knows_rights_of(&self, caller: CallerRef<'_>) -> bool {
-        !self.replica.member.paxos().has_lost_state() && !self.has_outdated_rights(caller)
+    pub fn knows_permissions_of(&self, caller: CallerRef<'_>) -> bool {
+        !self.replica.member.paxos().has_lost_state() && !self.has_outdated_permissions(caller)
     }
 
     /// Whether `caller` must use another member, because this member may have missed a revocation of the caller's
     /// rights.
     #[inline]
-    pub(super) fn has_outdated_rights(&self, caller: CallerRef<'_>) -> bool {
+    pub(super) fn has_outdated_permissions(&self, caller: CallerRef<'_>) -> bool {
         let service = self.machine.service();
         if !service.auth_status().is_enabled {
             return self.is_catching_up();
@@ -121,7 +121,7 @@ impl<S: Service> Node<S> {
         let timeout = self.config.options.durations.local_rights;
         self.freshness.leaderless_since.is_some_and(|since| self.now.since(since) > timeout)
             && caller.principal() != Principal::Member
-            && service.authorize(caller, Action::Use(Right::Monitor)).is_err()
+            && service.authorize(caller, Action::Use(ClusterPermission::Monitor)).is_err()
     }
 }
 

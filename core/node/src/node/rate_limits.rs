@@ -1,4 +1,4 @@
-//! Enforces [`UserLimits::requests_per_second`](crate::caller::rights::UserLimits) at this member.
+//! Enforces [`UserLimits::requests_per_second`](crate::caller::permissions::UserLimits) at this member.
 
 use crate::{
     caller::fair::{Tenant, TokenBuckets},

@@ -5,7 +5,7 @@ use crate::{
     batch::Command,
     caller::{
         Caller, CallerRef,
-        rights::{Action, Denial, Need, Right, USE_OF_SESSION},
+        permissions::{Action, Denial, Need, ClusterPermission, USE_OF_SESSION},
     },
     ids::{ConnectionId, NodeId},
     interface::{NodeEvent, Output},
@@ -47,7 +47,7 @@ impl<S: Service> Node<S> {
         let (key, ClientRequest { tag, caller, body }) = (request.key(), request);
         let waiter = Waiter::Client { connection, request: key, at: self.now };
         let caller = if connection.is_local() { self.local_caller(caller, &body) } else { caller };
-        if let Need::Right(right) = body.need()
+        if let Need::Permission(right) = body.need()
             && let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Use(right))
         {
             return send_denial(out, (connection, key), &caller, denial, &ClientRequest::new(tag, body).to_string());
@@ -160,7 +160,7 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn is_forbidden_change(&self, message: &PeerMessage) -> bool {
         let PeerMessage::ForwardChange(change) = message else { return false };
-        self.machine.service().authorize(change.caller.borrowed(), Action::Use(Right::Operate)).is_err()
+        self.machine.service().authorize(change.caller.borrowed(), Action::Use(ClusterPermission::Operate)).is_err()
     }
 
     #[inline]
@@ -311,7 +311,7 @@ impl<S: Service> Node<S> {
             return Err(self.redirection());
         }
         let is_ready = match mode {
-            ReadMode::Stale => self.serves_reads() && !self.has_outdated_rights(read.caller.borrowed()),
+            ReadMode::Stale => self.serves_reads() && !self.has_outdated_permissions(read.caller.borrowed()),
             ReadMode::Leader | ReadMode::Participant => self.participates(),
         };
         if !is_ready || !self.has_own_state() {
@@ -369,7 +369,7 @@ impl<S: Service> Node<S> {
                 });
                 Ok(None)
             }
-            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if !self.knows_rights_of(caller.borrowed()) => {
+            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if !self.knows_permissions_of(caller.borrowed()) => {
                 Err(Rejection::NotReady)
             }
             Admin::Snapshot { above } => {
@@ -384,7 +384,7 @@ impl<S: Service> Node<S> {
     /// The status. It includes the state hash only if `caller` has the right to monitor. The hash depends on all stored
     /// values, so a user could use it to test guesses about the values of other users.
     fn status_for(&self, caller: &Caller) -> Status {
-        match self.machine.service().authorize(caller.borrowed(), Action::Use(Right::Monitor)) {
+        match self.machine.service().authorize(caller.borrowed(), Action::Use(ClusterPermission::Monitor)) {
             Ok(()) => self.status(),
             Err(_) => Status { state_hash: 0, ..self.status() },
         }
@@ -395,7 +395,7 @@ impl<S: Service> Node<S> {
     fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Rejection> {
         let has_state =
             self.participates() && !self.replica.member.paxos().has_lost_state() && !self.origin().is_waiting();
-        if !has_state || self.has_outdated_rights(caller.borrowed()) {
+        if !has_state || self.has_outdated_permissions(caller.borrowed()) {
             return Err(Rejection::NotReady);
         }
         let action = Action::Watch(watch);

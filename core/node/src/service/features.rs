@@ -7,7 +7,7 @@ use crate::{
     audit::AuditResult,
     caller::{
         CallerRef,
-        rights::{Action, AuthStatus, Denial, UserLimits},
+        permissions::{Action, AuthStatus, Denial, UserLimits},
     },
     configuration::{Configuration, capacity::Capacity},
     ids::Revision,
@@ -85,9 +85,9 @@ pub trait Watchable {
 }
 
 /// Users, their rights, and the audit log. By default everybody may do everything.
-pub trait Rights {
+pub trait Permissions {
     /// Checks that `caller` may perform `action`. Called just before a write is executed or a read is answered, and
-    /// before a response to a watch if [`Rights::auth_status`] has changed. For a write, all replicas must make the
+    /// before a response to a watch if [`Permissions::auth_status`] has changed. For a write, all replicas must make the
     /// same decision.
     fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {
         Ok(())
@@ -147,7 +147,7 @@ pub trait Costs {
     }
 
     /// The reading of the service's [meter](crate::service::work): all work of its methods so far. For a write,
-    /// [`Rights::authorize`] and [`Service::apply`] must add the same amount on every replica.
+    /// [`Permissions::authorize`] and [`Service::apply`] must add the same amount on every replica.
     fn work(&self) -> Work {
         0
     }

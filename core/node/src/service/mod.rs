@@ -25,7 +25,7 @@ pub(crate) mod tape;
 
 pub use backup_filter::{BackupFilter, KeptParts};
 pub use capture::{Capture, Captured};
-pub use features::{Activity, Costs, Integrity, Rights, Timed, Watchable};
+pub use features::{Activity, Costs, Integrity, Permissions, Timed, Watchable};
 pub use session::{
     CommandResult, IN_FLIGHT_MAX, Lifetimes, Machine, SnapshotPart, TimestampFilter, classify_snapshot_part,
 };
@@ -60,7 +60,7 @@ pub struct ApplyContext<'a> {
     pub position: u32,
     /// Log time. It never goes back, and outruns real time by no more than the drift of the leaders' clocks.
     pub log_time: Time,
-    /// The sender of the request. [`Rights::authorize`] has already accepted the request from this sender.
+    /// The sender of the request. [`Permissions::authorize`] has already accepted the request from this sender.
     pub caller: CallerRef<'a>,
 }
 
@@ -156,7 +156,7 @@ pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
 ///
 /// The supertraits are optional features: an empty `impl` leaves one out. Most programs implement the two methods of
 /// `iosdb_typed::StateMachine` instead of this trait.
-pub trait Service: Watchable + Rights + Costs + Timed + Integrity {
+pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     /// Executes a request and appends the reply to `reply`, which may hold earlier replies.
     fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>);
 
@@ -253,7 +253,7 @@ impl Service for () {
 }
 
 impl Watchable for () {}
-impl Rights for () {}
+impl Permissions for () {}
 impl Costs for () {}
 impl Timed for () {}
 impl Integrity for () {}

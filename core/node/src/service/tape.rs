@@ -1,6 +1,6 @@
 //! A small service for tests.
 
-use super::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable};
+use super::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Permissions, Service, Timed, Watchable};
 use crate::ids::Revision;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -58,7 +58,7 @@ impl Watchable for Tape {
     }
 }
 
-impl Rights for Tape {}
+impl Permissions for Tape {}
 impl Costs for Tape {}
 impl Timed for Tape {}
 impl Integrity for Tape {}

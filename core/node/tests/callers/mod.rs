@@ -6,9 +6,9 @@ use iosdb_core::{
     Caller, CallerRef, Configuration, ConfigurationSpec, ConnectionId, Input, NodeId, Options, Participant,
     RamCluster, Revision, Sequence, Nanos,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
-    rights::{Action, Denial},
+    permissions::{Action, Denial},
     service::{
-        Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Service, Timed, Watchable,
+        Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Permissions, Service, Timed, Watchable,
     },
     wire::{Encoder, decode_frame},
 };
@@ -48,7 +48,7 @@ impl Watchable for Recorder {
     }
 }
 
-impl Rights for Recorder {
+impl Permissions for Recorder {
     fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         if caller.user().is_some() || action == Action::Request(b"public") { Ok(()) } else { Err(Denial::NoUser) }
     }

@@ -6,7 +6,7 @@ use iosdb_core::{
     Configuration, ConfigurationSpec, ConnectionId, Envelope, Input, NodeId, NodeStep, NodeEvent, Options, Output,
     Participant, RamCluster, Sequence, Nanos, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Rejection},
-    service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable},
+    service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Permissions, Service, Timed, Watchable},
 };
 
 /// Answers the request `long` with a reply that uses up the size limit for all replies of one batch.
@@ -42,7 +42,7 @@ impl Service for LongReplyService {
 }
 
 impl Watchable for LongReplyService {}
-impl Rights for LongReplyService {}
+impl Permissions for LongReplyService {}
 impl Costs for LongReplyService {}
 impl Timed for LongReplyService {}
 impl Integrity for LongReplyService {}

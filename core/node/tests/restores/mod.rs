@@ -6,8 +6,8 @@ use iosdb_core::{
     Caller, Input, LeaseId, Nanos,
     backup::{Restoration, RestoredLeases},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Rejection},
-    rights::Action,
-    service::{Machine, Restorer, Rights, TimestampFilter, Watchable},
+    permissions::Action,
+    service::{Machine, Restorer, Permissions, TimestampFilter, Watchable},
 };
 use iosdb_store::{
     BackupFilter, ExecutionError, Keys, Operation, Range, Reply, Store, Watch,

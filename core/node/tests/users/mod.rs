@@ -5,8 +5,8 @@ use iosdb_core::{
     Caller, Configuration, ConfigurationSpec, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, NodeEvent, Options,
     Output, Participant, RamCluster, Revision, Sequence, SessionId, Nanos, StepObserver, journal,
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Role},
-    rights::{Denial, UserLimits},
-    service::{Integrity, Rights},
+    permissions::{Denial, UserLimits},
+    service::{Integrity, Permissions},
 };
 use iosdb_store::{
     Keys, List, Operation, Store, Watch,
@@ -209,7 +209,7 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
 }
 
 #[test]
-fn partitioned_member_honours_stale_rights_for_a_minute() {
+fn partitioned_member_honours_stale_permissions_for_a_minute() {
     let (mut world, follower) = (World::new(), NodeId(1));
     world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
     world.cluster.run_for(Nanos::secs(1));
@@ -276,7 +276,7 @@ fn one_user_cannot_take_all_sessions() {
 }
 
 #[test]
-fn the_hash_of_the_state_needs_the_right_to_monitor() {
+fn the_hash_of_the_state_needs_the_permission_to_monitor() {
     let mut world = World::new();
     let hashes = ["ada", "root"].map(|user| match world.send_request(N0, user, Admin::Status) {
         Ok(ClientResponse::Status { status, .. }) => status.state_hash,

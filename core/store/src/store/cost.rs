@@ -6,7 +6,7 @@ use crate::{ExecutionError, Keys, List, Operation, Put, Range, WorkLimits, reply
 use alloc::vec::Vec;
 use iosdb_core::{
     CallerRef, Nanos, Time,
-    rights::Action,
+    permissions::Action,
     work::{self, Work},
 };
 
@@ -34,7 +34,7 @@ impl Store {
             return Nanos::ZERO;
         }
         let before = self.meter.reading();
-        let verdict = self.check_rights(caller, Action::Request(request));
+        let verdict = self.check_permissions(caller, Action::Request(request));
         let check_time = UNIT_TIME.times(work::unpaid(request, self.meter.reading() - before));
         // A forbidden request gets no dry run, because the delay would reveal how many keys exist.
         if verdict.is_err() {

@@ -48,10 +48,10 @@ use iosdb_core::{
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
-    rights::{Action, AuthStatus, Denial, UserLimits},
+    permissions::{Action, AuthStatus, Denial, UserLimits},
     service::{
         Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError,
-        Rights, Scrubbed, Service, Timed, Watchable, hash_words,
+        Permissions, Scrubbed, Service, Timed, Watchable, hash_words,
     },
     work::{self, Meter, Work},
 };
@@ -438,10 +438,10 @@ impl Watchable for Store {
     }
 }
 
-impl Rights for Store {
+impl Permissions for Store {
     #[inline]
     fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
-        self.check_rights(caller, action)
+        self.check_permissions(caller, action)
     }
 
     #[inline]

@@ -13,7 +13,7 @@ use iosdb_core::{
     Caller, ClusterId, NodeId, Nanos, Time,
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
-    rights::Need,
+    permissions::Need,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
 use iosdb_net::{

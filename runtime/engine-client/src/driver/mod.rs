@@ -48,7 +48,7 @@ use iosdb_core::{
         WatchEnd, WatchId,
     },
     message::{ClientResponse, Rejection},
-    rights::Denial,
+    permissions::Denial,
     wire::Encoder,
 };
 use iosdb_net::{

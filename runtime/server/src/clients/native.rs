@@ -3,7 +3,7 @@
 use iosdb_core::{
     Caller, ConnectionId, Credentials, Input, Principal, SessionId, Time,
     message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
-    rights::Denial,
+    permissions::Denial,
     wire::{Encoder, FrameError, FrameReader, SmallPayloads},
 };
 use iosdb_net::{PROGRESS_INTERVAL, Pipe};

@@ -11,7 +11,7 @@ use crate::{
 use iosdb_core::{
     Caller, Input, NodeId, NodeSet, Output, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, ClusterQueryMessage, Topic},
-    rights::{Action, Right},
+    permissions::{Action, ClusterPermission},
     service::Service,
 };
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -133,8 +133,8 @@ impl<S: Service> EventLoop<S> {
             let may_response = match question.topic {
                 Topic::Overview => true,
                 // The asking member may have a new disk, on which authentication is still off.
-                Topic::Events => self.node.service().authorize(caller, Action::Use(Right::Monitor)).is_ok(),
-                Topic::Top | Topic::Clients => self.node.knows_rights_of(caller),
+                Topic::Events => self.node.service().authorize(caller, Action::Use(ClusterPermission::Monitor)).is_ok(),
+                Topic::Top | Topic::Clients => self.node.knows_permissions_of(caller),
             };
             let part = may_response.then(|| self.respond_to_cluster_query(now, question));
             self.send_cluster_query(from, ClusterQueryMessage::QueryReply { number, part });
@@ -184,7 +184,7 @@ impl<S: Service> EventLoop<S> {
                 self.state.out.extend(self.relays.finish(from, number, &response))
             }
             ClusterQueryMessage::QueryReply { number, part } => {
-                self.cluster_queries.record(number, from, part.ok_or(Silence::StaleRights));
+                self.cluster_queries.record(number, from, part.ok_or(Silence::StalePermissions));
             }
         }
     }

@@ -8,7 +8,7 @@ use iosdb_core::{
     Caller, ConnectionId, Input, NodeId, NodeSet, Output, Nanos, Time,
     fair::Tenant,
     message::{Admin, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, ClusterQueryMessage},
-    rights::Action,
+    permissions::Action,
     service::Service,
 };
 use std::collections::BTreeMap;
@@ -99,7 +99,7 @@ pub(super) fn address_to_peer(output: &mut Output) {
 impl<S: Service> EventLoop<S> {
     /// If this is false, the node answers or refuses the request.
     pub(super) fn may_relay(&self, to: NodeId, caller: &Caller, request: &Admin) -> bool {
-        let is_allowed = self.node.service().authorize(caller.borrowed(), Action::Use(request.right())).is_ok();
+        let is_allowed = self.node.service().authorize(caller.borrowed(), Action::Use(request.required_permission())).is_ok();
         is_allowed && request.can_be_relayed() && self.node.is_linked(to)
     }
 

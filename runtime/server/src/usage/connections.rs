@@ -71,7 +71,7 @@ fn connection(status: &ConnectionStatus, watches: u64) -> ClientConnection {
 
 fn watch(status: &WatchStatus<'_>, viewer: &Viewer<'_>) -> ClientWatch {
     let caller = status.caller.borrowed();
-    let is_readable = (viewer.may)(iosdb_core::rights::Action::Watch(status.request));
+    let is_readable = (viewer.may)(iosdb_core::permissions::Action::Watch(status.request));
     let summary = (viewer.vocabulary.watch)(status.request).filter(|_| is_readable);
     ClientWatch {
         member: String::new(),

@@ -19,7 +19,7 @@ use crate::{
 };
 use iosdb_core::{
     CallerRef,
-    rights::{Action, Right},
+    permissions::{Action, ClusterPermission},
 };
 use prost::Message;
 
@@ -69,8 +69,8 @@ pub(crate) struct Viewer<'a> {
 
 impl<'a> Viewer<'a> {
     pub(crate) fn new(caller: CallerRef<'a>, may: &'a dyn Fn(Action<'_>) -> bool, vocabulary: Vocabulary) -> Self {
-        let user = caller.user().filter(|_| may(Action::Use(Right::User)));
-        Self { user, may_monitor: may(Action::Use(Right::Monitor)), may, vocabulary }
+        let user = caller.user().filter(|_| may(Action::Use(ClusterPermission::User)));
+        Self { user, may_monitor: may(Action::Use(ClusterPermission::Monitor)), may, vocabulary }
     }
 
     /// Whether the viewer may see the activity of `client`.

@@ -13,7 +13,7 @@ use iosdb_core::{
     message::{
         Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRejection, PeerMessage, Quarantine, ReadMode, Rejection,
     },
-    rights::Denial,
+    permissions::Denial,
 };
 use iosdb_store::{
     ExecutionError, Keys, Measure, Operation, OperationReply, Part, PutLease, Relation, SortBy, Target,

@@ -12,8 +12,8 @@ use crate::{
 use iosdb_core::{
     ConnectionId, Index, Input, NodeId, Output, Nanos, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
-    rights::{Action, Right, UserLimits},
-    service::Rights as _,
+    permissions::{Action, ClusterPermission, UserLimits},
+    service::Permissions as _,
 };
 use std::{collections::BTreeMap, num::NonZeroU32};
 
@@ -108,12 +108,12 @@ impl Allowances {
         let mut result = usage.count(now, state.limits_of(caller), &request.body, rejection);
         if since.is_some_and(|since| now.since(since) > event.scenario.cluster.options.durations.local_rights)
             && matches!(request.body, Body::Read { mode: ReadMode::Stale, .. })
-            && state.verdict(caller, Action::Use(Right::Monitor)).is_err()
+            && state.verdict(caller, Action::Use(ClusterPermission::Monitor)).is_err()
         {
             event.tally().marks.insert(Mark::RightsOutdated);
             result = result.and(rejection.map(drop).ok_or("trusts its copy of the rights for too long"));
         }
-        result.or_else(|why| event.violation(Oracle::Rights, format!("{id} {why}: {request} of {}", request.caller)))
+        result.or_else(|why| event.violation(Oracle::Permissions, format!("{id} {why}: {request} of {}", request.caller)))
     }
 }
 

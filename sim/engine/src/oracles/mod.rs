@@ -28,7 +28,7 @@ pub mod model_check;
 mod overload;
 pub mod repairs;
 mod requested_changes;
-mod rights;
+mod permissions;
 mod roles;
 mod scrub;
 mod survival;
@@ -64,7 +64,7 @@ fn outlined<T>(body: impl FnOnce() -> T) -> T {
 pub struct Oracles {
     leader_contacts: leader_contact::LeaderContacts,
     pub model: model_check::ModelCheck,
-    pub rights: rights::Rights,
+    pub permissions: permissions::Permissions,
     allowances: allowances::Allowances,
     lease_duration: lease_duration::LeaseDuration,
     divergence: divergence::Divergence,
@@ -98,7 +98,7 @@ impl Oracles {
         Self {
             leader_contacts: leader_contact::LeaderContacts::new(scenario),
             model: model_check::ModelCheck::new(scenario, subject.is_none()),
-            rights: Default::default(),
+            permissions: Default::default(),
             allowances: Default::default(),
             lease_duration: Default::default(),
             divergence: Default::default(),
@@ -163,7 +163,7 @@ impl Oracles {
         keep(self.leader_contacts.observe(&event));
         keep(self.model.observe(&event));
         event.earlier.model = Some(&self.model);
-        keep(self.rights.observe(&event));
+        keep(self.permissions.observe(&event));
         keep(self.allowances.observe(&event));
         keep(self.lease_duration.observe(&event));
         keep(self.divergence.observe(&event));

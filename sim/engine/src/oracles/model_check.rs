@@ -12,7 +12,7 @@
 //!   state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
-use super::{Event, Kind, Verdict, rights::SessionOwners, view::is_gateway};
+use super::{Event, Kind, Verdict, permissions::SessionOwners, view::is_gateway};
 use crate::{
     oracle::{Oracle, Violation},
     scenario::Scenario,
@@ -25,7 +25,7 @@ use iosdb_core::{
     Time, UnixTime,
     backup::Origin,
     message::{Body, ClientResponse, Rejection, RequestKey},
-    rights::Action,
+    permissions::Action,
 };
 use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply, archive::BackupRequest};
 use std::collections::BTreeMap;
@@ -333,7 +333,7 @@ impl ModelCheck {
             else {
                 let (request, callers) = (request_text(&write.request), &write.callers);
                 let text = format!("executes `{request}` at {index} against the rights of {callers:?}");
-                return Err(Mismatch(Oracle::Rights, text));
+                return Err(Mismatch(Oracle::Permissions, text));
             };
             // The attempts of a write may have different authors. The caller in the batch shows which attempt was
             // executed.

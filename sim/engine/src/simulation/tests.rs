@@ -5,7 +5,7 @@ use crate::{
     oracle::Oracle,
     subject::{ClientOperation, Step},
 };
-use iosdb_core::service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Timed, Watchable};
+use iosdb_core::service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Permissions, Timed, Watchable};
 
 /// A service that adds the first byte of each write to a total.
 #[derive(Clone, Debug, Default)]
@@ -78,7 +78,7 @@ impl Service for Adder {
 }
 
 impl Watchable for Adder {}
-impl Rights for Adder {}
+impl Permissions for Adder {}
 impl Costs for Adder {}
 impl Timed for Adder {}
 impl Integrity for Adder {}

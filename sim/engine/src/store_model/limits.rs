@@ -1,7 +1,7 @@
 //! Models the limits of users and the quotas of prefixes, following `docs/operations/users.md`.
 
 use super::{State, Users};
-use iosdb_core::{CallerRef, rights::UserLimits};
+use iosdb_core::{CallerRef, permissions::UserLimits};
 use iosdb_store::{
     ExecutionError,
     auth::{AuthError, Quota, Subject},

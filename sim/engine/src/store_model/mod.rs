@@ -26,7 +26,7 @@ use execution::Execution;
 use iosdb_core::{
     CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Nanos, Time, UnixTime,
     message::Alarm,
-    service::{Costs, Rights, Timed, Watchable},
+    service::{Costs, Permissions, Timed, Watchable},
 };
 use iosdb_store::{
     Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Store, WorkLimits, encode_list,

@@ -3,8 +3,8 @@
 use super::{Entries, Entry, State, StoreModel};
 use iosdb_core::{
     Caller, Index, LeaseId, Revision, Time,
-    rights::Action,
-    service::{ApplyContext, Rights, Service, Watchable},
+    permissions::Action,
+    service::{ApplyContext, Permissions, Service, Watchable},
 };
 use iosdb_store::{
     Operation, OperationReply, Reply, Store,

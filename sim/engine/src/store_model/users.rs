@@ -5,7 +5,7 @@
 use super::State;
 use iosdb_core::{
     CallerRef, Index, LeaseId, Principal, Nanos, Time,
-    rights::{Action, AuthStatus, Denial, Right, UserLimits},
+    permissions::{Action, AuthStatus, Denial, ClusterPermission, UserLimits},
 };
 use iosdb_store::{
     Keys, List, Operation, Put, PutLease, Watch,
@@ -217,25 +217,25 @@ impl State {
     /// Whether a caller may perform `action` in this state. Members are trusted.
     pub fn verdict(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         let Some(user) = self.users.identify(caller)? else { return Ok(()) };
-        let rights = Rights { state: self, name: caller.user().unwrap_or_default(), user };
+        let rights = Permissions { state: self, name: caller.user().unwrap_or_default(), user };
         let is_allowed = user.roles.contains(ROOT)
             || match action {
                 Action::Request(request) => rights.allow_all(List::new(request)),
                 Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|it| rights.cover(it.keys, Allow::Read)),
-                Action::Use(right) => rights.include_right(right),
+                Action::Use(right) => rights.include_permission(right),
             };
         if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }
     }
 }
 
 /// The rights of a user without the role `root`.
-struct Rights<'s> {
+struct Permissions<'s> {
     state: &'s State,
     name: &'s str,
     user: &'s User,
 }
 
-impl Rights<'_> {
+impl Permissions<'_> {
     fn allow_all(&self, operations: List<'_, Operation<'_>>) -> bool {
         operations.items().all(|operation| self.allow(operation))
     }
@@ -267,11 +267,11 @@ impl Rights<'_> {
             Operation::RevisionAt { .. } => true,
             Operation::Leases { .. } => self.cover(Keys::ALL, Allow::Read),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
-            Operation::Backup(_) => self.include_right(Right::Backup),
-            Operation::Alarm { .. } => self.include_right(Right::Operate),
+            Operation::Backup(_) => self.include_permission(ClusterPermission::Backup),
+            Operation::Alarm { .. } => self.include_permission(ClusterPermission::Operate),
             Operation::Auth(AuthRequest::Status | AuthRequest::TokenTtl) => true,
-            Operation::Auth(AuthRequest::Quotas) => self.include_right(Right::Monitor),
-            Operation::Auth(AuthRequest::Check(right)) => self.include_right(right),
+            Operation::Auth(AuthRequest::Quotas) => self.include_permission(ClusterPermission::Monitor),
+            Operation::Auth(AuthRequest::Check(right)) => self.include_permission(right),
             Operation::Auth(
                 AuthRequest::ShowUser { name } | AuthRequest::ShowLimits { subject: Subject::User, name },
             ) => name == self.name,
@@ -282,14 +282,14 @@ impl Rights<'_> {
         }
     }
 
-    fn include_right(&self, right: Right) -> bool {
+    fn include_permission(&self, right: ClusterPermission) -> bool {
         let has = |role| self.user.roles.contains(role);
         match right {
-            Right::User => true,
-            Right::Monitor => has("ios:monitor") || has("ios:backup") || has("ios:operator"),
-            Right::Backup => has("ios:backup"),
-            Right::Operate => has("ios:operator"),
-            Right::Root => false,
+            ClusterPermission::User => true,
+            ClusterPermission::Monitor => has("ios:monitor") || has("ios:backup") || has("ios:operator"),
+            ClusterPermission::Backup => has("ios:backup"),
+            ClusterPermission::Operate => has("ios:operator"),
+            ClusterPermission::Root => false,
         }
     }
 

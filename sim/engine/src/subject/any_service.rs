@@ -8,10 +8,10 @@ use iosdb_core::{
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
-    rights::{Action, AuthStatus, Denial, UserLimits},
+    permissions::{Action, AuthStatus, Denial, UserLimits},
     service::{
         Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError,
-        Rights, Service, Timed, Watchable,
+        Permissions, Service, Timed, Watchable,
     },
 };
 use iosdb_store::Store;
@@ -177,7 +177,7 @@ impl Watchable for AnyService {
     }
 }
 
-impl Rights for AnyService {
+impl Permissions for AnyService {
     fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         delegate!(self, service => service.authorize(caller, action))
     }

@@ -30,7 +30,7 @@ impl Driver<'_> {
             ($name:literal $request:ident($($field:ident)*)) => {{
                 #[allow(clippy::needless_update)]
                 let request = pb::$request { $($field: $field.to_owned().into(),)* ..Default::default() };
-                let method = Method { oracle: Oracle::Rights, ..Method::unary(concat!("/etcdserverpb.Auth/", $name)) };
+                let method = Method { oracle: Oracle::Permissions, ..Method::unary(concat!("/etcdserverpb.Auth/", $name)) };
                 self.call::<()>(0, method, &[request], Query::Manage(encoded.clone()))
             }};
         }
@@ -71,7 +71,7 @@ impl Driver<'_> {
         let (is_wrong, kind, key) = (random.one_in(8), random.below(3), Bytes::from("k0"));
         let headers: &[_] =
             if is_wrong { &[("authorization", WRONG_PASSWORD)] } else { &[("authorization", RIGHT_PASSWORD)] };
-        let method = |path| Method { oracle: Oracle::Rights, headers, ..Method::unary(path) };
+        let method = |path| Method { oracle: Oracle::Permissions, headers, ..Method::unary(path) };
         let query = || Query::WithPassword { is_wrong };
         if kind == 0 && !is_wrong {
             let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use iosdb_core::{
     ConnectionId, Input, NodeId, Time,
     message::{Admin, Body, ClientResponse, Rejection, RequestKey, Role, Storage},
-    service::{Costs, Rights, Watchable},
+    service::{Costs, Permissions, Watchable},
 };
 use iosdb_gateway::{Gateway, MemberStatus};
 use iosdb_sim::{

@@ -203,9 +203,9 @@ impl EtcdCheck {
         }
         let is_own_user = !matches!(self.calls[&(context.client, context.id)].query, Query::WithPassword { .. });
         if is_own_user && context.is_tenant {
-            self.check_etcd_rights(event, context, reply.as_ref().err()).map_err(|why| (Oracle::Rights, why))?;
+            self.check_etcd_permissions(event, context, reply.as_ref().err()).map_err(|why| (Oracle::Permissions, why))?;
         } else if is_own_user && reply.as_ref().is_err_and(Failure::is_denial) {
-            return Err((Oracle::Rights, "the call is denied".into()));
+            return Err((Oracle::Permissions, "the call is denied".into()));
         }
         let key = (context.client, context.id);
         if let Some(failure) = reply.as_ref().err().filter(|it| !self.has_cause(event, context, &self.calls[&key], it))

@@ -3,17 +3,17 @@
 use super::{Context, EtcdCheck, Failure, Reason, Reply, Verdict, ensure};
 use iosdb_core::{
     Index,
-    rights::{Action, Right},
+    permissions::{Action, ClusterPermission},
 };
 use iosdb_gateway::messages::etcdserverpb::AuthenticateResponse;
 use iosdb_sim::internals::oracles::{Event, callers};
 
 /// The right that a method needs. `None` unless the gateway itself checks that right.
-fn right_of(path: &str) -> Option<Right> {
+fn permission_of(path: &str) -> Option<ClusterPermission> {
     Some(match path.rsplit('/').next()? {
-        "Hash" | "HashKV" => Right::Root,
-        "Defragment" | "MoveLeader" => Right::Operate,
-        "Status" | "MemberList" => Right::User,
+        "Hash" | "HashKV" => ClusterPermission::Root,
+        "Defragment" | "MoveLeader" => ClusterPermission::Operate,
+        "Status" | "MemberList" => ClusterPermission::User,
         _ => return None,
     })
 }
@@ -25,7 +25,7 @@ pub fn index_of_token(token: &str) -> Option<Index> {
 
 impl EtcdCheck {
     /// Checks the success or the failure of a tenant's call.
-    pub(super) fn check_etcd_rights(
+    pub(super) fn check_etcd_permissions(
         &mut self,
         event: &Event<'_>,
         context: &Context,
@@ -36,7 +36,7 @@ impl EtcdCheck {
         let may_decide = |is_allowed| {
             let caller = if context.token.is_some() { callers::certified(client) } else { callers::anonymous_caller(client) };
             let mut states = model.states_during((context.applied, Index(u64::MAX)));
-            right_of(context.path).is_none_or(|right| {
+            permission_of(context.path).is_none_or(|right| {
                 states.any(|state| state.verdict(caller.borrowed(), Action::Use(right)).is_ok() == is_allowed)
             })
         };

@@ -7,7 +7,7 @@ use iosdb_core::{
     Credentials, Index, Revision, Sequence, Nanos,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Topic},
-    rights::Denial,
+    permissions::Denial,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
 use iosdb_gateway::{METHODS, client::Client};
@@ -253,7 +253,7 @@ fn every_native_request_checks_its_caller() {
 }
 
 #[test]
-fn only_the_owner_can_use_a_session_and_revoking_a_right_cancels_a_watch() {
+fn only_the_owner_can_use_a_session_and_revoking_a_permission_cancels_a_watch() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), Some(login));
     let (mut eve, mut root) = (open(("eve", "marker-eve")), open(("root", "marker-root")));

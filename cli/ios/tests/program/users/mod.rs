@@ -82,7 +82,7 @@ fn documented_transcript_matches_the_output() {
 }
 
 #[test]
-fn a_rust_client_has_the_rights_of_its_user() {
+fn a_rust_client_has_the_permissions_of_its_user() {
     let (cluster, _) = protected(3);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
     let store = |password: &str| {
@@ -239,7 +239,7 @@ fn rate_limited_client_backs_off_and_reports_the_limit_on_timeout() {
 }
 
 #[test]
-fn a_deleted_user_is_added_again_without_old_rights_and_without_changing_those_of_others() {
+fn a_deleted_user_is_added_again_without_old_permissions_and_without_changing_those_of_others() {
     let (cluster, _) = protected(1);
     let ios = |line: &str| code_and_text(&mut command_of(&cluster, "root", &Vec::from_iter(line.split(' '))));
     for prefix in ["a/", "a/", "b/"] {
@@ -253,7 +253,7 @@ fn a_deleted_user_is_added_again_without_old_rights_and_without_changing_those_o
 }
 
 #[test]
-fn a_denial_names_the_missing_right_but_no_hidden_key() {
+fn a_denial_names_the_missing_permission_but_no_hidden_key() {
     let (cluster, _) = protected(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "a/", "--role", "ios:monitor"]);
     let lease = code_and_text(&mut command_of(&cluster, "root", &["lease", "grant", "10m"])).1;

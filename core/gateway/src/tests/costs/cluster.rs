@@ -7,7 +7,7 @@ use iosdb_core::{
     RamCluster, Nanos, StepObserver, Time,
     client::{self, ClientInput, ClientOptions, ClientOutput, EndpointId},
     message::{ClientResponse, Role, Storage},
-    service::{Costs, Rights, Watchable},
+    service::{Costs, Permissions, Watchable},
 };
 use iosdb_store::{Store, auth::ROOT};
 use std::{

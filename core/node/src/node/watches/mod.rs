@@ -33,7 +33,7 @@ use crate::{
     caller::{
         Caller,
         fair::{FairQueue, Shares, Tenant, has_room},
-        rights::{Action, AuthStatus},
+        permissions::{Action, AuthStatus},
     },
     ids::{ConnectionId, Index, Revision},
     interface::Output,
@@ -65,7 +65,7 @@ const SERVE_WORK: Work = 2 * work::RESPONSE;
 const PROGRESS_INTERVAL: Nanos = Nanos::secs(1);
 /// After a check of the rights of all watches, the next one waits this long for each watch. So a series of changes to
 /// users and roles takes a small share of the node's time. No response is sent before its watch is checked.
-const RIGHTS_PAUSE_PER_WATCH: Nanos = Nanos::micros(50);
+const PERMISSIONS_PAUSE_PER_WATCH: Nanos = Nanos::micros(50);
 /// A watch leaves the index when it is found this often while it is behind. Leaving and returning cost about as much.
 const IDLE_FINDS_MAX: u8 = 4;
 /// Removed watches stay in the queues until there is more than one for this many open watches.
@@ -114,8 +114,8 @@ pub(super) struct Watches {
     /// The status of users and roles at the last call of [`Watches::observe_changes`].
     auth_status: AuthStatus,
     /// Whether `auth_status` has changed since the rights of all watches were checked.
-    have_rights_changed: bool,
-    next_rights_check: Time,
+    have_permissions_changed: bool,
+    next_permissions_check: Time,
 }
 
 #[derive(Clone, Debug)]
@@ -252,7 +252,7 @@ impl Watches {
         }
         let progress = ((self.seen, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
         let not_following_deadline = self.not_following_since.map(|since| since + election_timeout);
-        let rights = self.have_rights_changed.then_some(self.next_rights_check);
+        let rights = self.have_permissions_changed.then_some(self.next_permissions_check);
         Time::earlier(Time::earlier(progress, rights), not_following_deadline)
     }
 
@@ -441,7 +441,7 @@ impl Watches {
             if self.seen < service.revision() {
                 woken = self.look_up_changes(service);
             }
-            self.have_rights_changed |= self.auth_status != service.auth_status();
+            self.have_permissions_changed |= self.auth_status != service.auth_status();
             self.auth_status = service.auth_status();
         }
         woken as Work * work::SEARCH
@@ -450,8 +450,8 @@ impl Watches {
     /// Queues all watches, so that those which are no longer authorized end even if their keys never change.
     #[cold]
     fn queue_checks(&mut self, now: Time) {
-        self.have_rights_changed = false;
-        self.next_rights_check = now + RIGHTS_PAUSE_PER_WATCH.times(self.watches.len() as u64);
+        self.have_permissions_changed = false;
+        self.next_permissions_check = now + PERMISSIONS_PAUSE_PER_WATCH.times(self.watches.len() as u64);
         self.watches.values_mut().for_each(|watch| watch.is_check_due = true);
         let idle: Vec<_> = self.watches.iter().filter(|(_, watch)| !watch.is_queued).map(|(id, _)| *id).collect();
         idle.into_iter().for_each(|id| self.enqueue(id));
@@ -605,7 +605,7 @@ impl Watches {
             ids.into_iter().for_each(|id| self.reject(id, Rejection::NotLeader { leader: None }, out));
             self.not_following_since = None;
         }
-        if self.have_rights_changed && now >= self.next_rights_check {
+        if self.have_permissions_changed && now >= self.next_permissions_check {
             self.queue_checks(now);
         }
         if now >= self.next_progress_check && (self.seen, self.oldest) != self.revisions_at_last_check {

@@ -2,9 +2,9 @@
 //! history is compacted, and snapshots replace the state.
 
 use super::*;
-use crate::caller::{CallerRef, rights::Denial};
+use crate::caller::{CallerRef, permissions::Denial};
 use crate::service::{
-    Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Timed, Watchable,
+    Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Permissions, Timed, Watchable,
 };
 use alloc::{collections::BTreeSet, vec};
 use core::cell::Cell;
@@ -114,7 +114,7 @@ impl Watchable for HistoryService {
     }
 }
 
-impl Rights for HistoryService {
+impl Permissions for HistoryService {
     fn authorize(&self, _: CallerRef<'_>, _: Action<'_>) -> Result<(), Denial> {
         self.checks.set(self.checks.get() + 1);
         if self.is_forbidden { Err(Denial::Forbidden) } else { Ok(()) }
@@ -472,7 +472,7 @@ fn a_change_costs_nothing_for_watches_that_it_cannot_wake() {
 }
 
 #[test]
-fn rights_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
+fn permissions_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
     let mut world = World::new(1);
     for (tag, keys) in (0..1000).zip([b"ab", b"bc"].iter().cycle()) {
         let (id, request) = ((ConnectionId(0), tag), Bytes::from_static(*keys));

@@ -28,7 +28,7 @@
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //! The [capacity](crate::configuration::capacity) of the cluster may lower all three limits.
 //!
-//! **Owners.** While the service [identifies](super::Rights::identify) callers, a session belongs to the user who
+//! **Owners.** While the service [identifies](super::Permissions::identify) callers, a session belongs to the user who
 //! registered it. A session that predates authentication belongs to the first user who uses it. To all other users, the
 //! session appears to have expired. The sessions of a gateway carry the requests of many users, so the cluster's
 //! members own them jointly. A user may open a session only while the table has more free entries than that user has
@@ -57,7 +57,7 @@ use crate::{
     batch::{Batch, Command},
     caller::{
         CallerRef,
-        rights::{Action, Denial, USE_OF_SESSION},
+        permissions::{Action, Denial, USE_OF_SESSION},
     },
     configuration::{
         Configuration,

@@ -17,7 +17,7 @@ use alloc::{collections::BTreeSet, format, vec::Vec};
 use core::{cell::OnceCell, fmt, num::NonZeroU64};
 use iosdb_core::{
     CallerRef, LeaseId, Principal,
-    rights::{Action, Denial, Right},
+    permissions::{Action, Denial, ClusterPermission},
     service::{Access, KeyRange},
     work::{self, Meter, Work},
 };
@@ -67,7 +67,7 @@ fn is_for_members(request: AuthRequest<'_>) -> bool {
 
 impl Store {
     #[inline]
-    pub(in crate::store) fn check_rights(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+    pub(in crate::store) fn check_permissions(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         let is_allowed = if auth_request(action).is_some_and(is_for_members) {
             caller.principal() == Principal::Member
         } else {
@@ -88,7 +88,7 @@ impl Store {
         let is_allowed = match action {
             Action::Request(request) => check.allows_all(List::new(request)),
             Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.may_read(watch.keys)),
-            Action::Use(right) => check.has_right(right),
+            Action::Use(right) => check.has_permission(right),
         };
         check.denial.into_inner().filter(|_| !is_allowed).map_or(Ok(is_allowed), Err)
     }
@@ -104,7 +104,7 @@ fn allows_member(action: Action<'_>) -> bool {
 || *request == *crate::encode_list(&[crate::Transaction::default().operation()])
         }
         Action::Watch(_) => false,
-        Action::Use(right) => right == Right::User,
+        Action::Use(right) => right == ClusterPermission::User,
     }
 }
 
@@ -172,10 +172,10 @@ impl Check<'_> {
             Operation::ShowLease { lease, keys } => !keys || self.covers_keys_of(lease, Access::Read),
             Operation::Leases { from: _ } => self.may_read(Keys::ALL),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
-            Operation::Backup(_) => self.has_right(Right::Backup),
-            Operation::Alarm { .. } => self.has_right(Right::Operate),
-            Operation::Compact { .. } | Operation::RaiseRevision { .. } => self.has_right(Right::Root),
-            Operation::Auth(request) => self.may_manage(request) || self.has_right(Right::Root),
+            Operation::Backup(_) => self.has_permission(ClusterPermission::Backup),
+            Operation::Alarm { .. } => self.has_permission(ClusterPermission::Operate),
+            Operation::Compact { .. } | Operation::RaiseRevision { .. } => self.has_permission(ClusterPermission::Root),
+            Operation::Auth(request) => self.may_manage(request) || self.has_permission(ClusterPermission::Root),
         }
     }
 
@@ -183,10 +183,10 @@ impl Check<'_> {
         use AuthRequest::*;
         match request {
             Status | TokenTtl => true,
-            Check(right) => self.has_right(right),
+            Check(right) => self.has_permission(right),
             ShowUser { name } | ShowLimits { subject: Subject::User, name } => name == self.name,
             ShowRole { name } | ShowLimits { subject: Subject::Role, name } => self.user.roles.contains(name),
-            Quotas => self.has_right(Right::Monitor),
+            Quotas => self.has_permission(ClusterPermission::Monitor),
             SetLimits { .. } | SetQuota { .. } | SetTokenTtl(_) => false,
             Enable | Disable | Users | Roles => false,
             AddUser { .. } | DeleteUser { .. } | SetPassword { .. } | GrantRole { .. } | RevokeRole { .. } => false,
@@ -195,9 +195,9 @@ impl Check<'_> {
         }
     }
 
-    fn has_right(&self, right: Right) -> bool {
-        let implies_right = |granted| granted == right || right == Right::Monitor;
-        right == Right::User
+    fn has_permission(&self, right: ClusterPermission) -> bool {
+        let implies_right = |granted| granted == right || right == ClusterPermission::Monitor;
+        right == ClusterPermission::User
             || BUILT_IN_ROLES.iter().any(|(role, granted)| implies_right(*granted) && self.user.roles.contains(*role))
             || BUILT_IN_ROLES
                 .iter()

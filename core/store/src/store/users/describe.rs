@@ -7,7 +7,7 @@ use crate::{
     summary::Summary,
 };
 use alloc::{format, string::String, vec::Vec};
-use iosdb_core::rights::Action;
+use iosdb_core::permissions::Action;
 
 /// A summary shows at most this many bytes of a key. The same limit applies to auth requests: a summary shows the
 /// details of such a request only if the request has at most this many bytes.

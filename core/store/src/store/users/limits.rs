@@ -16,7 +16,7 @@ use iosdb_core::{
     CallerRef,
     audit::{self, AuditResult},
     fair::Tenant,
-    rights::UserLimits,
+    permissions::UserLimits,
 };
 
 /// Invariant: every row sets at least one limit, and refers to an existing user or role.

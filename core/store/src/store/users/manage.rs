@@ -7,7 +7,7 @@ use crate::auth::{
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
-use iosdb_core::{Caller, Nanos, Time, rights::UserLimits, service::ApplyContext};
+use iosdb_core::{Caller, Nanos, Time, permissions::UserLimits, service::ApplyContext};
 
 const BUILT_IN_PREFIX: &str = "ios:";
 

@@ -22,7 +22,7 @@ use iosdb_core::{
     CallerRef, LeaseId, Nanos, Time,
     audit::{self, AuditResult},
     fair::{Shares, Tenant},
-    rights::AuthStatus,
+    permissions::AuthStatus,
     service::{Captured, SNAPSHOT_COUNTER_MAX, hash_words},
 };
 use limits::{LimitsTable, Quotas};

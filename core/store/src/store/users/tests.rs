@@ -13,8 +13,8 @@ use alloc::{string::ToString, vec, vec::Vec};
 use iosdb_core::{
     Caller, Index, LeaseId, Revision, Nanos, Time, UnixTime,
     backup::RestoredLeases,
-    rights::{Action, Denial, Right, UserLimits},
-    service::{Access, ApplyContext, Captured, Costs, Integrity, Rights, Service, Timed, Watchable},
+    permissions::{Action, Denial, ClusterPermission, UserLimits},
+    service::{Access, ApplyContext, Captured, Costs, Integrity, Permissions, Service, Timed, Watchable},
 };
 use rand_chacha::{
     ChaCha8Rng,
@@ -113,7 +113,7 @@ fn a_role_that_does_not_exist_cannot_be_granted() {
 fn password_change_invalidates_logins_and_tokens() {
     let mut it = Harness::new();
     let ada = Caller::ANONYMOUS.logged_in("ada", 4).unwrap();
-    let check = |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(Right::User));
+    let check = |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(ClusterPermission::User));
     assert_eq!(check(&it, &Caller::ANONYMOUS), Err(Denial::NoUser));
     assert_eq!(check(&it, &user("root").rejected()), Err(Denial::Credentials));
     assert_eq!(check(&it, &user("eve")).unwrap_err().kind(), Denial::Forbidden);
@@ -157,8 +157,8 @@ fn root_sets_the_lifetime_of_later_tokens() {
 }
 
 #[test]
-fn built_in_roles_give_their_right_and_no_keys() {
-    use Right::{Backup, Monitor, Operate, Root, User};
+fn built_in_roles_give_their_permission_and_no_keys() {
+    use ClusterPermission::{Backup, Monitor, Operate, Root, User};
     for (role, expected) in [
         ("ios:monitor", &[User, Monitor][..]),
         ("ios:backup", &[User, Monitor, Backup]),

@@ -4,7 +4,7 @@ use super::*;
 use crate::clients::unauthenticated::{BYTES_PER_ITERATION, READ_BYTES};
 use iosdb_core::{
     message::{ReadMode, Rejection, RequestKey},
-    rights::Denial,
+    permissions::Denial,
 };
 
 fn fixture() -> Fixture {

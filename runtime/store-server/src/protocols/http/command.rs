@@ -15,7 +15,7 @@ use http::{Method, Request};
 use iosdb_core::{
     client::{Outcome, WhyNotDone},
     message::Rejection,
-    rights::Denial,
+    permissions::Denial,
     service::Access,
 };
 use iosdb_gateway::percent_decoded;

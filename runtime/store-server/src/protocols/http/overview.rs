@@ -45,7 +45,7 @@ fn member(overview: &Overview, node: NodeId) -> Value {
     let OverviewReply { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
         Ok(answer) => answer,
         Err(Silence::NoLink) => return silent("no link"),
-        Err(Silence::Timeout | Silence::StaleRights) => return silent("no answer"),
+        Err(Silence::Timeout | Silence::StalePermissions) => return silent("no answer"),
         Err(Silence::OtherVersion) => return silent("other version"),
     };
     let scrub = scrub.age.map(|age| json!({"passes": scrub.passes, "age_ms": age.0 / 1_000_000, "found": scrub.found}));

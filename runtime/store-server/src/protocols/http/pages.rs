@@ -8,7 +8,7 @@ use super::{
 };
 use bytes::Bytes;
 use http::{Method, Request, Uri};
-use iosdb_core::{message::Report, rights::Right, service::Access};
+use iosdb_core::{message::Report, permissions::ClusterPermission, service::Access};
 use iosdb_gateway::{
     CallCounts, Scope, Version,
     browsers::{self, HttpRules},
@@ -23,7 +23,7 @@ pub(super) enum Route {
     /// Send this response, which needs no authorization.
     Respond(Response),
     /// Call [`render`] with the diagnostics of the node, if the caller has this right. `None` needs no right.
-    Render(Option<Right>),
+    Render(Option<ClusterPermission>),
     /// Send a command to the cluster. The store checks the caller's rights when it executes the command.
     Execute(Command),
 }
@@ -89,12 +89,12 @@ pub(super) fn route(
             Response::text(405, format!("{path} is read with GET or HEAD")).with_header("Allow", "GET, HEAD, OPTIONS")
         }
         // Metrics need a login, except at the monitoring address, where no TLS would protect the password.
-        "/metrics" if scope != Scope::Monitoring => return Route::Render(Some(Right::Monitor)),
+        "/metrics" if scope != Scope::Monitoring => return Route::Render(Some(ClusterPermission::Monitor)),
         "/metrics" | "/readyz" | "/health" => return Route::Render(None),
         "/livez" => probes::livez(request.uri()),
         "/version" => version(etcd_version),
         "/overview" => match browsers::check(request, http_rules, Access::Read) {
-            Ok(()) => return Route::Render(Some(Right::Monitor)),
+            Ok(()) => return Route::Render(Some(ClusterPermission::Monitor)),
             Err(why) => Response::text(403, why),
         },
         "/ui" => console::file(path),

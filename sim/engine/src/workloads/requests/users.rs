@@ -17,7 +17,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Index, Sequence, Nanos,
     message::{Admin, Body, ClientRequest},
-    rights::{Action, Right, UserLimits},
+    permissions::{Action, ClusterPermission, UserLimits},
 };
 use iosdb_store::auth::{Allow, AuthRequest, ROOT, Subject};
 use std::num::NonZeroU32;
@@ -162,7 +162,7 @@ impl Driver<'_> {
         let connections = self.world.clients[usize::from(client_id)].endpoints.iter().filter_map(|it| it.connection);
         let mut logins =
             connections.clone().filter_map(|connection| self.world.connections[connection.0 as usize].caller.as_ref());
-        let is_logged_out = logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(Right::User)).is_err());
+        let is_logged_out = logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(ClusterPermission::User)).is_err());
         match (random.below(8), connections.max()) {
             (0..2, _) if is_logged_out => self.world.disconnect_client(client_id, true),
             (2, Some(connection)) => {
@@ -183,7 +183,7 @@ impl Driver<'_> {
     /// Builds a request that tries to hijack another user's session: either a copy of the session's latest write, or a
     /// keep-alive.
     fn hijack_request(&self, client_id: u8, random: &mut Random) -> Option<Body> {
-        let key @ (session, sequence) = self.world.oracles.rights.latest_owned_write?;
+        let key @ (session, sequence) = self.world.oracles.permissions.latest_owned_write?;
         let write = &self.world.oracles.model.writes[&key];
         // If authentication is turned off, the copy may be executed. That would contradict a history that records the
         // write as "not done". So a write is copied only if it was already executed, or if it is not in the history.

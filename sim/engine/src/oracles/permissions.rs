@@ -24,12 +24,12 @@ use crate::{
 use iosdb_core::{
     Caller, ConnectionId, Fault, Index, Input, NodeId, NodeEvent, Output, SessionId,
     message::{Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
-    rights::{Action, Denial, Right},
+    permissions::{Action, Denial, ClusterPermission},
 };
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub struct Rights {
+pub struct Permissions {
     /// The requests that need a right, each with the member's applied index at the request's arrival.
     requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
     /// For each member and write, the applied indexes of the latest step that has executed or repeated it.
@@ -45,11 +45,11 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
     Some(match body {
         Body::Write { payload, .. } | Body::Read { payload, .. } => Action::Request(payload),
         Body::Watch { payload, .. } => Action::Watch(payload),
-        Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Action::Use(Right::User),
-        Body::Admin(Admin::Status | Admin::Membership | Admin::ClusterQuery(_)) => Action::Use(Right::User),
-        Body::Admin(Admin::Report) => Action::Use(Right::Monitor),
-        Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(Right::Backup),
-        Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Action::Use(Right::Operate),
+        Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Action::Use(ClusterPermission::User),
+        Body::Admin(Admin::Status | Admin::Membership | Admin::ClusterQuery(_)) => Action::Use(ClusterPermission::User),
+        Body::Admin(Admin::Report) => Action::Use(ClusterPermission::Monitor),
+        Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(ClusterPermission::Backup),
+        Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Action::Use(ClusterPermission::Operate),
         Body::Relay { .. } => unreachable!("simulated operators reach every member"),
         Body::Hello | Body::Members | Body::Login(_) => return None,
         Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => return None,
@@ -87,7 +87,7 @@ impl SessionOwners {
     }
 }
 
-impl Rights {
+impl Permissions {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
@@ -101,7 +101,7 @@ impl Rights {
             // The member has discarded what it computed in this step.
             Kind::Stepped { outputs: [.., Output::Fence(Fault::Memory)], .. } => {}
             Kind::Stepped { id, outputs, .. } => {
-                self.check_rights(event, id, (self.applied_before, event.applied(id)), outputs)?
+                self.check_permissions(event, id, (self.applied_before, event.applied(id)), outputs)?
             }
             _ => {}
         }
@@ -156,14 +156,14 @@ impl Rights {
             // The reply may be cached from a time when the owner was still authorized.
             (Body::Write { session, .. }, ClientResponse::Written { .. }) | (Body::KeepAlive { session }, _) => {
                 let is_owner = |state| model.owners.may_use(Some(*session), caller, (state, range.0.min(range.1)));
-                states.any(|state| verdict(state, Action::Use(Right::User)).is_ok() && is_owner(state))
+                states.any(|state| verdict(state, Action::Use(ClusterPermission::User)).is_ok() && is_owner(state))
             }
             _ => states.any(|state| verdict(state, action).is_ok()),
         })
     }
 
     /// Checks the responses of a step, in which the member's applied index has moved through `range`.
-    fn check_rights(&mut self, event: &Event<'_>, id: NodeId, range: (Index, Index), outputs: &[Output]) -> Verdict {
+    fn check_permissions(&mut self, event: &Event<'_>, id: NodeId, range: (Index, Index), outputs: &[Output]) -> Verdict {
         for output in outputs {
             if let Output::Event(NodeEvent::Executed { session, sequence, .. } | NodeEvent::Repeated { session, sequence, .. }) =
                 output
@@ -181,9 +181,9 @@ impl Rights {
                     "{id} sends {caller} a response that contradicts the rights at index {}: {response} (request: {})",
                     range.1, sent.0
                 );
-                return event.violation(Oracle::Rights, text);
+                return event.violation(Oracle::Permissions, text);
             }
-            event.count(Oracle::Rights);
+            event.count(Oracle::Permissions);
             let ClientResponse::Rejected { rejection, .. } = response else { continue };
             if let Rejection::Denied(denial) = rejection {
                 event.tally().marks.record_variant(&denial.kind());
@@ -235,17 +235,17 @@ mod tests {
 
     /// Whether the oracle reports a violation if the client sends `body` and gets `response`.
     fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
-        let (fixture, mut rights, id, connection) = (with_users(), Rights::default(), NodeId(0), ConnectionId(0));
+        let (fixture, mut rights, id, connection) = (with_users(), Permissions::default(), NodeId(0), ConnectionId(0));
         let request = ClientRequest::new(1, body.clone()).by(certified(client_id));
         let event = &fixture.event(Kind::Ended);
         rights.on_request(event, id, connection, &request, RESTORED);
-        let verdict = rights.check_rights(
+        let verdict = rights.check_permissions(
             event,
             id,
             (RESTORED, RESTORED),
             &[Output::Reply { connection, response: response.clone() }],
         );
-        verdict.is_err_and(|violation| violation.oracle == Oracle::Rights)
+        verdict.is_err_and(|violation| violation.oracle == Oracle::Permissions)
     }
 
     #[test]

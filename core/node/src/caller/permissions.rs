@@ -1,4 +1,4 @@
-//! Authorization types: required rights and denial reasons. The [service](crate::service::Rights::authorize) makes the
+//! Authorization types: required rights and denial reasons. The [service](crate::service::Permissions::authorize) makes the
 //! decisions.
 
 use alloc::boxed::Box;
@@ -11,14 +11,14 @@ pub(crate) const USE_OF_SESSION: &str = "use of a session";
 
 /// A right that does not depend on keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Right {
+pub enum ClusterPermission {
     /// Every known user has this right.
     User,
     /// Read reports and metrics.
     Monitor,
-    /// Copy the whole state. Implies [`Right::Monitor`], which a client needs to choose the source member.
+    /// Copy the whole state. Implies [`ClusterPermission::Monitor`], which a client needs to choose the source member.
     Backup,
-    /// Change the membership, the settings and the leader. Implies [`Right::Monitor`].
+    /// Change the membership, the settings and the leader. Implies [`ClusterPermission::Monitor`].
     Operate,
     /// Implies all other rights.
     Root,
@@ -31,7 +31,7 @@ pub enum Action<'a> {
     Request(&'a [u8]),
     Watch(&'a [u8]),
     /// An action that does not depend on keys, and needs this right.
-    Use(Right),
+    Use(ClusterPermission),
 }
 
 /// Why authentication or authorization failed.
@@ -89,7 +89,7 @@ pub enum Need {
     /// No authentication. The request only affects its own connection, or asks for the members' addresses.
     Nothing,
     /// The member checks this right against its local state when the request arrives.
-    Right(Right),
+    Permission(ClusterPermission),
     /// Checked at execution time, based on the request's payload or session.
     OnExecution,
 }
