@@ -1,7 +1,7 @@
 //! Compares the archive, and clusters that are restored from it or from a backup, with what the watches received.
 
 use crate::{
-    claim_rules::WatchedChanges,
+    lock_rules::WatchedChanges,
     files::remove_directory,
     outcome::{FaultOutcome, RunError, ensure, violation},
     process_faults::kill_member,

@@ -7,8 +7,8 @@
 use crate::{
     access::Access,
     arguments::ChaosOptions,
-    claim_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
-    claims::LockAndLeaseClients,
+    lock_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
+    locks::LockAndLeaseClients,
     etcd_client::FailoverClient,
     gaps::Gaps,
     kubernetes::Kubernetes,

@@ -2,7 +2,7 @@
 //! the bandwidth of the links, and the third slows down the disks.
 
 use crate::{
-    claim_rules::BURST_KEY,
+    lock_rules::BURST_KEY,
     outcome::{FaultOutcome, RunError, system_error},
     slow_disk::SlowDisks,
     test_cluster::{RESPONSE_TIMEOUT, TestCluster, no_effect, skipped, took_effect},

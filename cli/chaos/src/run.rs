@@ -3,7 +3,7 @@
 use crate::{
     arguments::ChaosOptions,
     backups,
-    claim_rules::{FaultWindow, LockAndLeaseRecords},
+    lock_rules::{FaultWindow, LockAndLeaseRecords},
     clock_faults, data_faults,
     deployment::Deployment,
     disk_faults,

@@ -3,7 +3,7 @@
 //! At the end these clients must have seen the same changes in the same order. Every acknowledged write must occur
 //! exactly once among those changes.
 
-use crate::{access::Access, claim_rules::WatchedChanges, etcd_client::FailoverClient};
+use crate::{access::Access, lock_rules::WatchedChanges, etcd_client::FailoverClient};
 use iosdb::exit::CommandError;
 use iosdb_client::{Change, Store, StoreError, Value};
 use iosdb_core::{LeaseId, Revision, Nanos, Time};

@@ -9,7 +9,7 @@ mod arguments;
 mod backup;
 mod bench;
 mod children;
-mod claims;
+mod locking;
 mod cluster;
 mod connection;
 pub mod exit;
@@ -130,7 +130,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
             Ok(Exit::Ok)
         }
         Command::Kv(command) => kv_commands::run(&global, &command),
-        Command::Claim(command) => claims::run(&global, &command),
+        Command::LockRequest(command) => locking::run(&global, &command),
         Command::Internal(command) => children::run(&command),
     }
 }

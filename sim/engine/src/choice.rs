@@ -64,7 +64,7 @@ pub enum Stream {
     /// other faults have ended, and that must complete all work in that phase.
     LastCrash,
     /// When a client requests the lock, how long it waits for the lock, and how long it holds it.
-    Claim,
+    LockRequest,
     /// The contents of a request to a service other than the store.
     Request,
     /// The requests of a bank client, and the pauses between them.

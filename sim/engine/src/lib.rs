@@ -72,7 +72,7 @@ pub mod internals {
     }
     pub mod scenario {
         pub use crate::scenario::{
-            ClaimKind, EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, MessageKind, Refinement,
+            LockRequestKind, EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, MessageKind, Refinement,
             Retention, check, event, parse,
         };
     }
@@ -87,7 +87,7 @@ pub mod internals {
     }
     pub mod workloads {
         pub use crate::workloads::{
-            claims::oracle::CLAIM_NAME,
+            locks::oracle::LOCK_NAME,
             requests::{draw_key_group, users},
         };
     }

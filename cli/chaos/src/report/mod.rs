@@ -1,6 +1,6 @@
 //! The report of a run, as text and as JSON.
 
-use crate::{claim_rules::LockAndLeaseCounts, load::OutcomeCounts, outcome::FaultOutcome, plan::Fault, soak::Summary};
+use crate::{lock_rules::LockAndLeaseCounts, load::OutcomeCounts, outcome::FaultOutcome, plan::Fault, soak::Summary};
 use iosdb::{
     exit::CommandError,
     options::{Format, Global},

@@ -13,7 +13,7 @@ use crate::{
     },
     bench::arguments::Bench,
     children::InternalCommand,
-    claims::arguments::ClaimCommand,
+    locking::arguments::LockingCommand,
     cluster::{Cluster, member::MemberCommand, quorum::Quorum},
     kv_commands::arguments::KvCommand,
     monitoring::usage::UsageCommand,
@@ -200,7 +200,7 @@ pub enum Command {
     #[command(flatten)]
     Kv(KvCommand),
     #[command(flatten)]
-    Claim(ClaimCommand),
+    LockRequest(LockingCommand),
     #[command(flatten)]
     Internal(InternalCommand),
     /// Show the state and the first problem of every member
@@ -356,9 +356,9 @@ impl Command {
 
     /// Whether the command accepts `--output`.
     fn accepts_output_format(&self) -> bool {
-        use Command::{Claim, Completion, Dev, Init, Kv, Repl, Restore, Serve};
+        use Command::{LockRequest, Completion, Dev, Init, Kv, Repl, Restore, Serve};
         match self {
-            Claim(command) => matches!(command, ClaimCommand::Leader { .. } | ClaimCommand::Locks { .. }),
+            LockRequest(command) => matches!(command, LockingCommand::Leader { .. } | LockingCommand::Locks { .. }),
             Command::Ui(_) => false,
             Command::Quorum(command) => !command.scenario,
             Command::Tls(command) => command.is_list(),

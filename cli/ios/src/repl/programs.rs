@@ -179,15 +179,15 @@ impl Program {
 fn outcome(command: &Command, status: ExitStatus) -> Exit {
     use {Command::Kv, KvCommand::Lease};
     let is_long_running =
-        matches!(command, Command::Claim(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
+        matches!(command, Command::LockRequest(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
     let known = [Exit::Usage, Exit::NotDone, Exit::Unknown, Exit::Unreachable, Exit::Unhealthy];
     match children::exit_code(status) {
         0 => Exit::Ok,
         // Ctrl-C is the normal way to end a long-running command. For any other command, Ctrl-C counts as a failure.
         _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,
-        // `Claim` commands, such as `lock`, may run a program of the user. The exit code may be that program's, so it
+        // `LockRequest` commands, such as `lock`, may run a program of the user. The exit code may be that program's, so it
         // is not interpreted.
-        _ if matches!(command, Command::Claim(_)) => Exit::Error,
+        _ if matches!(command, Command::LockRequest(_)) => Exit::Error,
         // As with store requests, "key not found" is an answer and not an error.
         code if code == Exit::False as i32 => Exit::Ok,
         code => known.into_iter().find(|exit| *exit as i32 == code).unwrap_or(Exit::Error),

@@ -1,7 +1,7 @@
 //! `ios backup` and `ios restore` with real members and files.
 
 use crate::{
-    claims::RunningCommand,
+    locking::RunningCommand,
     fixture::{
         Cluster, IOS, assert_success,
         backups::{blank, decompressed, delete_a_secret, has_no_secret, restored},

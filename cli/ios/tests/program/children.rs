@@ -4,7 +4,7 @@
 //! a process that this command starts, or the command itself.
 
 use crate::{
-    claims::{RunningCommand, command, one_member, outcome, wait_for_lines},
+    locking::{RunningCommand, command, one_member, outcome, wait_for_lines},
     fixture::{Cluster, IOS, assert_success, clean, eventually, setsid},
 };
 use rustix::process::{Pid, Signal, kill_process};

@@ -1,7 +1,7 @@
 //! No child process of `ios` inherits a secret that it does not need.
 
 use crate::{
-    claims::{command, one_member, wait_for_lines},
+    locking::{command, one_member, wait_for_lines},
     fixture::{
         Cluster, Process, assert_success,
         dev::{Dev, dev, free_ports},

@@ -1,7 +1,7 @@
 //! Ephemeral keys: `ios register` and `ios put --ttl`.
 
 use crate::{
-    claims::{RunningCommand, one_member, outcome, wait_for_lines},
+    locking::{RunningCommand, one_member, outcome, wait_for_lines},
     fixture::{Cluster, IOS, eventually},
 };
 use rustix::process::Signal;

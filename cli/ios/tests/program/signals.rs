@@ -2,7 +2,7 @@
 //! SIGUSR2) do not stop `ios`.
 
 use crate::{
-    claims::{RunningCommand, command, one_member, wait_for_lines},
+    locking::{RunningCommand, command, one_member, wait_for_lines},
     fixture::{Cluster, clean, eventually, ignores_signal, setsid},
 };
 use rustix::process::{Pid, Signal};

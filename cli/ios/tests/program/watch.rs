@@ -1,7 +1,7 @@
 //! `ios watch` and the watches of the Rust client, against real members.
 
 use crate::{
-    claims::{RunningCommand, one_member, wait_for_lines},
+    locking::{RunningCommand, one_member, wait_for_lines},
     fixture::{Cluster, eventually, pages::transcript},
 };
 use iosdb_client::Store;

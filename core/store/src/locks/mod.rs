@@ -25,7 +25,7 @@ const PYTHON_PREFIX: &[u8] = b"/locks/";
 /// If `key` belongs to a holder or waiter of a lock, an election or a semaphore, returns `(name, permits)`: the name of
 /// that lock, election or semaphore, and how many holders it allows at a time.
 /// `lease` is the lease that the key is attached to.
-pub fn claim_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
+pub fn lock_request_of(key: &[u8], lease: LeaseId) -> Option<(&[u8], u32)> {
     let parse_queue_key = || {
         let length = key.iter().rev().take(SUFFIX_BYTES_MAX).position(|byte| *byte == b'/')?;
         let (name, suffix) = key.split_at(key.len() - length - 1);
@@ -45,7 +45,7 @@ mod tests {
     #[test]
     fn keys_of_locks_are_recognized_by_their_lease() {
         let claim = |key: &'static str, lease: i64| {
-            let claim = claim_of(key.as_bytes(), LeaseId(lease.cast_unsigned()));
+            let claim = lock_request_of(key.as_bytes(), LeaseId(lease.cast_unsigned()));
             claim.map(|(name, permits)| (str::from_utf8(name).unwrap(), permits))
         };
         assert_eq!(claim("a/b/1f", 31), Some(("a/b", 1)));
@@ -56,8 +56,8 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_a_long_suffix_is_no_claim() {
-        let is_claim = |digits: usize| claim_of(alloc::format!("a/{:0digits$}", 7).as_bytes(), LeaseId(7)).is_some();
-        assert_eq!([SUFFIX_BYTES_MAX - 1, SUFFIX_BYTES_MAX].map(is_claim), [true, false]);
+    fn a_key_with_a_long_suffix_is_no_lock_request() {
+        let is_lock_request = |digits: usize| lock_request_of(alloc::format!("a/{:0digits$}", 7).as_bytes(), LeaseId(7)).is_some();
+        assert_eq!([SUFFIX_BYTES_MAX - 1, SUFFIX_BYTES_MAX].map(is_lock_request), [true, false]);
     }
 }

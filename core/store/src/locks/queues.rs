@@ -1,6 +1,6 @@
 //! Reads the keys of all locks, and sorts them into holders and waiters.
 
-use super::{LeaseCursor, LeaseQuery, LeaseRow, claim_of};
+use super::{LeaseCursor, LeaseQuery, LeaseRow, lock_request_of};
 use crate::{Author, Keys, List, Operation, OperationReply, ProgramName, Reply, ReplyError, encode_list};
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use bytes::Bytes;
@@ -76,7 +76,7 @@ impl LockListing {
         self.next = page.next.map(|next| (next.lease, next.key.to_vec()));
         for row in page.rows.items() {
             let pair = row.pair.ok_or(ReplyError::Unexpected)?;
-            let (name, _) = claim_of(pair.key, row.lease).ok_or(ReplyError::Unexpected)?;
+            let (name, _) = lock_request_of(pair.key, row.lease).ok_or(ReplyError::Unexpected)?;
             // A prefix that extends beyond `NAME/` may match only some keys of that queue, so the queue is skipped.
             if name.starts_with(&self.prefix) || self.prefix.strip_suffix(b"/") == Some(name) {
                 let rows = self.queues.entry(reply.slice_ref(name)).or_default();
@@ -94,7 +94,7 @@ impl LockListing {
     }
 
     fn queue<'a>(&'a self, name: &'a [u8], rows: &'a Rows) -> Queue<'a> {
-        let permits_of = |it: &Participant<'_>| claim_of(it.key, it.lease).map_or(1, |(_, permits)| permits);
+        let permits_of = |it: &Participant<'_>| lock_request_of(it.key, it.lease).map_or(1, |(_, permits)| permits);
         let first = Participant::of(rows.values().next().expect("a queue has a participant"));
         let permits = permits_of(&first);
         let kind = match permits {

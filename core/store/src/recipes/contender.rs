@@ -1,5 +1,5 @@
 //! A contender for a lock or an election, with a lease that the caller keeps alive. The contender implements etcd's
-//! `Lock` and `Campaign` calls. So unlike a [`Claim`](super::Claim), it follows etcd in these points:
+//! `Lock` and `Campaign` calls. So unlike a [`LockRequest`](super::LockRequest), it follows etcd in these points:
 //!
 //! - Every older key under `NAME/` is ahead of the contender in the queue, even a key without a lease.
 //! - If the contender's key already exists, the contender *adopts* it: it keeps the place, and writes its own value.

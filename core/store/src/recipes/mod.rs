@@ -5,7 +5,7 @@
 //! and opens its watches through a client. So the simulator, the Rust client, `ios lock` and the gateway for etcd run
 //! the same code.
 //!
-//! - [`Claim`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
+//! - [`LockRequest`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
 //! - [`Contender`] takes part in a lock or an election with a lease that the caller keeps alive, as in etcd.
 //! - [`Observer`] reports the leader of an election, and changes of the leader or of its value.
 //!
@@ -21,14 +21,14 @@
 //! A paused process cannot notice that the deadline has passed, so only a write guarded by the [`Fence`] is safe in all
 //! cases.
 
-mod claim;
+mod lock_request;
 mod contender;
 mod lease;
 mod observer;
 mod waiter;
 mod requests;
 
-pub use claim::{Claim, ClaimOptions, End, Holding};
+pub use lock_request::{LockRequest, LockRequestOptions, End, Holding};
 pub use contender::{Contender, ContenderState};
 pub use observer::{Leader, Observer};
 pub use waiter::{Fence, PERMITS_MAX, Target};

@@ -4,7 +4,7 @@
 use super::{Store, key::Key};
 use crate::{
     Codec, List, Pair,
-    locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, claim_of},
+    locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, lock_request_of},
     reply::Writer,
 };
 use alloc::vec::Vec;
@@ -36,7 +36,7 @@ impl Store {
                 .meter
                 .charge(work::SEARCH + work::copying(key.map_or(0, <[u8]>::len) + range_start.as_slice().len()));
             let row_start = rows.len();
-            let has_row = lock_range.is_none() || key.is_some_and(|key| claim_of(key, lease).is_some());
+            let has_row = lock_range.is_none() || key.is_some_and(|key| lock_request_of(key, lease).is_some());
             if has_row {
                 let key_count = if lock_range.is_none() { self.leases.keys(lease).len() as u64 } else { 0 };
                 self.lease_row(lease, key, key_count, writer.idle_time).encode(&mut rows);

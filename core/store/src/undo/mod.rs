@@ -25,7 +25,7 @@ pub use applier::{Applier, BATCH_BYTES_MAX};
 pub use merge::{Merge, Side};
 pub use planner::Planner;
 
-use crate::{Pair, locks::claim_of};
+use crate::{Pair, locks::lock_request_of};
 use iosdb_core::{LeaseId, Revision};
 
 /// A step includes at most this many bytes of the value that it replaces.
@@ -83,7 +83,7 @@ impl<'a> Candidate<'a> {
         let leases = || lease_of(wanted).into_iter().chain(lease_of(current));
         let action = if wanted == current {
             return None;
-        } else if leases().any(|lease| claim_of(self.key, lease).is_some()) {
+        } else if leases().any(|lease| lock_request_of(self.key, lease).is_some()) {
             Action::Lock
         } else if self.has_newer_change {
             Action::Conflict

@@ -17,7 +17,7 @@ use iosdb_engine_client::{
 };
 use iosdb_net::clock::Clock;
 use iosdb_store::recipes::{
-    Claim, ClaimOptions, End, Fence, Holding, Leader, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput, Report, Target,
+    LockRequest, LockRequestOptions, End, Fence, Holding, Leader, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput, Report, Target,
 };
 use std::{ops::Deref, sync::Arc, time::Duration};
 
@@ -117,9 +117,9 @@ impl Lease {
     ) -> Result<(Self, Option<Fence>), StoreError> {
         let now = Clock::default().now();
         let value = target.as_ref().map(|target| target.value.clone()).unwrap_or_default();
-        let options = ClaimOptions { target, ttl, acquire_deadline: now + wait_timeout.max(store.timeout) };
-        let claim = |seed| ClaimWithDeadline {
-            claim: Claim::new(options, seed),
+        let options = LockRequestOptions { target, ttl, acquire_deadline: now + wait_timeout.max(store.timeout) };
+        let claim = |seed| LockRequestWithDeadline {
+            claim: LockRequest::new(options, seed),
             wait_deadline: now + wait_timeout,
             is_queued: false,
         };
@@ -166,13 +166,13 @@ impl Lease {
 
 /// A claim that gives up at `wait_deadline`, but not before the cluster has answered that other clients are ahead in
 /// the queue. So a timeout of zero still acquires a free lock.
-struct ClaimWithDeadline {
-    claim: Claim,
+struct LockRequestWithDeadline {
+    claim: LockRequest,
     wait_deadline: Time,
     is_queued: bool,
 }
 
-impl Recipe for ClaimWithDeadline {
+impl Recipe for LockRequestWithDeadline {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let first_new = out.len();
         self.claim.step(now, input, out);

@@ -19,7 +19,7 @@ pub(super) enum Share {
 }
 
 /// A request for a number of units, such as connections.
-pub(super) struct Claim {
+pub(super) struct Demand {
     unit_bytes: u64,
     share: Share,
     units: RangeInclusive<u64>,
@@ -27,7 +27,7 @@ pub(super) struct Claim {
     setting: Option<&'static str>,
 }
 
-impl Claim {
+impl Demand {
     pub fn new(share: Share, units: RangeInclusive<u64>, unit_bytes: u64) -> Self {
         Self { unit_bytes, share, units, setting: None }
     }
@@ -63,17 +63,17 @@ pub struct Overdrawn {
 pub(super) fn reserve<const N: usize>(
     budget: u64,
     program_bytes: u64,
-    claims: [Claim; N],
+    claims: [Demand; N],
 ) -> Result<([u64; N], u64), Overdrawn> {
-    let needed = claims.iter().map(Claim::bytes_min).fold(program_bytes, u64::saturating_add);
+    let needed = claims.iter().map(Demand::bytes_min).fold(program_bytes, u64::saturating_add);
     let Some(mut balance) = budget.checked_sub(needed) else {
         let cost =
-            |claim: &Claim| Some(format!("; `{}` takes {} MiB", claim.setting?, claim.bytes_min().div_ceil(MIB)));
+            |claim: &Demand| Some(format!("; `{}` takes {} MiB", claim.setting?, claim.bytes_min().div_ceil(MIB)));
         return Err(Overdrawn { needed, budget, costs: claims.iter().filter_map(cost).collect() });
     };
     // Settings that take most of the budget shrink all shares alike.
     let whole = (budget - program_bytes).min(balance + balance / 2);
-    let grant = |claim: Claim| {
+    let grant = |claim: Demand| {
         let bytes = match claim.share {
             Share::Table(parts) => whole / PARTS * parts,
             Share::Queue(parts) => (whole - whole.saturating_sub(QUEUE_KNEE_BYTES) / 3 * 2) / PARTS * parts,

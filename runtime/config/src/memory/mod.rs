@@ -7,7 +7,7 @@ pub use account::Overdrawn;
 
 use super::ClusterFile;
 use account::{
-    Claim, MIB,
+    Demand, MIB,
     Share::{Queue, Table},
 };
 use iosdb_core::{Capacity, Limits, Options};
@@ -43,7 +43,7 @@ macro_rules! claims {
     ($($name:ident),*) => {
         struct Uses<T> { $($name: T),* }
 
-        impl Uses<Claim> {
+        impl Uses<Demand> {
             /// Also returns the remaining balance.
             fn reserve(self, budget: u64) -> Result<(Uses<usize>, u64), Overdrawn> {
                 let ([$($name),*], balance) = account::reserve(budget, PROGRAM_BYTES, [$(self.$name),*])?;
@@ -76,10 +76,10 @@ impl ClusterFile {
         self.memory.unwrap_or_else(|| (memory_limit() / 8 * 7).max(MEMORY_MIN)).min(MEMORY_MAX)
     }
 
-    fn claims(&self) -> Uses<Claim> {
+    fn claims(&self) -> Uses<Demand> {
         let (options, default, limits) = (&self.options, Options::default(), Limits::DEFAULT);
-        let claim = |share, min: u64, max: usize, unit_bytes| Claim::new(share, min..=max as u64, unit_bytes);
-        let exactly = |units, unit_bytes| Claim::new(Table(0), units..=units, unit_bytes);
+        let claim = |share, min: u64, max: usize, unit_bytes| Demand::new(share, min..=max as u64, unit_bytes);
+        let exactly = |units, unit_bytes| Demand::new(Table(0), units..=units, unit_bytes);
         let changed = |value: usize, default: usize| (value != default).then_some(value as u64);
         let (message, usual_message) = (self.limits.message_bytes(), ClientLimits::default().message_bytes());
         let batch = message.max(options.max_batch_bytes) as u64;

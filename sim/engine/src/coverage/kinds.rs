@@ -5,7 +5,7 @@
 //! variants in a `never` list are not coverage goals: they may occur, but need not.
 
 use super::store::StoreOption;
-use crate::scenario::ClaimKind;
+use crate::scenario::LockRequestKind;
 use iosdb_checker::history::{CommandReply, Verb};
 use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown,
@@ -118,7 +118,7 @@ kinds! {
     } never { Malformed Full };
     // A recipe counts as covered once a client has held its claim. The observer recipe holds no claim, so
     // `Report::Leader` covers it instead.
-    ClaimKind { Lock Election Semaphore Lease Contender };
+    LockRequestKind { Lock Election Semaphore Lease Contender };
     RecipeInput { Outcome Events WatchEnded Wake Proclaim Release };
     Report { Waiting Held Unconfirmed Retrying Proclaimed NotProclaimed Leader Ended };
     ClientInput { Submit Connected Disconnected Received Receiving Watch Consumed Unwatch Wake Close };

@@ -527,7 +527,7 @@ impl Builder {
                 self.end_pause(at, self.nodes + client);
                 self.add_mark(at, Some(self.nodes + client), "crashes", 1, event.to_string());
             }
-            TraceEvent::Claim { client, label, .. } => {
+            TraceEvent::LockRequest { client, label, .. } => {
                 self.add_mark(at, Some(self.nodes + client), label, 2, event.to_string());
             }
             TraceEvent::Disconnected { client } => {

@@ -1,14 +1,14 @@
 //! Draws the kinds of clients of a seed. Each kind is drawn independently of the others, and of all faults.
 
 use super::draw::{Draw, Substream};
-use crate::scenario::{ClaimKind, EtcdWorkload, Scenario, Workload};
+use crate::scenario::{LockRequestKind, EtcdWorkload, Scenario, Workload};
 
 /// A `calm` scenario is one that gets no faults.
 pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
     let substream = |stream| Draw::substream(seed, stream);
     let (workload, draw) = (&mut scenario.workload, &mut substream(Substream::Watches));
     workload.watches = workload.watches.max(if draw.coin() { draw.range(1, 4) as u8 } else { 0 });
-    let draw = &mut substream(Substream::Claims);
+    let draw = &mut substream(Substream::Locks);
     workload.lockers = workload.lockers.max(if draw.range(1, 9) <= 4 { draw.range(1, 4) as u8 } else { 0 });
     if workload.lockers > 0 {
         claims(draw, calm, workload);
@@ -26,18 +26,18 @@ pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
 /// Draws the kind of claim (a lock, an election, and so on) for which the clients called *lockers* compete.
 fn claims(draw: &mut Draw, calm: bool, workload: &mut Workload) {
     workload.claim = match draw.range(0, 13) {
-        0..4 => ClaimKind::Lock,
-        4..8 => ClaimKind::Election,
-        8..11 => ClaimKind::Semaphore(draw.range(2, 3) as u8),
-        11..13 => ClaimKind::Contender,
-        _ => ClaimKind::Lease,
+        0..4 => LockRequestKind::Lock,
+        4..8 => LockRequestKind::Election,
+        8..11 => LockRequestKind::Semaphore(draw.range(2, 3) as u8),
+        11..13 => LockRequestKind::Contender,
+        _ => LockRequestKind::Lease,
     };
     // A semaphore needs more lockers than permits, or nobody waits.
     workload.lockers = workload.lockers.max(workload.claim.permits() * 2 - 1);
-    if workload.claim == ClaimKind::Contender {
+    if workload.claim == LockRequestKind::Contender {
         workload.lockers = workload.lockers.max(2);
     }
-    workload.observers = if workload.claim == ClaimKind::Election { draw.range(0, 2) as u8 } else { 0 };
+    workload.observers = if workload.claim == LockRequestKind::Election { draw.range(0, 2) as u8 } else { 0 };
     workload.claim_faults = !calm && !draw.one_in(3);
 }
 

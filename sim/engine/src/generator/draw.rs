@@ -53,7 +53,7 @@ pub(crate) enum Substream {
     /// Whether resources are limited, and how.
     Overload,
     /// Whether clients compete for a lock, an election or a semaphore, and how many clients observe the election.
-    Claims,
+    Locks,
     /// Which legal but rare events are common.
     Buggify = 48,
     /// What operators do.

@@ -9,7 +9,7 @@ use super::{
     draw::Draw,
 };
 use crate::scenario::{
-    Action, ClaimKind, ClientId, Cluster, Endpoint, EtcdWorkload, Liveness, Percent, Scenario, Target, Workload,
+    Action, LockRequestKind, ClientId, Cluster, Endpoint, EtcdWorkload, Liveness, Percent, Scenario, Target, Workload,
     faults::{
         Blocked, Crash, CrashClient, Corruption, Disconnect, FillDisk, Inspect, Isolate, Partition, Pause, PauseClient,
         Power, Rot, BitRotPart, Sides, Stop, Transfer,
@@ -63,7 +63,7 @@ fn clients(draw: &mut Draw, cluster: &Cluster) -> Workload {
         in_flight: 1,
         watches: 1,
         lockers: draw.range(0, 2) as u8,
-        claim: *draw.pick(&[ClaimKind::Lock, ClaimKind::Election, ClaimKind::Contender]),
+        claim: *draw.pick(&[LockRequestKind::Lock, LockRequestKind::Election, LockRequestKind::Contender]),
         // Some holders refresh their lease for the whole hour.
         lease: *draw.pick(&[Nanos::ZERO, Nanos::ZERO, Nanos::secs(60)]),
         users: draw.coin(),

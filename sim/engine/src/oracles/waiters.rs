@@ -94,7 +94,7 @@ pub enum Waiter {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecipeWait {
     /// The claim with this id has reached the front of the queue.
-    Claim { id: u64, attempts_ended: u64 },
+    LockRequest { id: u64, attempts_ended: u64 },
     /// The observer has not reported the current state of the election.
     Observer { attempts_ended: u64 },
 }
@@ -255,7 +255,7 @@ impl Waiters {
         let Some(Wait { waiter, revision, .. }) = overdue else { return Ok(()) };
         let what = match waiter {
             Waiter::Watch { next, .. } => format!("its watch from revision {next} has an event"),
-            Waiter::Recipe(RecipeWait::Claim { .. }) => "it is the turn of its claim".to_string(),
+            Waiter::Recipe(RecipeWait::LockRequest { .. }) => "it is the turn of its claim".to_string(),
             Waiter::Recipe(RecipeWait::Observer { .. }) => "the election has changed".to_string(),
         };
         let text = format!(

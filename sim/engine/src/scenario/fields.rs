@@ -2,7 +2,7 @@
 //! that implements [`Record`]. One table per struct maps the keys to the fields. The table is used to parse and print
 //! the directive, and to suggest a correction for a misspelled key.
 
-use super::{ClaimKind, Cluster, Disk, Links, Processor, Reach, Roles, Workload, parse::node};
+use super::{LockRequestKind, Cluster, Disk, Links, Processor, Reach, Roles, Workload, parse::node};
 use crate::scenario::faults::Writes;
 use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Nanos};
 
@@ -165,14 +165,14 @@ impl Value for Seal {
     }
 }
 
-impl Value for ClaimKind {
+impl Value for LockRequestKind {
     fn read(text: &str) -> Result<Self, String> {
         match (text, text.strip_prefix("semaphore:").map(str::parse)) {
-            ("lock", _) => Ok(ClaimKind::Lock),
-            ("election", _) => Ok(ClaimKind::Election),
-            ("contender", _) => Ok(ClaimKind::Contender),
-            ("lease", _) => Ok(ClaimKind::Lease),
-            (_, Some(Ok(permits @ 1..))) => Ok(ClaimKind::Semaphore(permits)),
+            ("lock", _) => Ok(LockRequestKind::Lock),
+            ("election", _) => Ok(LockRequestKind::Election),
+            ("contender", _) => Ok(LockRequestKind::Contender),
+            ("lease", _) => Ok(LockRequestKind::Lease),
+            (_, Some(Ok(permits @ 1..))) => Ok(LockRequestKind::Semaphore(permits)),
             _ => Err(format!(
                 "\"{text}\" is not lock, election, lease, contender or semaphore:PERMITS (with 1 to 255 permits)"
             )),
@@ -180,11 +180,11 @@ impl Value for ClaimKind {
     }
     fn write(&self) -> String {
         match self {
-            ClaimKind::Lock => "lock".into(),
-            ClaimKind::Election => "election".into(),
-            ClaimKind::Semaphore(permits) => format!("semaphore:{permits}"),
-            ClaimKind::Lease => "lease".into(),
-            ClaimKind::Contender => "contender".into(),
+            LockRequestKind::Lock => "lock".into(),
+            LockRequestKind::Election => "election".into(),
+            LockRequestKind::Semaphore(permits) => format!("semaphore:{permits}"),
+            LockRequestKind::Lease => "lease".into(),
+            LockRequestKind::Contender => "contender".into(),
         }
     }
 }

@@ -53,7 +53,7 @@ pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
 pub use gateway::{GATEWAY_REQUEST_TIMEOUT, GatewayLimits, Retention};
-pub use operation::{ClaimKind, EtcdWorkload, Operation, Verb, Workload};
+pub use operation::{LockRequestKind, EtcdWorkload, Operation, Verb, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};

@@ -18,13 +18,13 @@ use std::fmt;
 
 /// `lock NAME [ttl=TIME]`, or `unlock NAME`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LockRequest {
+pub struct LockAction {
     pub name: Vec<u8>,
     /// `None` for `unlock`.
     pub ttl: Option<Nanos>,
 }
 
-impl LockRequest {
+impl LockAction {
     const DEFAULT_TTL: Nanos = Nanos::secs(3);
     const TTL_MIN: Nanos = Nanos::millis(100);
 
@@ -50,7 +50,7 @@ impl LockRequest {
     }
 }
 
-impl fmt::Display for LockRequest {
+impl fmt::Display for LockAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", if self.ttl.is_some() { "lock" } else { "unlock" }, word_of(&self.name))?;
         self.ttl.filter(|ttl| *ttl != Self::DEFAULT_TTL).map_or(Ok(()), |ttl| write!(f, " ttl={ttl}"))
@@ -188,7 +188,7 @@ pub struct Workload {
     pub watches: u8,
     /// The number of lockers: clients that compete for a claim, such as a lock.
     pub lockers: u8,
-    pub claim: ClaimKind,
+    pub claim: LockRequestKind,
     /// The number of clients that observe who holds the claim, if there are lockers.
     pub observers: u8,
     /// Whether the clients that run recipes (lockers and observers) get faults of their own: clock errors, early
@@ -265,7 +265,7 @@ impl EtcdWorkload {
 
 /// What lockers claim: `lock`, `election`, `semaphore:PERMITS`, `lease` or `contender`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClaimKind {
+pub enum LockRequestKind {
     Lock,
     /// A lock whose holder also publishes values, like etcd's `Proclaim`.
     Election,
@@ -276,10 +276,10 @@ pub enum ClaimKind {
     Contender,
 }
 
-impl ClaimKind {
+impl LockRequestKind {
     /// The number of clients that are allowed to hold a key of the claim at once.
     pub fn permits(self) -> u8 {
-        if let ClaimKind::Semaphore(permits) = self { permits } else { 1 }
+        if let LockRequestKind::Semaphore(permits) = self { permits } else { 1 }
     }
 }
 
@@ -299,7 +299,7 @@ impl Default for Workload {
             in_flight: 1,
             watches: 0,
             lockers: 0,
-            claim: ClaimKind::Lock,
+            claim: LockRequestKind::Lock,
             observers: 0,
             claim_faults: false,
             lease: Nanos::ZERO,

@@ -8,7 +8,7 @@ use super::{
 use iosdb_core::{LeaseId, Revision, Nanos};
 use iosdb_store::{
     Codec, ExecutionError, Keys, List, Pair, encode_list,
-    locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, claim_of},
+    locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, lock_request_of},
     undo::{Action, Content, PlanPage, PlanQuery, REPLACED_BYTES_MAX, Scope, Step},
 };
 use std::{collections::BTreeSet, rc::Rc};
@@ -51,7 +51,7 @@ impl Execution<'_> {
             let leases = [wanted, current].map(|it| it.map(|it| it.lease).filter(|lease| *lease != LeaseId::NONE));
             let action = match leases {
                 _ if wanted == current => continue,
-                _ if leases.iter().flatten().any(|lease| claim_of(key, *lease).is_some()) => Action::Lock,
+                _ if leases.iter().flatten().any(|lease| lock_request_of(key, *lease).is_some()) => Action::Lock,
                 _ if changed > last => Action::Conflict,
                 [Some(lease), _] if self.lease(lease).is_err() => Action::LeaseEnded,
                 [Some(_), _] | [_, Some(_)] if !with_leases => Action::Leased,
@@ -88,7 +88,7 @@ impl Execution<'_> {
         let (mut rows, mut next) = (Vec::new(), None);
         for (visited, row) in candidates.into_iter().enumerate() {
             let (lease, key) = (row.lease, row.pair.map(|pair| pair.key).unwrap_or_default());
-            let encoded = if locks.is_none() || claim_of(key, lease).is_some() { encode_list(&[row]) } else { vec![] };
+            let encoded = if locks.is_none() || lock_request_of(key, lease).is_some() { encode_list(&[row]) } else { vec![] };
             if visited == model.limits.range_keys || self.spend_reply_bytes(encoded.len()).is_err() {
                 next = Some(LeaseCursor { lease, key });
                 break;

@@ -273,7 +273,7 @@ impl Narrator {
             TraceEvent::OperationBegan { .. }
             | TraceEvent::OperationEnded { .. }
             | TraceEvent::ClientEvent { .. }
-            | TraceEvent::Claim { .. }
+            | TraceEvent::LockRequest { .. }
             | TraceEvent::ClientCrashed { .. } => self.describe_client_event(time, event),
             TraceEvent::Fault { text, .. } if text.label == "echo" && !self.is_handwritten => {
                 self.summary.echoed += 1;
@@ -358,7 +358,7 @@ impl Narrator {
                     "c{client}'s process dies with all pending operations, and a new one replaces it."
                 ));
             }
-            TraceEvent::Claim { client, text, .. } if self.is_detailed => return Some(format!("c{client} {text}.")),
+            TraceEvent::LockRequest { client, text, .. } if self.is_detailed => return Some(format!("c{client} {text}.")),
             TraceEvent::ClientEvent { node_event: ClientEvent::Retried { .. }, .. } => self.summary.retries += 1,
             _ => {}
         }

@@ -12,7 +12,7 @@
 //! The plain reads and writes of the history belong to the world itself, because the liveness phase needs them too.
 
 pub mod backups;
-pub mod claims;
+pub mod locks;
 mod commands;
 pub mod requests;
 mod watches;
@@ -22,13 +22,13 @@ use std::ops::Range;
 
 // The workloads share the native clients, and recognize their own operations and watches by the id. Lower ids are
 // those of the history, of commands, and of the workload `watches`.
-const CLAIM_IDS: Range<u64> = 1 << 40..1 << 60;
+const LOCK_CLIENT_IDS: Range<u64> = 1 << 40..1 << 60;
 const REQUEST_IDS: Range<u64> = 1 << 60..1 << 62;
 const ARCHIVE_IDS: Range<u64> = 1 << 62..u64::MAX;
 
 impl Default for Registry {
     /// The order decides which of two simultaneous steps comes first, so a different one changes the digests.
     fn default() -> Self {
-        Self(vec![&watches::Watches, &claims::Claims, &requests::Requests, &backups::Backups, &commands::Commands])
+        Self(vec![&watches::Watches, &locks::Locks, &requests::Requests, &backups::Backups, &commands::Commands])
     }
 }

@@ -288,9 +288,9 @@ impl World {
         }
     }
 
-    pub fn trace_claim(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
+    pub fn trace_lock_request(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
         if self.is_traced() {
-            self.trace(TraceEvent::Claim { client, label, text: text() });
+            self.trace(TraceEvent::LockRequest { client, label, text: text() });
         }
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use iosdb_core::{Index, LeaseId};
 use iosdb_gateway::messages::iospb as pb;
 use iosdb_sim::internals::oracles::{Event, callers};
-use iosdb_store::{OperationReply, locks::claim_of, undo::Action};
+use iosdb_store::{OperationReply, locks::lock_request_of, undo::Action};
 use std::collections::BTreeSet;
 
 /// Takes back the revisions from `first` to `last`. A `last` of 0 stands for the current revision.
@@ -108,7 +108,7 @@ impl EtcdCheck {
         }
         let at = |revision| -> BTreeSet<_> {
             let entries = self.revisions.entries(b"\0", b"\0", revision);
-            let claims = entries.filter(|it| it.lease != 0 && claim_of(&it.key, LeaseId(it.lease as u64)).is_some());
+            let claims = entries.filter(|it| it.lease != 0 && lock_request_of(&it.key, LeaseId(it.lease as u64)).is_some());
             claims.map(|it| (it.create_revision, &it.key)).collect()
         };
         let is_complete =

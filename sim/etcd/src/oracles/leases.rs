@@ -28,8 +28,8 @@ use iosdb_sim::{
     internals::{
         coverage::{Mark, sometimes},
         oracles::Event,
-        scenario::ClaimKind,
-        workloads::CLAIM_NAME,
+        scenario::LockRequestKind,
+        workloads::LOCK_NAME,
     },
 };
 
@@ -59,7 +59,7 @@ pub struct Lease {
 /// semaphore, which etcd does not have.
 pub fn queue_name(scenario: &Scenario) -> &'static str {
     let workload = &scenario.workload;
-    if workload.shared_keys && !matches!(workload.claim, ClaimKind::Semaphore(_)) { CLAIM_NAME } else { "etcd/queue" }
+    if workload.shared_keys && !matches!(workload.claim, LockRequestKind::Semaphore(_)) { LOCK_NAME } else { "etcd/queue" }
 }
 
 impl EtcdCheck {

@@ -11,7 +11,7 @@ use iosdb_store::{
     Compare, Keys, List, Operation, OperationReply, Put, PutLease, Range, Reply, Transaction, Watch,
     auth::{AuthRequest, ROOT},
     encode_list,
-    recipes::{Claim, ClaimOptions, Recipe, RecipeInput, RecipeOutput, Report, Target},
+    recipes::{Claim, LockRequestOptions, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
 
 const WRITE: ExecutionMode = ExecutionMode::Write;
@@ -126,7 +126,7 @@ impl Native {
         let key = format!("{name}/{}", self.lease);
         self.put(cluster, key.as_bytes());
         let acquire_deadline = cluster.now() + PAUSE.times(100);
-        let options = ClaimOptions { target: Some(Target::lock(name)), ttl: TTL, acquire_deadline };
+        let options = LockRequestOptions { target: Some(Target::lock(name)), ttl: TTL, acquire_deadline };
         let claim = &mut Claim::new(options, cluster.next_id());
         assert!(matches!(waiter.next_report(cluster, claim), Report::Waiting { .. }), "nobody waits");
         cluster.run_for(PAUSE);

@@ -1,7 +1,7 @@
 //! Scripted tests of the recipes (leases, locks, semaphores and elections) against a real store. Each test checks one
 //! rule. Its script is a transcript of the recipes' inputs (marked with `>`) and outputs.
 //!
-//! `sim/engine/src/workloads/claims/` runs the same recipes with faults, and checks mutual exclusion.
+//! `sim/engine/src/workloads/locks/` runs the same recipes with faults, and checks mutual exclusion.
 
 use super::*;
 use crate::{Event, Keys, List, Operation, Store, Watch, request::encode};
@@ -34,8 +34,8 @@ struct Client {
 }
 
 /// A recipe that acquires and holds `target`. Without a target, the recipe holds only a lease.
-fn claim(target: Option<Target>, seed: u64) -> Claim {
-    Claim::new(ClaimOptions { target, ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(60) }, seed)
+fn claim(target: Option<Target>, seed: u64) -> LockRequest {
+    LockRequest::new(LockRequestOptions { target, ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(60) }, seed)
 }
 
 impl Harness {
@@ -490,8 +490,8 @@ fn wait_times_out_and_leaves_no_key() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
     let options =
-        ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(2) };
-    harness.start(Claim::new(options, 2)).respond_to_all(1).clear();
+        LockRequestOptions { target: Some(Target::lock("lock")), ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(2) };
+    harness.start(LockRequest::new(options, 2)).respond_to_all(1).clear();
     harness.wake(1).respond_to_all(1).check(expect![[r#"
         > b wakes at 2s
           Ended(TimedOut)
@@ -719,9 +719,9 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
 
 #[test]
 fn zero_ttl_leaves_time_for_the_grant() {
-    let options = ClaimOptions { target: None, ttl: Nanos::ZERO, acquire_deadline: Time::NEVER };
+    let options = LockRequestOptions { target: None, ttl: Nanos::ZERO, acquire_deadline: Time::NEVER };
     let mut out = Vec::new();
-    Claim::new(options, 1).step(Time::ZERO, RecipeInput::Wake, &mut out);
+    LockRequest::new(options, 1).step(Time::ZERO, RecipeInput::Wake, &mut out);
     assert!(matches!(out[..], [RecipeOutput::Submit { deadline, .. }] if deadline > Time::ZERO), "{out:?}");
 }
 

@@ -18,7 +18,7 @@ use super::{
     argument::Argument,
     assertion::{Expectation, Leaders},
     check,
-    operation::LockRequest,
+    operation::LockAction,
     parse::{Words, unknown_word},
 };
 use bytes::Bytes;
@@ -48,7 +48,7 @@ macro_rules! faults {
             /// `cX COMMAND`: a client begins an operation now, in addition to those it has in flight.
             Client { client: u8, command: Command, expect: Option<Expectation> },
             /// `cX lock NAME` or `cX unlock NAME`.
-            Lock { client: u8, request: LockRequest, expect: Option<Expectation> },
+            Lock { client: u8, request: LockAction, expect: Option<Expectation> },
             /// `cX propose COMMAND` or `cX query QUERY`, for a service other than the store.
             Call { client: u8, call: Call, expect: Option<Expectation> },
             $($fault($fault),)*
@@ -295,7 +295,7 @@ impl Action {
             if let Some(call) = Call::read(rest)? {
                 return Ok(Action::Call { client, call, expect: Expectation::read(rest)? });
             }
-            return Ok(match LockRequest::read(rest)? {
+            return Ok(match LockAction::read(rest)? {
                 Some(request) => Action::Lock { client, request, expect: Expectation::read(rest)? },
                 None => {
                     let command = Command::parse(&String::from_utf8_lossy(&rest.word("a command")?.bytes))?;

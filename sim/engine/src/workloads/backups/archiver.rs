@@ -148,7 +148,7 @@ impl Driver<'_> {
 
     fn trace_archiver(&mut self, text: impl FnOnce() -> String) {
         if self.world.is_traced() {
-            self.world.trace(TraceEvent::Claim { client: CLIENT, label: "archive", text: text() });
+            self.world.trace(TraceEvent::LockRequest { client: CLIENT, label: "archive", text: text() });
         }
     }
 

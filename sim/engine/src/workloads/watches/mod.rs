@@ -3,7 +3,7 @@
 mod oracle;
 mod planned;
 
-use super::CLAIM_IDS;
+use super::LOCK_CLIENT_IDS;
 use crate::{
     choice::Stream,
     oracles::{
@@ -102,10 +102,10 @@ impl Workload for Watches {
     fn on_client_output(&self, world: &mut World, client: u8, output: &ClientOutput) -> bool {
         let mut driver = Driver { world };
         match output {
-            ClientOutput::Events { watch, next, payload } if watch.0 < CLAIM_IDS.start => {
+            ClientOutput::Events { watch, next, payload } if watch.0 < LOCK_CLIENT_IDS.start => {
                 driver.on_events(client, *watch, *next, payload);
             }
-            ClientOutput::WatchEnded { watch, why } if watch.0 < CLAIM_IDS.start => {
+            ClientOutput::WatchEnded { watch, why } if watch.0 < LOCK_CLIENT_IDS.start => {
                 driver.watch_ended(client, *watch, why)
             }
             _ => return false,

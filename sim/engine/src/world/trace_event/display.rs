@@ -64,7 +64,7 @@ impl fmt::Display for TraceEvent {
             | TraceEvent::Connecting { .. }
             | TraceEvent::Connected { .. }
             | TraceEvent::ConnectionBroken { .. }
-            | TraceEvent::Claim { .. }
+            | TraceEvent::LockRequest { .. }
             | TraceEvent::ClientCrashed { .. }
             | TraceEvent::Disconnected { .. } => self.write_client(f),
             TraceEvent::PlanAction { .. }
@@ -191,7 +191,7 @@ impl TraceEvent {
             TraceEvent::Connecting { client, node } => write!(f, "c{client} connects to {node}"),
             TraceEvent::Connected { client, node } => write!(f, "c{client} is connected to {node}"),
             TraceEvent::ConnectionBroken { client, node } => write!(f, "c{client} has lost its connection to {node}"),
-            TraceEvent::Claim { client, text, .. } => write!(f, "c{client} {text}"),
+            TraceEvent::LockRequest { client, text, .. } => write!(f, "c{client} {text}"),
             TraceEvent::ClientCrashed { client } => write!(f, "c{client} crashes"),
             TraceEvent::Disconnected { client } => write!(f, "c{client} is disconnected"),
             other => unreachable!("{other:?} is not a client event"),

@@ -323,7 +323,7 @@ pub enum TraceEvent {
     },
     /// A client obtains, uses or loses a claim: a lock, a leadership or a semaphore permit. The variant also reports
     /// that a client observes the leader of an election, or uses a stream of etcd's protocol.
-    Claim {
+    LockRequest {
         client: u8,
         /// A word or two for diagrams.
         label: &'static str,

@@ -1,13 +1,13 @@
 //! The lines `cX lock NAME` and `cX unlock NAME`. Each counts as one operation of its client.
 
-use super::{ClaimStep, Driver, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
+use super::{LockStep, Driver, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
 use crate::{
     choice::Stream,
     oracle::Oracle,
-    scenario::{assertion::Expected, operation::LockRequest, words::word_of},
+    scenario::{assertion::Expected, operation::LockAction, words::word_of},
 };
 use iosdb_core::{Nanos, Time};
-use iosdb_store::recipes::{Claim, ClaimOptions, End, RecipeInput, RecipeOutput, Report, Target};
+use iosdb_store::recipes::{LockRequest, LockRequestOptions, End, RecipeInput, RecipeOutput, Report, Target};
 use std::mem;
 
 /// The start of the id range for the first line of the plan.
@@ -30,23 +30,23 @@ enum State {
 
 impl Driver<'_> {
     /// Returns false for a `lock` that the client holds or awaits, and for an `unlock` without a `lock`.
-    pub(super) fn request_lock(&mut self, line: usize, client: u8, request: &LockRequest) -> bool {
+    pub(super) fn request_lock(&mut self, line: usize, client: u8, request: &LockAction) -> bool {
         let of_name = self.recipes(client).planned.iter().filter(|(_, lock)| lock.name == request.name);
         let current = of_name.map(|(id, lock)| (*id, lock.state)).min_by_key(|(_, state)| *state == State::Ended);
         match (request.ttl, current) {
             (Some(ttl), None | Some((_, State::Ended))) => {
                 let (id, name) = (FIRST_ID + line as u64 * ID_RANGE_SIZE, request.name.clone());
                 let acquire_deadline = self.world.now() + self.world.time_limit(Some(line));
-                let options = ClaimOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
-                let running = RunningRecipe::new(Claim::new(options, self.world.choose.u64(Stream::Claim, &[id])), 0);
+                let options = LockRequestOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
+                let running = RunningRecipe::new(LockRequest::new(options, self.world.choose.u64(Stream::LockRequest, &[id])), 0);
                 let state = State::Acquiring { operation: self.world.begin_unrecorded(line, client, request, false) };
                 self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
-                self.schedule_claim_step(client, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Wake));
+                self.schedule_lock_request_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Wake));
             }
             (None, Some((id, State::Held { .. }))) => {
                 let operation = self.world.begin_unrecorded(line, client, request, false);
                 self.planned_lock(client, id).state = State::Releasing { operation };
-                self.schedule_claim_step(client, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                self.schedule_lock_request_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
             }
             (None, Some(_)) => {
                 let operation = self.world.begin_unrecorded(line, client, request, false);
@@ -78,7 +78,7 @@ impl Driver<'_> {
             (RecipeOutput::Report(Report::Held(holding) | Report::Unconfirmed(holding)), _) => {
                 lock.state = State::Held { until: holding.until };
                 if let (State::Acquiring { operation }, Some(fence)) = (before, holding.fence) {
-                    self.world.trace_claim(client, "holds", || {
+                    self.world.trace_lock_request(client, "holds", || {
                         format!("gets the lock {name}, with the token {}", fence.token)
                     });
                     self.end_lock_operation(client, operation, None);
@@ -92,7 +92,7 @@ impl Driver<'_> {
             }
             (RecipeOutput::Report(Report::Ended(_)), _) => {
                 lock.state = State::Ended;
-                self.world.trace_claim(client, "stops holding", || format!("has lost the lock {name}"));
+                self.world.trace_lock_request(client, "stops holding", || format!("has lost the lock {name}"));
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 //!
 //! A recipe is a client's state machine: a claim on a lock, a semaphore or leadership, or an observer of an election.
 
-use super::{Recipes, SimClaim, is_proclamation, oracle::ClaimLog};
+use super::{Recipes, SimLockRequest, is_proclamation, oracle::LockLog};
 use crate::oracles::waiters::{ClientWaits, RecipeWait, Waiter};
 use bytes::Bytes;
 use iosdb_core::client::OperationId;
@@ -63,25 +63,25 @@ fn compared_key(payload: &[u8]) -> Option<Bytes> {
 
 impl Recipes {
     /// The client's claim, if it has not ended, and waits for its turn or has a value to proclaim.
-    fn waiting_claim(&self) -> Option<&SimClaim> {
+    fn waiting_lock_request(&self) -> Option<&SimLockRequest> {
         self.claim
             .as_ref()
             .filter(|claim| (claim.fence.is_none() || claim.running.requests.has_new_value) && claim.ended_at.is_none())
     }
 
     fn has_waiter(&self) -> bool {
-        self.observer.is_some() || self.waiting_claim().is_some_and(|claim| claim.running.requests.queue_key.is_some())
+        self.observer.is_some() || self.waiting_lock_request().is_some_and(|claim| claim.running.requests.queue_key.is_some())
     }
 
     fn is_refreshing(&self) -> bool {
         self.claim.as_ref().is_some_and(|claim| !claim.running.requests.pending_refreshes.is_empty())
     }
 
-    pub(super) fn add_waits(&self, client_id: u8, claims: &ClaimLog, permits: u8, client: &mut ClientWaits) {
-        let claim = self.waiting_claim().and_then(|SimClaim { running, id, .. }| {
+    pub(super) fn add_waits(&self, client_id: u8, claims: &LockLog, permits: u8, client: &mut ClientWaits) {
+        let claim = self.waiting_lock_request().and_then(|SimLockRequest { running, id, .. }| {
             let is_its_turn = claims.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
             is_its_turn
-                .then_some(RecipeWait::Claim { id: *id, attempts_ended: running.requests.attempts_ended_if_idle()? })
+                .then_some(RecipeWait::LockRequest { id: *id, attempts_ended: running.requests.attempts_ended_if_idle()? })
         });
         let observer = self.observer.as_ref().filter(|_| claims.is_stale_observer(client_id));
         let attempts_ended = observer.and_then(|running| running.requests.attempts_ended_if_idle());

@@ -11,7 +11,7 @@ use alloc::{string::String, vec::Vec};
 use iosdb_core::{LeaseId, Nanos, Time};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ClaimOptions {
+pub struct LockRequestOptions {
     /// The lock, election or semaphore. With `None`, only a lease is claimed.
     pub target: Option<Target>,
     /// The lease's time to live. If a client disappears, its claim ends after at most this time.
@@ -46,7 +46,7 @@ pub enum End {
 ///
 /// A claim that loses its lease while it waits gets another lease, and rejoins the queue at the back.
 #[derive(Clone, Debug)]
-pub struct Claim {
+pub struct LockRequest {
     lease: LeaseKeeper,
     waiter: Option<Waiter>,
     acquire_deadline: Time,
@@ -55,12 +55,12 @@ pub struct Claim {
     is_finished: bool,
 }
 
-impl Claim {
+impl LockRequest {
     /// `seed` must be random, because the lease's id is drawn from it.
     ///
     /// # Panics
     /// If the number of permits is out of bounds.
-    pub fn new(options: ClaimOptions, seed: u64) -> Self {
+    pub fn new(options: LockRequestOptions, seed: u64) -> Self {
         let permits = options.target.as_ref().map_or(1, |target| target.permits);
         assert!((1..=PERMITS_MAX).contains(&permits), "a semaphore has from 1 to {PERMITS_MAX} permits, not {permits}");
         Self {
@@ -158,7 +158,7 @@ impl Claim {
     }
 }
 
-impl Recipe for Claim {
+impl Recipe for LockRequest {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let context = &mut StepContext { now, out };
         // The application stops relying on the claim at `until`, so an answer that arrives after that time must not

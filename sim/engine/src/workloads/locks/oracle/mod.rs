@@ -16,7 +16,7 @@ use crate::{
     oracle::Oracle,
     oracles::{Event, Kind, Verdict},
     outcome::Counter,
-    scenario::ClaimKind,
+    scenario::LockRequestKind,
 };
 use bytes::Bytes;
 use iosdb_core::Revision;
@@ -27,7 +27,7 @@ use iosdb_store::{
 use std::collections::BTreeMap;
 
 /// The name of the lock, election or semaphore.
-pub const CLAIM_NAME: &str = "lock";
+pub const LOCK_NAME: &str = "lock";
 /// The key prefix of the queue of claims.
 pub const QUEUE_PREFIX: &[u8] = b"lock/";
 /// The key that holders write.
@@ -39,7 +39,7 @@ const SKEW_PPM_MAX: i32 = 500;
 /// What a client's recipes report.
 #[derive(Clone, Copy)]
 #[rustfmt::skip]
-pub enum ClaimEvent<'a> {
+pub enum LockEvent<'a> {
     /// `holding.until` is in simulated time.
     Held { client: u8, holding: &'a Holding },
     /// `is_rejected`: the recipe has just met a denial, an alarm or a limit. `rights` and `model` check those.
@@ -55,7 +55,7 @@ pub enum ClaimEvent<'a> {
 
 /// The claims as clients see them, and as the store has executed them.
 #[derive(Debug)]
-pub struct ClaimLog {
+pub struct LockLog {
     /// For each holder: its latest report that it holds the claim. Removed when the client stops holding or dies.
     holders: BTreeMap<u8, Holding>,
     /// The fencing token of the latest holder.
@@ -77,7 +77,7 @@ struct ObserverProgress {
     has_reported: bool,
 }
 
-impl Default for ClaimLog {
+impl Default for LockLog {
     fn default() -> Self {
         let (holders, observers) = (BTreeMap::new(), BTreeMap::new());
         Self {
@@ -91,7 +91,7 @@ impl Default for ClaimLog {
     }
 }
 
-impl ClaimLog {
+impl LockLog {
     pub fn holding(&self, client_id: u8) -> Option<&Holding> {
         self.holders.get(&client_id)
     }
@@ -140,23 +140,23 @@ impl ClaimLog {
         match event.kind {
             // The plan may use the same keys for something else.
             Kind::Changed(change) if event.scenario.planned_keys().any(|key| key == change.pair.key) => Ok(()),
-            Kind::Changed(change) => self.check_claim_change(event, change),
+            Kind::Changed(change) => self.check_lock_request_change(event, change),
             _ => Ok(()),
         }
     }
 
-    pub fn observe_client(&mut self, event: &Event<'_>, claim_event: ClaimEvent<'_>) -> Verdict {
-        match claim_event {
-            ClaimEvent::Held { client, holding } => self.check_holder(event, client, holding)?,
-            ClaimEvent::Dropped(client) => _ = self.holders.remove(&client),
-            ClaimEvent::Released { client, fence } => self.check_released(event, client, fence)?,
-            ClaimEvent::Ended { client, end: End::Failed(why), is_rejected: false } => {
+    pub fn observe_client(&mut self, event: &Event<'_>, lock_request_event: LockEvent<'_>) -> Verdict {
+        match lock_request_event {
+            LockEvent::Held { client, holding } => self.check_holder(event, client, holding)?,
+            LockEvent::Dropped(client) => _ = self.holders.remove(&client),
+            LockEvent::Released { client, fence } => self.check_released(event, client, fence)?,
+            LockEvent::Ended { client, end: End::Failed(why), is_rejected: false } => {
                 return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {why}"));
             }
-            ClaimEvent::ObserverBegan(client) => self.begin_observing(client),
-            ClaimEvent::ObserverEnded(client) => _ = self.observers.remove(&client),
-            ClaimEvent::LeaderObserved { client, leader } => self.check_observed(event, client, leader)?,
-            ClaimEvent::Ended { .. } => {}
+            LockEvent::ObserverBegan(client) => self.begin_observing(client),
+            LockEvent::ObserverEnded(client) => _ = self.observers.remove(&client),
+            LockEvent::LeaderObserved { client, leader } => self.check_observed(event, client, leader)?,
+            LockEvent::Ended { .. } => {}
         }
         Ok(())
     }
@@ -174,12 +174,12 @@ impl ClaimLog {
         if has_steady_clocks && other_holders >= usize::from(kind.permits()) {
             let others: String =
                 others.map(|(other, holding)| format!(", but so does c{other} until {}", holding.until)).collect();
-            return event.violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
+            return event.violation(Oracle::Lock, format!("c{client_id} holds {}{others}", lock_request_noun(kind)));
         } else if has_steady_clocks && is_new && kind.permits() == 1 && token <= last_token {
             return event.violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
         } else if has_steady_clocks && holding.until > now && self.keys_before(token) >= usize::from(kind.permits()) {
             // An older key may belong to an etcd client, which is not among `holders`.
-            return event.violation(Oracle::Lock, format!("c{client_id} holds {} out of turn", claim_noun(kind)));
+            return event.violation(Oracle::Lock, format!("c{client_id} holds {} out of turn", lock_request_noun(kind)));
         } else if is_new {
             self.last_token = token;
             event.tally().counters.count(Counter::LocksTaken);
@@ -204,7 +204,7 @@ impl ClaimLog {
 
     fn check_observed(&mut self, event: &Event<'_>, client_id: u8, leader: Option<&Leader>) -> Verdict {
         event.count(Oracle::Lock);
-        let ClaimLog { observers, leaders, .. } = self;
+        let LockLog { observers, leaders, .. } = self;
         let progress = observers.get_mut(&client_id).expect("only observers report leaders");
         let Some(skipped) = leaders[progress.index..].iter().position(|state| state.as_ref() == leader) else {
             let text = format!(
@@ -219,7 +219,7 @@ impl ClaimLog {
     }
 
     /// Checks a change of the store. Called once for each change, when a member executes it for the first time.
-    fn check_claim_change(&mut self, event: &Event<'_>, change: &Change<'_>) -> Verdict {
+    fn check_lock_request_change(&mut self, event: &Event<'_>, change: &Change<'_>) -> Verdict {
         let (now, key, written_number) =
             (event.now, change.pair.key, parse_number(change.pair.value).filter(|_| !change.deleted));
         if let Some(token) = written_number.filter(|_| key == GUARDED_KEY) {
@@ -242,8 +242,8 @@ impl ClaimLog {
         if let Some((client_id, Holding { until, .. })) = holder
             && event.scenario.has_steady_clocks(SKEW_PPM_MAX)
         {
-            let claim_noun = claim_noun(event.scenario.workload.claim);
-            let text = format!("the key of c{client_id} is gone, but c{client_id} holds {claim_noun} until {until}");
+            let lock_request_noun = lock_request_noun(event.scenario.workload.claim);
+            let text = format!("the key of c{client_id} is gone, but c{client_id} holds {lock_request_noun} until {until}");
             return event.violation(Oracle::Lock, text);
         }
         Ok(())
@@ -251,12 +251,12 @@ impl ClaimLog {
 }
 
 /// The name of the claimed object, for messages.
-pub fn claim_noun(kind: ClaimKind) -> &'static str {
+pub fn lock_request_noun(kind: LockRequestKind) -> &'static str {
     match kind {
-        ClaimKind::Lock | ClaimKind::Contender => "the lock",
-        ClaimKind::Election => "the leadership",
-        ClaimKind::Semaphore(_) => "a permit",
-        ClaimKind::Lease => "a lease",
+        LockRequestKind::Lock | LockRequestKind::Contender => "the lock",
+        LockRequestKind::Election => "the leadership",
+        LockRequestKind::Semaphore(_) => "a permit",
+        LockRequestKind::Lease => "a lease",
     }
 }
 

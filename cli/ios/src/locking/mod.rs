@@ -15,7 +15,7 @@ use crate::{
     options::{Global, client_tls::tls},
     process::signals,
 };
-use arguments::{ClaimCommand, RunOptions};
+use arguments::{LockingCommand, RunOptions};
 use iosdb_client::Store;
 use iosdb_core::Nanos;
 use iosdb_net::clock::{Clock, unix_ns, until};
@@ -34,25 +34,25 @@ const SHOWN_CHARS_MAX: usize = 300;
 /// The interval at which [`check_cluster`] is called while `ios` waits for a claim or for a new leader.
 const CLUSTER_CHECK_INTERVAL: Nanos = Nanos::millis(500);
 
-pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError> {
+pub fn run(global: &Global, command: &LockingCommand) -> Result<Exit, CommandError> {
     let bytes = |text: &OsStr| text.as_bytes().to_vec();
     match command {
-        ClaimCommand::Lock { name, once_per, run } => {
+        LockingCommand::Lock { name, once_per, run } => {
             hold(global, Target { value: describe_holder(run).into(), ..Target::lock(bytes(name)) }, run, *once_per)
         }
-        ClaimCommand::Elect { name, value, run } => {
+        LockingCommand::Elect { name, value, run } => {
             hold(global, Target::election(bytes(name), bytes(value)), run, None)
         }
-        ClaimCommand::Semaphore { name, permits, run } => {
+        LockingCommand::Semaphore { name, permits, run } => {
             let target = Target { value: describe_holder(run).into(), ..Target::semaphore(bytes(name), *permits) };
             hold(global, target, run, None)
         }
         // `register::run` removes its key itself, so a short timeout is enough for closing the client.
-        ClaimCommand::Register(arguments) => {
+        LockingCommand::Register(arguments) => {
             with_store(global, CLOSE_TIMEOUT, |store| register::run(global, store, arguments))
         }
-        ClaimCommand::Locks { prefix } => list::run(global, prefix.as_deref().unwrap_or_default().as_bytes()),
-        ClaimCommand::Leader { name, watch } => leader(global, name.as_bytes(), *watch),
+        LockingCommand::Locks { prefix } => list::run(global, prefix.as_deref().unwrap_or_default().as_bytes()),
+        LockingCommand::Leader { name, watch } => leader(global, name.as_bytes(), *watch),
     }
 }
 
@@ -90,7 +90,7 @@ fn connect(global: &Global) -> Result<Store, CommandError> {
     Ok(Store::with_tls(endpoints, global.timeout.into(), options, tls())?)
 }
 
-enum ClaimEvent {
+enum LockEvent {
     Report(Report),
     Signal(i32),
     Command(CommandEvent),
@@ -99,10 +99,10 @@ enum ClaimEvent {
 }
 
 /// Creates the event channel, and forwards signals to it from now on.
-fn events() -> Result<(Sender<ClaimEvent>, Receiver<ClaimEvent>), CommandError> {
+fn events() -> Result<(Sender<LockEvent>, Receiver<LockEvent>), CommandError> {
     let (sender, events) = channel();
     let forward = sender.clone();
-    signals::handle(&signals::FORWARDED, move |signal| drop(forward.send(ClaimEvent::Signal(signal))))?;
+    signals::handle(&signals::FORWARDED, move |signal| drop(forward.send(LockEvent::Signal(signal))))?;
     Ok((sender, events))
 }
 

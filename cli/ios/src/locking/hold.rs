@@ -1,7 +1,7 @@
 //! Waits for a lock, an election or a semaphore, and runs a command while holding the lock, leadership or permit.
 //! *Claim* is the common term for all three.
 
-use super::{CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::RunOptions, once::Period, printable};
+use super::{CLUSTER_CHECK_INTERVAL, LockEvent, arguments::RunOptions, once::Period, printable};
 use crate::{
     children::{CommandEvent, CommandExit, Deadline, GRACE_MAX, Launcher, Policy},
     connection::check_cluster,
@@ -12,7 +12,7 @@ use crate::{
 use iosdb_client::Store;
 use iosdb_core::{Nanos, Time};
 use iosdb_net::clock::{Clock, until};
-use iosdb_store::recipes::{Claim, ClaimOptions, End, Holding, Report, Target};
+use iosdb_store::recipes::{LockRequest, LockRequestOptions, End, Holding, Report, Target};
 use signal_hook::consts::SIGWINCH;
 use std::{
     ffi::{OsStr, OsString},
@@ -33,8 +33,8 @@ struct Holder<'a> {
     timeout: Nanos,
     target: Target,
     arguments: &'a RunOptions,
-    sender: Sender<ClaimEvent>,
-    events: Receiver<ClaimEvent>,
+    sender: Sender<LockEvent>,
+    events: Receiver<LockEvent>,
     clock: Clock,
     started_at: Time,
     /// The details from the latest report that the claim is held.
@@ -109,11 +109,11 @@ impl Holder<'_> {
     fn enqueue(&mut self) -> Result<(), CommandError> {
         (self.holding, self.predecessor) = (None, None);
         let options =
-            ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, acquire_deadline: Time::NEVER };
+            LockRequestOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, acquire_deadline: Time::NEVER };
         let sender = self.sender.clone();
         // The receiver is dropped only when this program exits, so every sender may ignore errors.
-        let on_report = move |report| drop(sender.send(ClaimEvent::Report(report)));
-        Ok(self.store.run_recipe(|seed| Claim::new(options, seed), on_report)?)
+        let on_report = move |report| drop(sender.send(LockEvent::Report(report)));
+        Ok(self.store.run_recipe(|seed| LockRequest::new(options, seed), on_report)?)
     }
 
     fn deadline(&self, holding: &Holding) -> Deadline {
@@ -139,13 +139,13 @@ impl Holder<'_> {
                 (None, None) => self.started_at + wait.max(self.timeout),
             };
             match self.events.recv_timeout(until(now, wait_deadline.min(check_at))) {
-                Ok(ClaimEvent::Report(report)) => self.handle_report_while_waiting(report, wait)?,
-                Ok(ClaimEvent::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
-                Ok(ClaimEvent::Signal(SIGWINCH) | ClaimEvent::Command(_)) => {}
-                Ok(ClaimEvent::Signal(signal)) => {
+                Ok(LockEvent::Report(report)) => self.handle_report_while_waiting(report, wait)?,
+                Ok(LockEvent::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
+                Ok(LockEvent::Signal(SIGWINCH) | LockEvent::Command(_)) => {}
+                Ok(LockEvent::Signal(signal)) => {
                     notice(format_args!("{} ignored: no command is running", signals::name(signal)))
                 }
-                Ok(ClaimEvent::ClusterReplaced(_)) => unreachable!("only `ios register` sends this event"),
+                Ok(LockEvent::ClusterReplaced(_)) => unreachable!("only `ios register` sends this event"),
                 Err(_) if check_at < wait_deadline => {
                     check_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
@@ -214,16 +214,16 @@ impl Holder<'_> {
         let token = OsString::from(fence.token.to_string());
         let environment = [("IOS_LOCK_TOKEN", token), ("IOS_LOCK_KEY", OsStr::from_bytes(&fence.key).to_owned())];
         let sender = self.sender.clone();
-        let notify = move |event| drop(sender.send(ClaimEvent::Command(event)));
+        let notify = move |event| drop(sender.send(LockEvent::Command(event)));
         let command = launcher.start(&environment, self.deadline(holding), notify)?;
         let (mut is_lost, mut survivors) = (false, None);
         loop {
             match self.events.recv().expect("the holder has a sender") {
-                ClaimEvent::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {
+                LockEvent::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {
                     command.extend(self.deadline(&holding))
                 }
-                ClaimEvent::Report(Report::Retrying { why }) => self.report_retry(why),
-                ClaimEvent::Report(Report::Ended(end)) => {
+                LockEvent::Report(Report::Retrying { why }) => self.report_retry(why),
+                LockEvent::Report(Report::Ended(end)) => {
                     command.stop(REVOKED_GRACE);
                     is_lost = true;
                     match end {
@@ -231,17 +231,17 @@ impl Holder<'_> {
                         _ => notice("the lock is lost"),
                     }
                 }
-                ClaimEvent::Report(_) => {}
-                ClaimEvent::ClusterReplaced(_) => unreachable!("only `ios register` sends this event"),
-                ClaimEvent::Signal(signal) => command.signal(signal),
-                ClaimEvent::Command(CommandEvent::Notice(text)) => notice(text),
-                ClaimEvent::Command(CommandEvent::Survivors(names)) => {
+                LockEvent::Report(_) => {}
+                LockEvent::ClusterReplaced(_) => unreachable!("only `ios register` sends this event"),
+                LockEvent::Signal(signal) => command.signal(signal),
+                LockEvent::Command(CommandEvent::Notice(text)) => notice(text),
+                LockEvent::Command(CommandEvent::Survivors(names)) => {
                     if !is_lost {
                         notice(format_args!("keeping the lock, because this still runs after SIGKILL: {names}"));
                     }
                     survivors = Some(names);
                 }
-                ClaimEvent::Command(CommandEvent::Ended(command_exit)) => return Ok(command_exit),
+                LockEvent::Command(CommandEvent::Ended(command_exit)) => return Ok(command_exit),
             }
             if let Some(names) = survivors.as_ref().filter(|_| is_lost) {
                 let why = format!("another client may hold the lock, but this still runs after SIGKILL: {names}");

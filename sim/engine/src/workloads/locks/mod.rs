@@ -12,12 +12,12 @@ pub mod oracle;
 mod planned;
 mod waits;
 
-use super::CLAIM_IDS;
+use super::LOCK_CLIENT_IDS;
 use crate::{
     choice::Stream,
     coverage::{Mark, sometimes},
     oracles::{Event, Kind, Verdict, WorkloadState, repairs::LEASE_MAX, waiters::ClientWaits},
-    scenario::{Action, ClaimKind, Scenario},
+    scenario::{Action, LockRequestKind, Scenario},
     world::{
         Phase, World,
         clock::Clock,
@@ -36,9 +36,9 @@ use iosdb_core::{
 };
 use iosdb_store::{
     ExecutionError, List, Operation, Reply, Transaction, encode_list,
-    recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
+    recipes::{LockRequest, LockRequestOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
-use oracle::{CLAIM_NAME, ClaimEvent, ClaimLog, GUARDED_KEY, QUEUE_PREFIX, claim_noun, describe_leader};
+use oracle::{LOCK_NAME, LockEvent, LockLog, GUARDED_KEY, QUEUE_PREFIX, lock_request_noun, describe_leader};
 use std::{collections::BTreeMap, fmt::Debug};
 use waits::RequestLog;
 
@@ -46,7 +46,7 @@ use waits::RequestLog;
 /// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;
 /// The start of the first id range. That range belongs to a client's observer. The client's claims use later ranges.
-const OBSERVER_ID: u64 = CLAIM_IDS.start;
+const OBSERVER_ID: u64 = LOCK_CLIENT_IDS.start;
 /// The operation id of a holder's own writes, as an offset in the id range of its claim. Nobody waits for the outcome
 /// of these writes.
 const WRITE_ID_OFFSET: u64 = ID_RANGE_SIZE - 1;
@@ -60,9 +60,9 @@ const FAILURES_MAX: u8 = 4;
 /// The recipes of one client.
 #[derive(Debug, Default)]
 struct Recipes {
-    claim: Option<SimClaim>,
+    claim: Option<SimLockRequest>,
     /// The number of claims begun, over all incarnations.
-    claims_begun: u64,
+    lock_requests_begun: u64,
     observer: Option<RunningRecipe>,
     /// The locks that lines of the plan have asked for, by id.
     planned: BTreeMap<u64, planned::PlannedLock>,
@@ -83,7 +83,7 @@ struct RunningRecipe {
 }
 
 #[derive(Debug)]
-struct SimClaim {
+struct SimLockRequest {
     running: RunningRecipe,
     /// The start of the claim's id range.
     id: u64,
@@ -100,7 +100,7 @@ struct SimClaim {
 
 /// An event for a recipe of a client.
 #[derive(Clone, Debug)]
-enum ClaimStep {
+enum LockStep {
     Begin,
     /// An input for the recipe whose id range starts at this id.
     Input(u64, RecipeInput),
@@ -141,11 +141,11 @@ impl RunningRecipe {
     }
 }
 
-pub struct Claims;
+pub struct Locks;
 
 struct State {
     clients: Vec<Recipes>,
-    log: ClaimLog,
+    log: LockLog,
 }
 
 impl WorkloadState for State {
@@ -162,7 +162,7 @@ struct Driver<'w> {
     world: &'w mut World,
 }
 
-impl Workload for Claims {
+impl Workload for Locks {
     fn name(&self) -> &'static str {
         "claims"
     }
@@ -175,16 +175,16 @@ impl Workload for Claims {
             return None;
         }
         let clients = (0..scenario.cluster.clients).map(|_| Recipes::default()).collect();
-        Some(Box::new(State { clients, log: ClaimLog::default() }))
+        Some(Box::new(State { clients, log: LockLog::default() }))
     }
 
     fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
         let mut driver = Driver { world };
         match event {
-            WorldEvent::ClientStarted(client) => driver.begin_claims(client),
-            WorldEvent::ClientCloses(client) | WorldEvent::ClientStops(client) => driver.end_claims(client),
-            WorldEvent::WorkMustEnd => driver.release_claims(),
-            WorldEvent::CalmBegan => driver.resume_claims(),
+            WorldEvent::ClientStarted(client) => driver.begin_lock_requests(client),
+            WorldEvent::ClientCloses(client) | WorldEvent::ClientStops(client) => driver.end_lock_requests(client),
+            WorldEvent::WorkMustEnd => driver.release_lock_requests(),
+            WorldEvent::CalmBegan => driver.resume_lock_requests(),
             _ => {}
         }
     }
@@ -194,11 +194,11 @@ impl Workload for Claims {
     }
 
     fn unfinished_work(&self, world: &World) -> Option<String> {
-        unfinished_claims(world).map(String::from)
+        unfinished_lock_requests(world).map(String::from)
     }
 
     fn on_client_output(&self, world: &mut World, client: u8, output: &ClientOutput) -> bool {
-        Driver { world }.pass_to_claim(client, output)
+        Driver { world }.pass_to_lock_request(client, output)
     }
 
     fn run_line(&self, world: &mut World, line: usize, action: &Action) -> Option<bool> {
@@ -208,7 +208,7 @@ impl Workload for Claims {
 }
 
 /// Describes the unfinished work of recipes at the end of a run.
-fn unfinished_claims(world: &World) -> Option<&'static str> {
+fn unfinished_lock_requests(world: &World) -> Option<&'static str> {
     let state: &State = world.state();
     let has_keys = |id: NodeId| {
         let node = world.processes[usize::from(id.0)].node.as_ref();
@@ -235,12 +235,12 @@ fn unfinished_claims(world: &World) -> Option<&'static str> {
 
 /// A step of a recipe, and the process in which the recipe runs.
 #[derive(Debug)]
-struct ScheduledClaim {
+struct ScheduledLockRequest {
     process: (u8, IncarnationNumber),
-    step: ClaimStep,
+    step: LockStep,
 }
 
-impl Step for ScheduledClaim {
+impl Step for ScheduledLockRequest {
     fn fingerprint(&self) -> (u64, u64, u64) {
         (22, self.process.0.into(), self.process.1.into())
     }
@@ -253,7 +253,7 @@ impl Step for ScheduledClaim {
         let client = self.process.0;
         // A client that is shutting down drops the step. Its next incarnation begins new claims.
         if world.clients[usize::from(client)].close_deadline.is_none() {
-            for input in (Driver { world }).step_claim(client, self.step) {
+            for input in (Driver { world }).step_lock_request(client, self.step) {
                 world.step_client(client, input);
             }
         }
@@ -274,100 +274,100 @@ impl Driver<'_> {
     }
 
     /// Passes an event to the oracle. Returns false if it is a violation.
-    fn report(&mut self, claim_event: ClaimEvent<'_>) -> bool {
-        self.world.check(|state: &mut State, event| state.log.observe_client(event, claim_event))
+    fn report(&mut self, lock_request_event: LockEvent<'_>) -> bool {
+        self.world.check(|state: &mut State, event| state.log.observe_client(event, lock_request_event))
     }
 
-    fn schedule_claim_step(&mut self, client_id: u8, after: Nanos, step: ClaimStep) {
+    fn schedule_lock_request_step(&mut self, client_id: u8, after: Nanos, step: LockStep) {
         let process = self.world.client_process(client_id);
-        self.world.schedule_step(self.world.now() + after, ScheduledClaim { process, step });
+        self.world.schedule_step(self.world.now() + after, ScheduledLockRequest { process, step });
     }
 
     /// Starts the recipes of a new client process. The clients with the lowest ids make claims, and those with the
     /// highest ids observe.
-    fn begin_claims(&mut self, client_id: u8) {
+    fn begin_lock_requests(&mut self, client_id: u8) {
         let workload = &self.world.scenario.workload;
         let observes = workload.lockers > 0 && self.world.scenario.cluster.clients - client_id <= workload.observers;
         if client_id < workload.lockers {
-            self.schedule_claim(client_id);
+            self.schedule_lock_request(client_id);
         }
         if observes {
-            self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(CLAIM_NAME.as_bytes()), 0));
-            self.report(ClaimEvent::ObserverBegan(client_id));
-            self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
+            self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(LOCK_NAME.as_bytes()), 0));
+            self.report(LockEvent::ObserverBegan(client_id));
+            self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
     }
 
     /// Makes the lockers compete again in the calm stretch, the optional last part of a run after the cluster has
     /// healed.
-    fn resume_claims(&mut self) {
+    fn resume_lock_requests(&mut self) {
         let lockers = self.world.scenario.workload.lockers.min(self.world.scenario.cluster.clients);
-        (0..lockers).for_each(|client_id| self.schedule_claim(client_id));
+        (0..lockers).for_each(|client_id| self.schedule_lock_request(client_id));
     }
 
     /// Whether lockers begin new claims and hold them for a while.
-    fn are_claims_contested(&self) -> bool {
+    fn are_lock_requests_contested(&self) -> bool {
         self.world.phase == Phase::Safety || self.world.liveness.calm.is_running()
     }
 
     /// Whether all claims must now end: the cluster has healed, and no calm stretch is running.
-    fn are_claims_ending(&self) -> bool {
+    fn are_lock_requests_ending(&self) -> bool {
         matches!(self.world.phase, Phase::Liveness(_)) && !self.world.liveness.calm.is_running()
     }
 
     /// Drops the recipes of a client whose process ends.
-    fn end_claims(&mut self, client_id: u8) {
+    fn end_lock_requests(&mut self, client_id: u8) {
         self.drop_planned_locks(client_id);
         self.recipes(client_id).claim = None;
         self.recipes(client_id).observer = None;
         self.stop_holding(client_id);
     }
 
-    fn schedule_claim(&mut self, client_id: u8) {
-        self.recipes(client_id).claims_begun += 1;
-        let rng_key = [u64::from(client_id), self.recipes(client_id).claims_begun];
-        let pause = self.world.choose.duration((Nanos::ZERO, Nanos::millis(50)), Stream::Claim, &rng_key);
+    fn schedule_lock_request(&mut self, client_id: u8) {
+        self.recipes(client_id).lock_requests_begun += 1;
+        let rng_key = [u64::from(client_id), self.recipes(client_id).lock_requests_begun];
+        let pause = self.world.choose.duration((Nanos::ZERO, Nanos::millis(50)), Stream::LockRequest, &rng_key);
         let at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
-        self.schedule_claim_step(client_id, at.since(self.world.now()), ClaimStep::Begin);
+        self.schedule_lock_request_step(client_id, at.since(self.world.now()), LockStep::Begin);
     }
 
     /// Passes a client's output to the recipe that it belongs to. Returns false if the output belongs to no recipe.
-    fn pass_to_claim(&mut self, client_id: u8, output: &ClientOutput) -> bool {
+    fn pass_to_lock_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let (id, input) = match output {
-            ClientOutput::Complete { operation, outcome } if CLAIM_IDS.contains(&operation.0) => {
+            ClientOutput::Complete { operation, outcome } if LOCK_CLIENT_IDS.contains(&operation.0) => {
                 let request = OperationId(operation.0 % ID_RANGE_SIZE);
                 (operation.0, RecipeInput::Outcome { request, outcome: outcome.clone() })
             }
-            ClientOutput::Events { watch, payload, .. } if CLAIM_IDS.contains(&watch.0) => {
+            ClientOutput::Events { watch, payload, .. } if LOCK_CLIENT_IDS.contains(&watch.0) => {
                 (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % ID_RANGE_SIZE), payload: payload.clone() })
             }
-            ClientOutput::WatchEnded { watch, why } if CLAIM_IDS.contains(&watch.0) => {
+            ClientOutput::WatchEnded { watch, why } if LOCK_CLIENT_IDS.contains(&watch.0) => {
                 sometimes!(self.world.outcome, RecipeWatchCompacted, *why != WatchEnd::Closed);
                 (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % ID_RANGE_SIZE) })
             }
             _ => return false,
         };
         if id % ID_RANGE_SIZE != WRITE_ID_OFFSET {
-            self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(id - id % ID_RANGE_SIZE, input));
+            self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(id - id % ID_RANGE_SIZE, input));
         }
         true
     }
 
     /// Processes an event for a recipe. Returns the inputs for the client.
-    fn step_claim(&mut self, client_id: u8, step: ClaimStep) -> Vec<ClientInput> {
+    fn step_lock_request(&mut self, client_id: u8, step: LockStep) -> Vec<ClientInput> {
         let (id, input) = match step {
             // Ignore an outdated `Begin`, which was scheduled in an earlier phase.
-            ClaimStep::Begin if !self.are_claims_contested() || self.recipes(client_id).claim.is_some() => {
+            LockStep::Begin if !self.are_lock_requests_contested() || self.recipes(client_id).claim.is_some() => {
                 return Vec::new();
             }
-            ClaimStep::Begin => (self.new_claim(client_id), RecipeInput::Wake),
-            ClaimStep::Input(id, input) => (id, input),
-            ClaimStep::Write(fence) => return self.write_guarded(client_id, &fence).into_iter().collect(),
-            ClaimStep::Compact => {
+            LockStep::Begin => (self.new_lock_request(client_id), RecipeInput::Wake),
+            LockStep::Input(id, input) => (id, input),
+            LockStep::Write(fence) => return self.write_guarded(client_id, &fence).into_iter().collect(),
+            LockStep::Compact => {
                 let compact = Operation::Compact { revision: self.world.change_log.latest() };
                 return self.submit_write(client_id, encode_list(&[compact]).into()).into_iter().collect();
             }
-            ClaimStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
+            LockStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
         };
         self.world.outcome.marks.record_variant(&input);
         let is_store_reply = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
@@ -375,7 +375,7 @@ impl Driver<'_> {
         let now = self.world.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
             Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
-            Recipes { claim: Some(SimClaim { running, id: current, .. }), .. } if id == *current => {
+            Recipes { claim: Some(SimLockRequest { running, id: current, .. }), .. } if id == *current => {
                 (running.step(now, input), running.clock)
             }
             Recipes { planned, .. } => match planned.get_mut(&id) {
@@ -384,7 +384,7 @@ impl Driver<'_> {
             },
         };
         if let Some(at) = timer {
-            self.schedule_claim_step(client_id, at.since(now), ClaimStep::Input(id, RecipeInput::Wake));
+            self.schedule_lock_request_step(client_id, at.since(now), LockStep::Input(id, RecipeInput::Wake));
         }
         let perform = |output| match output {
             RecipeOutput::Submit { request, execution_mode, payload, deadline } => {
@@ -400,14 +400,14 @@ impl Driver<'_> {
             }
             RecipeOutput::Report(report) => {
                 if let Report::Ended(end) = &report {
-                    self.report(ClaimEvent::Ended { client: client_id, end, is_rejected });
+                    self.report(LockEvent::Ended { client: client_id, end, is_rejected });
                     self.world.emit(Kind::RecipeEnded { client: client_id, end });
                 }
                 self.handle_report(client_id, id, clock, report);
                 None
             }
             RecipeOutput::Finished => {
-                self.finish_claim(client_id, id, is_store_reply);
+                self.finish_lock_request(client_id, id, is_store_reply);
                 None
             }
         };
@@ -415,43 +415,43 @@ impl Driver<'_> {
     }
 
     /// Creates the client's next claim and returns its id.
-    fn new_claim(&mut self, client_id: u8) -> u64 {
-        let claims_begun = self.recipes(client_id).claims_begun;
+    fn new_lock_request(&mut self, client_id: u8) -> u64 {
+        let lock_requests_begun = self.recipes(client_id).lock_requests_begun;
         let choose = self.world.choose;
         let workload = &self.world.scenario.workload;
-        let rng_key = [u64::from(client_id), claims_begun, 1];
+        let rng_key = [u64::from(client_id), lock_requests_begun, 1];
         let draw = |low: u64, high: u64, salt| {
             choose.duration(
                 (Nanos::millis(low), Nanos::millis(high)),
-                Stream::Claim,
+                Stream::LockRequest,
                 &[rng_key[0], rng_key[1], rng_key[2], salt],
             )
         };
-        let timeout = if choose.chance(250_000, Stream::Claim, &rng_key) { draw(1, 500, 0) } else { Nanos::secs(600) };
+        let timeout = if choose.chance(250_000, Stream::LockRequest, &rng_key) { draw(1, 500, 0) } else { Nanos::secs(600) };
         let (ttl, hold_time) = match workload.lease {
             Nanos::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
             ttl => (ttl, self.world.scenario.run),
         };
         let target = match workload.claim {
-            ClaimKind::Lock => Some(Target::lock(CLAIM_NAME)),
-            ClaimKind::Election => Some(Target::election(CLAIM_NAME, "0")),
-            ClaimKind::Semaphore(permits) => Some(Target::semaphore(CLAIM_NAME, permits.into())),
-            ClaimKind::Lease | ClaimKind::Contender => None,
+            LockRequestKind::Lock => Some(Target::lock(LOCK_NAME)),
+            LockRequestKind::Election => Some(Target::election(LOCK_NAME, "0")),
+            LockRequestKind::Semaphore(permits) => Some(Target::semaphore(LOCK_NAME, permits.into())),
+            LockRequestKind::Lease | LockRequestKind::Contender => None,
         };
-        let is_fast = choose.chance(250_000, Stream::Claim, &[rng_key[0]]);
+        let is_fast = choose.chance(250_000, Stream::LockRequest, &[rng_key[0]]);
         let skew = i64::from(workload.claim_faults) * if is_fast { CLIENT_SKEW_PPM } else { -CLIENT_SKEW_PPM };
         let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.world.now()) + timeout;
-        let recipe = Claim::new(ClaimOptions { target, ttl, acquire_deadline }, choose.u64(Stream::Claim, &rng_key));
+        let recipe = LockRequest::new(LockRequestOptions { target, ttl, acquire_deadline }, choose.u64(Stream::LockRequest, &rng_key));
         let running = match workload.claim {
-            ClaimKind::Contender => {
+            LockRequestKind::Contender => {
                 let timeout = if workload.claim_faults { draw(10, 200, 3) } else { Nanos::FOREVER };
                 RunningRecipe::new(LeasedContender::new(recipe, acquire_deadline, timeout), skew)
             }
             _ => RunningRecipe::new(recipe, skew),
         };
-        let id = OBSERVER_ID + claims_begun * ID_RANGE_SIZE;
+        let id = OBSERVER_ID + lock_requests_begun * ID_RANGE_SIZE;
         self.recipes(client_id).claim =
-            Some(SimClaim { running, id, ttl, hold_time, fence: None, ended_at: None, failures: 0 });
+            Some(SimLockRequest { running, id, ttl, hold_time, fence: None, ended_at: None, failures: 0 });
         id
     }
 
@@ -467,26 +467,26 @@ impl Driver<'_> {
     ) -> Option<ClientInput> {
         let (operation, rng_key) = (OperationId(operation_id), [u64::from(client_id), operation_id, 0, 0, 0]);
         let has_faults = self.world.scenario.workload.claim_faults && self.world.phase == Phase::Safety;
-        let deadline = match has_faults.then(|| self.world.choose.between(0, 7, Stream::Claim, &rng_key)) {
+        let deadline = match has_faults.then(|| self.world.choose.between(0, 7, Stream::LockRequest, &rng_key)) {
             Some(0) => {
                 let longest = self.world.scenario.client_network.delay.1.times(2);
                 recipe_deadline.min(
                     self.world.now()
-                        + self.world.choose.duration((Nanos(1), longest + Nanos(1)), Stream::Claim, &rng_key[..4]),
+                        + self.world.choose.duration((Nanos(1), longest + Nanos(1)), Stream::LockRequest, &rng_key[..4]),
                 )
             }
             Some(1 | 2) if is_proclamation(&payload) => {
                 let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Full { limit: 0 }) };
-                self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
+                self.pass_to_lock_request(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
             // Delay the write, so that later writes can overtake it. That can happen in practice: a session keeps its
             // writes in order, but a driver may use several sessions.
             Some(3) if execution_mode == ExecutionMode::Write => {
-                let delay = self.world.choose.duration((Nanos::ZERO, Nanos::millis(200)), Stream::Claim, &rng_key[..4]);
-                self.schedule_claim_step(client_id, delay, ClaimStep::LateWrite(payload));
+                let delay = self.world.choose.duration((Nanos::ZERO, Nanos::millis(200)), Stream::LockRequest, &rng_key[..4]);
+                self.schedule_lock_request_step(client_id, delay, LockStep::LateWrite(payload));
                 let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
-                self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
+                self.pass_to_lock_request(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
             _ => recipe_deadline,
@@ -504,7 +504,7 @@ impl Driver<'_> {
 
     fn handle_report(&mut self, client_id: u8, id: u64, clock: Clock, report: Report) {
         let now = self.world.now();
-        let is_ending = self.are_claims_ending();
+        let is_ending = self.are_lock_requests_ending();
         self.world.outcome.marks.record_variant(&report);
         sometimes!(self.world.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
@@ -513,7 +513,7 @@ impl Driver<'_> {
             }
             Report::Ended(_) if id == OBSERVER_ID => {
                 self.recipes(client_id).observer = None;
-                self.report(ClaimEvent::ObserverEnded(client_id));
+                self.report(LockEvent::ObserverEnded(client_id));
             }
             Report::Ended(end) => {
                 sometimes!(self.world.outcome, ClaimLost, end == End::Lost);
@@ -527,20 +527,20 @@ impl Driver<'_> {
                 {
                     claim.failures = claim.failures.saturating_add(1);
                     if claim.failures == FAILURES_MAX {
-                        self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                        self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
                     }
                 }
             }
             Report::Proclaimed { revision } => {
                 self.world.outcome.marks.insert(Mark::Proclaimed);
                 self.world
-                    .trace_claim(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
+                    .trace_lock_request(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
             }
             Report::NotProclaimed { .. } => self.world.outcome.marks.insert(Mark::ProclamationRefused),
             Report::Leader(leader) => {
                 let leader = leader.as_ref();
-                if self.report(ClaimEvent::LeaderObserved { client: client_id, leader }) {
-                    self.world.trace_claim(client_id, "observes", || format!("observes {}", describe_leader(leader)));
+                if self.report(LockEvent::LeaderObserved { client: client_id, leader }) {
+                    self.world.trace_lock_request(client_id, "observes", || format!("observes {}", describe_leader(leader)));
                 }
             }
             Report::Waiting { .. } => {}
@@ -555,62 +555,62 @@ impl Driver<'_> {
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.start_holding(client_id, &holding) {
             self.world.outcome.marks.record_variant(&kind);
-            let is_ending = self.are_claims_ending();
+            let is_ending = self.are_lock_requests_ending();
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim reports that it is held");
             let hold_time = if is_ending { Nanos::ZERO } else { claim.hold_time };
             claim.fence = fence;
-            self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));
+            self.schedule_lock_request_step(client_id, hold_time, LockStep::Input(id, RecipeInput::Release));
             let choose = self.world.choose;
-            let time_during_hold = |rng_key: &[u64]| choose.duration((Nanos::ZERO, hold_time), Stream::Claim, rng_key);
+            let time_during_hold = |rng_key: &[u64]| choose.duration((Nanos::ZERO, hold_time), Stream::LockRequest, rng_key);
             if let Some(fence) = exclusive_fence.clone() {
                 // If the cluster does not answer this write, the client retries it, even after the lock is lost.
-                self.schedule_claim_step(
+                self.schedule_lock_request_step(
                     client_id,
                     time_during_hold(&[u64::from(client_id), salt]),
-                    ClaimStep::Write(fence),
+                    LockStep::Write(fence),
                 );
             }
             if should_compact {
-                self.schedule_claim_step(client_id, time_during_hold(&[id, salt, 0]), ClaimStep::Compact);
+                self.schedule_lock_request_step(client_id, time_during_hold(&[id, salt, 0]), LockStep::Compact);
             }
-            if kind == ClaimKind::Election {
+            if kind == LockRequestKind::Election {
                 let mut times = [1, 2, 3, 4].map(|nth| time_during_hold(&[id, salt, nth]));
                 times.sort_unstable();
                 for (value, after) in (1_u8..).zip(times) {
                     let value = Bytes::from(value.to_string());
-                    self.schedule_claim_step(client_id, after, ClaimStep::Input(id, RecipeInput::Proclaim { value }));
+                    self.schedule_lock_request_step(client_id, after, LockStep::Input(id, RecipeInput::Proclaim { value }));
                 }
             }
         }
         if let Some(fence) = exclusive_fence {
-            self.schedule_claim_step(client_id, Nanos::millis(1), ClaimStep::Write(fence));
+            self.schedule_lock_request_step(client_id, Nanos::millis(1), LockStep::Write(fence));
         }
     }
 
     /// Returns whether the claim is newly held.
     fn start_holding(&mut self, client_id: u8, holding: &Holding) -> bool {
         let is_new = self.state().log.holding(client_id).is_none_or(|before| before.fence != holding.fence);
-        if self.report(ClaimEvent::Held { client: client_id, holding })
+        if self.report(LockEvent::Held { client: client_id, holding })
             && is_new
             && let Some(Fence { token, .. }) = holding.fence
         {
-            let claim_noun = claim_noun(self.world.scenario.workload.claim);
-            self.world.trace_claim(client_id, "holds", || format!("gets {claim_noun}, with the token {token}"));
+            let lock_request_noun = lock_request_noun(self.world.scenario.workload.claim);
+            self.world.trace_lock_request(client_id, "holds", || format!("gets {lock_request_noun}, with the token {token}"));
         }
         is_new
     }
 
     fn stop_holding(&mut self, client_id: u8) {
         if let Some(&Holding { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
-            let claim_noun = claim_noun(self.world.scenario.workload.claim);
-            let text = || format!("knows that it does not hold {claim_noun} with the token {token} any more");
-            self.world.trace_claim(client_id, "stops holding", text);
+            let lock_request_noun = lock_request_noun(self.world.scenario.workload.claim);
+            let text = || format!("knows that it does not hold {lock_request_noun} with the token {token} any more");
+            self.world.trace_lock_request(client_id, "stops holding", text);
         }
-        self.report(ClaimEvent::Dropped(client_id));
+        self.report(LockEvent::Dropped(client_id));
     }
 
     /// Cleans up a finished claim. `is_store_reply` says whether the recipe's last input was a reply from the store.
-    fn finish_claim(&mut self, client_id: u8, id: u64, is_store_reply: bool) {
+    fn finish_lock_request(&mut self, client_id: u8, id: u64, is_store_reply: bool) {
         let now = self.world.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
         // A claim that has ended tries to revoke its lease, and gives up after one TTL. So if a reply from the store
@@ -618,10 +618,10 @@ impl Driver<'_> {
         let is_revoked =
             is_store_reply && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
-            self.report(ClaimEvent::Released { client: client_id, fence: &fence });
+            self.report(LockEvent::Released { client: client_id, fence: &fence });
         }
-        if self.are_claims_contested() {
-            self.schedule_claim(client_id);
+        if self.are_lock_requests_contested() {
+            self.schedule_lock_request(client_id);
         }
     }
 
@@ -631,7 +631,7 @@ impl Driver<'_> {
         let fenced = Transaction::default().when(fence.compare()).then(put);
         let write = if self.world.scenario.workload.tokens { fenced.operation() } else { put };
         let input = self.submit_write(client_id, encode_list(&[write]).into())?;
-        self.world.trace_claim(client_id, "guarded write", || format!("sends the write \"guarded = {token}\""));
+        self.world.trace_lock_request(client_id, "guarded write", || format!("sends the write \"guarded = {token}\""));
         Some(input)
     }
 
@@ -651,13 +651,13 @@ impl Driver<'_> {
     /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give up
     /// too, because a dead holder's lease could outlast the run. Waiters also give up if the cluster is too slow to
     /// refresh all their leases.
-    fn release_claims(&mut self) {
+    fn release_lock_requests(&mut self) {
         let do_waiters_give_up = self.world.scenario.workload.lease > Nanos::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.world.scenario.cluster.clients {
             self.drop_planned_locks(client_id);
             let should_release = do_waiters_give_up || self.state().log.holding(client_id).is_some();
             if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
-                self.schedule_claim_step(client_id, Nanos::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
             }
         }
     }

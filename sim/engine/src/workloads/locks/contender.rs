@@ -1,15 +1,15 @@
-//! An application that takes a lock the way an etcd client does: a [`Claim`] keeps a lease alive, and a [`Contender`]
-//! uses that lease to wait for the lock. The application makes the same reports as a [`Claim`] that takes the lock
+//! An application that takes a lock the way an etcd client does: a [`LockRequest`] keeps a lease alive, and a [`Contender`]
+//! uses that lease to wait for the lock. The application makes the same reports as a [`LockRequest`] that takes the lock
 //! itself, so the same checks apply to both. After a timeout, it cancels the contender, and starts another one with
 //! the same lease.
 
-use super::{CLAIM_NAME, ID_RANGE_SIZE};
+use super::{LOCK_NAME, ID_RANGE_SIZE};
 use bytes::Bytes;
 use iosdb_core::{
     Nanos, Time,
     client::{OperationId, WatchId},
 };
-use iosdb_store::recipes::{Claim, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
+use iosdb_store::recipes::{LockRequest, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
 
 /// The requests and watches of contenders are numbered from here. The requests of the claim that keeps the lease alive
 /// have lower numbers.
@@ -19,7 +19,7 @@ const IDS_PER_CONTENDER: u64 = ID_RANGE_SIZE / 8;
 
 #[derive(Debug)]
 pub struct LeasedContender {
-    lease: Claim,
+    lease: LockRequest,
     /// The last report of `lease`; `None` before the grant and after the lease has ended.
     holding: Option<Holding>,
     /// Present once the lease is granted.
@@ -40,7 +40,7 @@ pub struct LeasedContender {
 
 impl LeasedContender {
     /// `lease` must be a claim without a target, that is, a claim that takes no lock and only keeps a lease alive.
-    pub fn new(lease: Claim, acquire_deadline: Time, timeout: Nanos) -> Self {
+    pub fn new(lease: LockRequest, acquire_deadline: Time, timeout: Nanos) -> Self {
         Self {
             lease,
             holding: None,
@@ -69,7 +69,7 @@ impl LeasedContender {
         }
         self.retry_at =
             if self.first_id + IDS_PER_CONTENDER < ID_RANGE_SIZE { now + self.timeout } else { Time::NEVER };
-        self.contender = Some(Contender::new(Bytes::from_static(CLAIM_NAME.as_bytes()), Bytes::new(), lease));
+        self.contender = Some(Contender::new(Bytes::from_static(LOCK_NAME.as_bytes()), Bytes::new(), lease));
         self.step_contender(now, RecipeInput::Wake, out);
     }
 

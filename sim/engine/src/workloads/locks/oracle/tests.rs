@@ -25,13 +25,13 @@ fn change(run: &mut Run, key: &[u8], token: u64, value: Option<&str>) {
 
 struct Run {
     fixture: Fixture,
-    claims: ClaimLog,
+    claims: LockLog,
     violated: Option<Oracle>,
 }
 
 impl Run {
-    fn report(&mut self, claim_event: ClaimEvent<'_>) {
-        let verdict = self.claims.observe_client(&self.fixture.event(Kind::Workload), claim_event);
+    fn report(&mut self, lock_request_event: LockEvent<'_>) {
+        let verdict = self.claims.observe_client(&self.fixture.event(Kind::Workload), lock_request_event);
         self.violated = self.violated.or(violated(verdict));
     }
 
@@ -41,8 +41,8 @@ impl Run {
 }
 
 /// Returns the oracle that reports a violation in these events, if one does.
-fn violated_oracle(claim: ClaimKind, events: impl FnOnce(&mut Run)) -> Option<Oracle> {
-    let mut run = Run { fixture: Fixture::new(""), claims: ClaimLog::default(), violated: None };
+fn violated_oracle(claim: LockRequestKind, events: impl FnOnce(&mut Run)) -> Option<Oracle> {
+    let mut run = Run { fixture: Fixture::new(""), claims: LockLog::default(), violated: None };
     run.fixture.scenario.workload.claim = claim;
     events(&mut run);
     run.violated
@@ -50,23 +50,23 @@ fn violated_oracle(claim: ClaimKind, events: impl FnOnce(&mut Run)) -> Option<Or
 
 #[test]
 fn lock_has_one_holder_and_growing_tokens() {
-    let two_claims = |until, token| {
-        violated_oracle(ClaimKind::Lock, |run| {
-            run.report(ClaimEvent::Held { client: 0, holding: &holding(5, until) });
-            run.report(ClaimEvent::Held { client: 1, holding: &holding(token, Time::NEVER) });
+    let two_lock_requests = |until, token| {
+        violated_oracle(LockRequestKind::Lock, |run| {
+            run.report(LockEvent::Held { client: 0, holding: &holding(5, until) });
+            run.report(LockEvent::Held { client: 1, holding: &holding(token, Time::NEVER) });
         })
     };
-    assert_eq!(two_claims(Time::ZERO, 6), None);
-    assert_eq!(two_claims(Time::NEVER, 6), LOCK_VIOLATION, "two holders");
-    assert_eq!(two_claims(Time::ZERO, 5), LOCK_VIOLATION, "the same token again");
+    assert_eq!(two_lock_requests(Time::ZERO, 6), None);
+    assert_eq!(two_lock_requests(Time::NEVER, 6), LOCK_VIOLATION, "two holders");
+    assert_eq!(two_lock_requests(Time::ZERO, 5), LOCK_VIOLATION, "the same token again");
 }
 
 #[test]
 fn semaphore_has_no_more_holders_than_permits() {
     let held_by = |clients: u8| {
-        violated_oracle(ClaimKind::Semaphore(2), |run| {
+        violated_oracle(LockRequestKind::Semaphore(2), |run| {
             (0..clients).for_each(|client_id| {
-                run.report(ClaimEvent::Held {
+                run.report(LockEvent::Held {
                     client: client_id,
                     holding: &holding(9 - u64::from(client_id), Time::NEVER),
                 })
@@ -79,8 +79,8 @@ fn semaphore_has_no_more_holders_than_permits() {
 #[test]
 fn key_exists_until_the_holders_deadline() {
     let deleted = |until| {
-        violated_oracle(ClaimKind::Lock, |run| {
-            run.report(ClaimEvent::Held { client: 0, holding: &holding(5, until) });
+        violated_oracle(LockRequestKind::Lock, |run| {
+            run.report(LockEvent::Held { client: 0, holding: &holding(5, until) });
             change(run, b"lock/5", 5, None);
         })
     };
@@ -90,9 +90,9 @@ fn key_exists_until_the_holders_deadline() {
 #[test]
 fn key_is_gone_after_an_acknowledged_release() {
     let released = |last_value| {
-        violated_oracle(ClaimKind::Lock, |run| {
+        violated_oracle(LockRequestKind::Lock, |run| {
             [Some(""), last_value].into_iter().for_each(|value| change(run, b"lock/5", 5, value));
-            run.report(ClaimEvent::Released { client: 0, fence: &fence(5) });
+            run.report(LockEvent::Released { client: 0, fence: &fence(5) });
         })
     };
     assert_eq!((released(None), released(Some(""))), (None, LOCK_VIOLATION));
@@ -102,7 +102,7 @@ fn key_is_gone_after_an_acknowledged_release() {
 fn guarded_writes_and_proclaimed_values_never_decrease() {
     for key in [GUARDED_KEY, b"lock/5"] {
         let written = |values: [&str; 2]| {
-            violated_oracle(ClaimKind::Election, |run| {
+            violated_oracle(LockRequestKind::Election, |run| {
                 values.into_iter().for_each(|value| change(run, key, 5, Some(value)))
             })
         };
@@ -113,13 +113,13 @@ fn guarded_writes_and_proclaimed_values_never_decrease() {
 #[test]
 fn observer_reports_real_leaders_in_order() {
     let observed = |tokens: &[u64], is_stale: bool| {
-        violated_oracle(ClaimKind::Election, |run| {
-            run.report(ClaimEvent::ObserverBegan(0));
+        violated_oracle(LockRequestKind::Election, |run| {
+            run.report(LockEvent::ObserverBegan(0));
             for (token, value) in [(5, Some("0")), (6, Some("0")), (7, Some("0")), (5, None)] {
                 change(run, &fence(token).key, token, value);
             }
             for token in tokens {
-                run.report(ClaimEvent::LeaderObserved {
+                run.report(LockEvent::LeaderObserved {
                     client: 0,
                     leader: Some(&Leader { fence: fence(*token), value: "0".into() }),
                 });

@@ -4,7 +4,7 @@
 //! written again. The command is stopped only if the cluster is replaced by another one, because registration is then
 //! impossible.
 
-use super::{ClaimEvent, arguments::Register};
+use super::{LockEvent, arguments::Register};
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, Launcher, Policy},
     connection::{check_cluster, grant},
@@ -48,7 +48,7 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
                 if let Err(error) = registration.keep_alive(store, &stop) {
                     // The lease belonged to the replaced cluster, so there is nothing to revoke.
                     registration.lease = None;
-                    drop(error_sender.send(ClaimEvent::ClusterReplaced(error)));
+                    drop(error_sender.send(LockEvent::ClusterReplaced(error)));
                 }
             });
             supervise(&launcher, sender, &events)
@@ -62,35 +62,35 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
 
 fn supervise(
     launcher: &Launcher,
-    sender: Sender<ClaimEvent>,
-    events: &Receiver<ClaimEvent>,
+    sender: Sender<LockEvent>,
+    events: &Receiver<LockEvent>,
 ) -> Result<i32, CommandError> {
     for event in events.try_iter() {
-        if let ClaimEvent::Signal(signal) = event
+        if let LockEvent::Signal(signal) = event
             && signals::is_stop(signal)
         {
             return Ok(128 + signal);
         }
     }
-    let command = launcher.start(&[], Deadline::NEVER, move |event| drop(sender.send(ClaimEvent::Command(event))))?;
+    let command = launcher.start(&[], Deadline::NEVER, move |event| drop(sender.send(LockEvent::Command(event))))?;
     let mut replaced_error = None;
     loop {
         match events.recv().expect("the signal handler has a sender") {
-            ClaimEvent::Signal(signal) => command.signal(signal),
-            ClaimEvent::Command(CommandEvent::Notice(text)) => notice(text),
-            ClaimEvent::Command(CommandEvent::Survivors(survivors)) => {
+            LockEvent::Signal(signal) => command.signal(signal),
+            LockEvent::Command(CommandEvent::Notice(text)) => notice(text),
+            LockEvent::Command(CommandEvent::Survivors(survivors)) => {
                 let why = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
                 return Err(CommandError::new(Exit::StillRunning, why));
             }
-            ClaimEvent::Command(CommandEvent::Ended(command_exit)) => {
+            LockEvent::Command(CommandEvent::Ended(command_exit)) => {
                 return replaced_error.map_or(Ok(command_exit.code), Err);
             }
-            ClaimEvent::ClusterReplaced(error) => {
+            LockEvent::ClusterReplaced(error) => {
                 notice("another cluster has replaced the one that held the registration; stopping the command");
                 command.stop(GRACE_MAX);
                 replaced_error = Some(error);
             }
-            ClaimEvent::Report(_) => unreachable!("`ios register` runs no claim that could report"),
+            LockEvent::Report(_) => unreachable!("`ios register` runs no claim that could report"),
         }
     }
 }

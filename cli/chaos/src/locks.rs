@@ -2,12 +2,12 @@
 //!
 //! The holder of the lock writes with its fencing token. Some writes are sent after the lock was released, as if they
 //! had been delayed. Leases are refreshed a few times, and then revoked or left to expire. Each client records for how
-//! long it relied on a lock or a lease; [`super::claim_rules`] compares those records with the changes that the watches
+//! long it relied on a lock or a lease; [`super::lock_rules`] compares those records with the changes that the watches
 //! received.
 
 use crate::{
     access::Access,
-    claim_rules::{FENCED_KEY, LEASED_PREFIX, LOCK_PREFIX, LeaseUse, LockAndLeaseRecords, LockHold},
+    lock_rules::{FENCED_KEY, LEASED_PREFIX, LOCK_PREFIX, LeaseUse, LockAndLeaseRecords, LockHold},
 };
 use iosdb::exit::CommandError;
 use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};

@@ -7,7 +7,7 @@ use iosdb_store::recipes::PERMITS_MAX;
 use std::ffi::OsString;
 
 #[derive(Subcommand, Clone, Debug)]
-pub enum ClaimCommand {
+pub enum LockingCommand {
     /// Run a command while holding a lock; `ios lock ls` lists holders and waiters
     ///
     /// The command and all its descendants end before the lock is released or can expire, even if this program is
