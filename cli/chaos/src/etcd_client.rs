@@ -3,7 +3,7 @@
 use crate::access::Access;
 use bytes::Bytes;
 use iosdb::EtcdClient;
-use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, Verb, store::change_count};
+use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, StoreCommand, store::change_count};
 use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::{
     client::CallError,
@@ -43,7 +43,7 @@ impl FailoverClient {
 
     /// Sends a request at most once, because etcd's protocol cannot detect a duplicate. The protocol also does not
     /// guarantee that a failed call had no effect, so the outcome of such a call is unknown.
-    pub fn call(&mut self, verbs: &[Verb], is_serializable: bool, timeout: Nanos) -> Outcome {
+    pub fn call(&mut self, verbs: &[StoreCommand], is_serializable: bool, timeout: Nanos) -> Outcome {
         let Some(mut connection) = self.connection.take().or_else(|| self.connect(timeout)) else {
             return Outcome::NotDone;
         };
@@ -80,7 +80,7 @@ impl FailoverClient {
 /// one transaction. Returns one response per verb.
 fn send(
     connection: &mut EtcdClient,
-    verbs: &[Verb],
+    verbs: &[StoreCommand],
     is_serializable: bool,
 ) -> Result<(Option<ResponseHeader>, Vec<Response>), CallError> {
     let requests: Vec<Request> = verbs.iter().map(|verb| request(verb, is_serializable)).collect();
@@ -113,19 +113,19 @@ fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
     requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
 }
 
-fn request(verb: &Verb, serializable: bool) -> Request {
+fn request(verb: &StoreCommand, serializable: bool) -> Request {
     let range = |key: &Bytes| RangeRequest { key: key.clone(), serializable, ..Default::default() };
     let exists = |key: &Data| Request::RequestRange(RangeRequest { keys_only: true, ..range(&key.0) });
     let put = |key: &Data, value: &Data| {
         Request::RequestPut(PutRequest { key: key.0.clone(), value: value.0.clone(), ..Default::default() })
     };
     match verb {
-        Verb::Get { key } => Request::RequestRange(range(&key.0)),
-        Verb::Exists { key } => exists(key),
-        Verb::Count => {
+        StoreCommand::Get { key } => Request::RequestRange(range(&key.0)),
+        StoreCommand::Exists { key } => exists(key),
+        StoreCommand::Count => {
             Request::RequestRange(RangeRequest { range_end: UNBOUNDED, count_only: true, ..range(&UNBOUNDED) })
         }
-        Verb::List { prefix, limit, from, keys_only } => {
+        StoreCommand::List { prefix, limit, from, keys_only } => {
             let range_end = match Keys::with_prefix(&prefix.0, &from.0, &mut Vec::new()) {
                 Keys::Between(_, end) => Bytes::copy_from_slice(end),
                 _ => UNBOUNDED,
@@ -138,11 +138,11 @@ fn request(verb: &Verb, serializable: bool) -> Request {
                 ..from_first_key
             })
         }
-        Verb::Put { key, value } => put(key, value),
-        Verb::Delete { key } => {
+        StoreCommand::Put { key, value } => put(key, value),
+        StoreCommand::Delete { key } => {
             Request::RequestDeleteRange(DeleteRangeRequest { key: key.0.clone(), ..Default::default() })
         }
-        Verb::Cas { key, expected, value } => {
+        StoreCommand::Cas { key, expected, value } => {
             let (target, operand) = match expected {
                 Some(expected) => (CompareTarget::Value, TargetUnion::Value(expected.0.clone())),
                 None => (CompareTarget::Version, TargetUnion::Version(0)),
@@ -157,31 +157,31 @@ fn request(verb: &Verb, serializable: bool) -> Request {
             let (success, failure) = (branch([put(key, value)]), branch([exists(key)]));
             Request::RequestTxn(TxnRequest { compare: vec![compare], success, failure })
         }
-        Verb::Append { .. } => unreachable!("the store has no append operation, so the load draws none"),
+        StoreCommand::Append { .. } => unreachable!("the store has no append operation, so the load draws none"),
     }
 }
 
 /// Translates a response. If the response does not fit the verb, the answer is an error, which the checker rejects.
 /// `revision` has already been converted by [`to_change_count`].
-fn answer(verb: &Verb, revision: u64, response: &Response) -> CommandReply {
+fn answer(verb: &StoreCommand, revision: u64, response: &Response) -> CommandReply {
     let modified = |range: &RangeResponse| range.kvs.first().map(|pair| to_change_count(pair.mod_revision));
     let mismatch = || CommandReply::Error(format!("the response does not fit the request: {response:?}"));
     match (verb, response) {
-        (Verb::Get { .. }, Response::ResponseRange(range)) => match range.kvs.first() {
+        (StoreCommand::Get { .. }, Response::ResponseRange(range)) => match range.kvs.first() {
             Some(pair) => CommandReply::Value { value: Data(pair.value.clone()), metadata: Some(metadata(pair)) },
             None => CommandReply::Missing,
         },
-        (Verb::Exists { .. }, Response::ResponseRange(range)) => {
+        (StoreCommand::Exists { .. }, Response::ResponseRange(range)) => {
             CommandReply::Exists { there: range.count > 0, modified: modified(range) }
         }
-        (Verb::Count, Response::ResponseRange(range)) => CommandReply::Count(range.count.cast_unsigned()),
-        (Verb::List { .. }, Response::ResponseRange(range)) => {
+        (StoreCommand::Count, Response::ResponseRange(range)) => CommandReply::Count(range.count.cast_unsigned()),
+        (StoreCommand::List { .. }, Response::ResponseRange(range)) => {
             let pair = |pair: &KeyValue| (Data(pair.key.clone()), Data(pair.value.clone()), Some(metadata(pair)));
             CommandReply::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
         }
-        (Verb::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
-        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
-        (Verb::Cas { .. }, Response::ResponseTxn(transaction)) => {
+        (StoreCommand::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
+        (StoreCommand::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
+        (StoreCommand::Cas { .. }, Response::ResponseTxn(transaction)) => {
             match (transaction.succeeded, transaction.responses.first().and_then(|first| first.response.as_ref())) {
                 (true, Some(Response::ResponsePut(_))) => CommandReply::Swapped { modified: Some(revision) },
                 (false, Some(Response::ResponseRange(range))) => CommandReply::NotSwapped { modified: modified(range) },

@@ -16,7 +16,7 @@ use crate::{
 };
 use iosdb::exit::CommandError;
 use iosdb_checker::history::{
-    self, Data, History, Verb,
+    self, Data, History, StoreCommand,
     store::{self, encode_request},
 };
 use iosdb_client::driver::Driver;
@@ -314,7 +314,7 @@ impl Worker {
         let write_once_key =
             self.operation_count.is_multiple_of(20).then(|| format!("kept/{}/{}", self.number, self.operation_count));
         let request = match &write_once_key {
-            Some(key) => vec![Verb::Put { key: key.as_str().into(), value: "here".into() }],
+            Some(key) => vec![StoreCommand::Put { key: key.as_str().into(), value: "here".into() }],
             None => self.random_request(),
         };
         let mode = match self.rng.random_range(0..10) {
@@ -322,7 +322,7 @@ impl Worker {
             2 => ReadMode::Stale,
             _ => ReadMode::Leader,
         };
-        let needs_quorum = mode != ReadMode::Stale || request.iter().any(Verb::writes);
+        let needs_quorum = mode != ReadMode::Stale || request.iter().any(StoreCommand::writes);
         let has_short_timeout = write_once_key.is_none() && self.rng.random_bool(0.2);
         let timeout = if has_short_timeout { SHORT_TIMEOUT } else { TIMEOUT };
         let counter = match self.send_request(request, mode, timeout)? {
@@ -343,27 +343,27 @@ impl Worker {
         Ok(())
     }
 
-    fn random_request(&mut self) -> Vec<Verb> {
+    fn random_request(&mut self) -> Vec<StoreCommand> {
         let key: Data = format!("k{}", self.rng.random_range(0..KEY_COUNT)).as_str().into();
         let value: Data = format!("{}-{}", self.number, self.operation_count).as_str().into();
         match self.rng.random_range(0..20) {
-            0..7 => vec![Verb::Get { key }],
-            7..12 => vec![Verb::Put { key, value }],
+            0..7 => vec![StoreCommand::Get { key }],
+            7..12 => vec![StoreCommand::Put { key, value }],
             12..15 => {
                 let (writer, lag) = (self.rng.random_range(0..self.client_count), self.rng.random_range(0..5));
                 let expected = format!("{writer}-{}", self.operation_count.saturating_sub(lag));
-                vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
+                vec![StoreCommand::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
-            15 => vec![Verb::Delete { key }],
-            16 => vec![Verb::Exists { key }],
-            17 => vec![Verb::Count],
-            18 => vec![Verb::List {
+            15 => vec![StoreCommand::Delete { key }],
+            16 => vec![StoreCommand::Exists { key }],
+            17 => vec![StoreCommand::Count],
+            18 => vec![StoreCommand::List {
                 prefix: "k".into(),
                 limit: 3,
                 from: key,
                 keys_only: self.operation_count.is_multiple_of(2),
             }],
-            _ => vec![Verb::Get { key: key.clone() }, Verb::Put { key, value }, Verb::Count],
+            _ => vec![StoreCommand::Get { key: key.clone() }, StoreCommand::Put { key, value }, StoreCommand::Count],
         }
     }
 
@@ -371,7 +371,7 @@ impl Worker {
     fn key_exists(&mut self, key: &str) -> Result<bool, CommandError> {
         let deadline = self.clock.now() + LOOKUP_TIMEOUT;
         while self.clock.now() < deadline {
-            let exists = vec![Verb::Exists { key: key.into() }];
+            let exists = vec![StoreCommand::Exists { key: key.into() }];
             if let history::Outcome::Done { answers, .. } = self.send_request(exists, ReadMode::Leader, TIMEOUT)? {
                 return Ok(matches!(answers[..], [history::CommandReply::Exists { there: true, .. }]));
             }
@@ -380,8 +380,8 @@ impl Worker {
     }
 
     /// Sends a request, and records its start and its outcome in the history.
-    fn send_request(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Nanos) -> Result<history::Outcome, CommandError> {
-        let writes = request.iter().any(Verb::writes);
+    fn send_request(&mut self, request: Vec<StoreCommand>, mode: ReadMode, timeout: Nanos) -> Result<history::Outcome, CommandError> {
+        let writes = request.iter().any(StoreCommand::writes);
         let is_stale = !writes && mode == ReadMode::Stale;
         let invoke = if is_stale { History::invoke_stale } else { History::invoke };
         let id = invoke(&mut self.history, self.clock.now().0, self.number, request.clone());
@@ -399,7 +399,7 @@ impl Worker {
 
 fn call_native(
     driver: &mut Driver,
-    request: &[Verb],
+    request: &[StoreCommand],
     mode: ExecutionMode,
     timeout: Nanos,
 ) -> Result<history::Outcome, CommandError> {

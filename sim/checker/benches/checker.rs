@@ -12,7 +12,7 @@
 
 use iosdb_checker::{
     Verdict, check, check_with_witness,
-    history::{CommandReply, Data, History, Outcome, Verb, foreign},
+    history::{CommandReply, Data, History, Outcome, StoreCommand, foreign},
     internals::{
         Store,
         blackbox::{self, Method, OrderError},
@@ -157,7 +157,7 @@ fn history(seed: u64, count: usize, clients: u64, unknown_percent: u64, workload
     (history, order)
 }
 
-fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> Verb {
+fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> StoreCommand {
     let small_value = |random: &mut ChaCha8Rng| Data::from(&*format!("{}", random.next_u64() % 5));
     let key = Data::from(&*format!(
         "k{}",
@@ -168,11 +168,11 @@ fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> Verb {
             }
     ));
     match (workload, random.next_u64() % 6) {
-        (_, 0..2) => Verb::Get { key },
-        (Workload::Register, 2..4) => Verb::Put { key, value: small_value(random) },
-        (Workload::Register, _) => Verb::Cas { key, expected: Some(small_value(random)), value: small_value(random) },
-        (Workload::Store { .. }, 2..5) => Verb::Put { key, value: Data::from(&*format!("v{number}")) },
-        (Workload::Store { .. }, _) => Verb::Delete { key },
+        (_, 0..2) => StoreCommand::Get { key },
+        (Workload::Register, 2..4) => StoreCommand::Put { key, value: small_value(random) },
+        (Workload::Register, _) => StoreCommand::Cas { key, expected: Some(small_value(random)), value: small_value(random) },
+        (Workload::Store { .. }, 2..5) => StoreCommand::Put { key, value: Data::from(&*format!("v{number}")) },
+        (Workload::Store { .. }, _) => StoreCommand::Delete { key },
     }
 }
 

@@ -2,14 +2,14 @@
 //! have produced them by executing one request at a time.
 //!
 //! ```
-//! use iosdb_checker::history::{CommandReply, History, Outcome, Verb};
+//! use iosdb_checker::history::{CommandReply, History, Outcome, StoreCommand};
 //!
 //! let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
 //! let mut history = History::new();
 //! // Client 1 writes from time 0 to 10. Then client 2 reads, and misses the write.
-//! let put = history.invoke(0, 1, vec![Verb::Put { key: "k".into(), value: "v".into() }]);
+//! let put = history.invoke(0, 1, vec![StoreCommand::Put { key: "k".into(), value: "v".into() }]);
 //! history.end(10, put, done(CommandReply::Written { modified: None }));
-//! let get = history.invoke(20, 2, vec![Verb::Get { key: "k".into() }]);
+//! let get = history.invoke(20, 2, vec![StoreCommand::Get { key: "k".into() }]);
 //! history.end(30, get, done(CommandReply::Missing));
 //! assert!(matches!(iosdb_checker::check(&history), iosdb_checker::Verdict::Illegal(_)));
 //! ```

@@ -34,7 +34,7 @@ mod store_model;
 mod story;
 mod subject;
 mod sweep;
-mod words;
+mod describe;
 mod workloads;
 mod world;
 
@@ -82,8 +82,8 @@ pub mod internals {
     pub mod sweep {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, failure};
     }
-    pub mod words {
-        pub use crate::words::{brief, cited};
+    pub mod describe {
+        pub use crate::describe::{brief, cited};
     }
     pub mod workloads {
         pub use crate::workloads::{

@@ -3,7 +3,7 @@
 use crate::{arguments::Arguments, process::output::is_unprintable};
 use clap::{Command, CommandFactory};
 use iosdb_client::Store;
-use iosdb_store::{Keys, Part, text::VERBS};
+use iosdb_store::{Keys, Part, text::COMMANDS};
 use rustyline::{
     Context, Helper,
     completion::Completer,
@@ -23,7 +23,7 @@ const REQUESTS_MAX: usize = 20;
 /// Completes words, and suggests lines from the command history.
 pub struct LineHelper {
     /// The first words of the store's commands.
-    verbs: Vec<&'static str>,
+    commands: Vec<&'static str>,
     /// The commands of `ios`.
     root: Command,
     /// A separate connection, used to look up keys.
@@ -33,9 +33,9 @@ pub struct LineHelper {
 
 impl LineHelper {
     pub fn new(store: Store) -> Self {
-        let verbs = VERBS.iter().filter_map(|verb| verb.name.split(' ').next());
+        let verbs = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
         let root = Arguments::command();
-        Self { verbs: verbs.chain(["help", "exit"]).collect(), root, store, hinter: HistoryHinter::new() }
+        Self { commands: verbs.chain(["help", "exit"]).collect(), root, store, hinter: HistoryHinter::new() }
     }
 
     /// The completions of the word `partial`. `earlier_words` are the words before it in the same command.
@@ -45,7 +45,7 @@ impl LineHelper {
         let Self { root, store, .. } = self;
         let mut words = earlier_words.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
         let Some(first) = words.next().map(|word| word.to_lowercase()) else {
-            return matching(subcommands(root).chain(self.verbs.iter().copied()).collect());
+            return matching(subcommands(root).chain(self.commands.iter().copied()).collect());
         };
         let Some(mut command) = root.find_subcommand(if first == "update" { "put" } else { &first }) else {
             return BTreeSet::new();

@@ -20,7 +20,7 @@ use iosdb_client::Store;
 use iosdb_core::{Nanos, service::Access};
 use iosdb_store::{
     split_rewrites,
-    text::{self, VERBS, Verb},
+    text::{self, COMMANDS, CommandInfo},
 };
 use programs::{Interrupts, ParsedLine, Program};
 use rustyline::{CompletionType, Config, Editor, error::ReadlineError, history::FileHistory};
@@ -154,21 +154,21 @@ fn greeting() -> String {
 }
 
 fn help() -> String {
-    let mut text: String = VERBS.iter().map(describe).collect();
+    let mut text: String = COMMANDS.iter().map(describe).collect();
     text += "    a; b; c: several commands as one atomic request\n    \
              if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
              \"two words\": quoted text is one argument, and so is JSON\n    \
              undo: to take back your last change; `history` shows the revisions of others\n\
              Every command of ios works too, with its options, on a line of its own. Ctrl-C stops such a command:\n";
     let root = Arguments::command();
-    let is_listed = |name: &str| VERBS.iter().any(|verb| verb.name == name);
+    let is_listed = |name: &str| COMMANDS.iter().any(|verb| verb.name == name);
     let others: Vec<&str> = completion::subcommands(&root).filter(|name| !is_listed(name)).collect();
     text.extend(others.chunks(9).map(|names| format!("    {}\n", names.join(", "))));
     text + "    help [command]: to explain a command and its options, or to show this text\n    \
             exit: to leave the interactive client\n"
 }
 
-fn describe(verb: &Verb) -> String {
+fn describe(verb: &CommandInfo) -> String {
     let space = if verb.arguments.is_empty() { "" } else { " " };
     format!("    {}{space}{}: {}\n", verb.name, verb.arguments, verb.description)
 }

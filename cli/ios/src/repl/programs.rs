@@ -14,7 +14,7 @@ use crate::{
 use clap::{CommandFactory, error::ErrorKind};
 use iosdb_config::closest_name;
 use iosdb_net::child::Purpose;
-use iosdb_store::text::{self, InvalidCommand, VERBS};
+use iosdb_store::text::{self, InvalidCommand, COMMANDS};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use std::{
@@ -61,8 +61,8 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     }
     let root = Arguments::command();
     let name = root.find_subcommand(&first).map(clap::Command::get_name);
-    let is_verb = first == "if" || VERBS.iter().any(|verb| verb.name == name.unwrap_or(&first));
-    if !is_verb && name.is_none() && !spellings::is_foreign_command(first.as_bytes()) && !first.starts_with('-') {
+    let is_command = first == "if" || COMMANDS.iter().any(|verb| verb.name == name.unwrap_or(&first));
+    if !is_command && name.is_none() && !spellings::is_foreign_command(first.as_bytes()) && !first.starts_with('-') {
         let suggestion =
             closest_name(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
         let why = InvalidCommand(format!("{first:?} is not a command; {suggestion}`help` lists the commands"));
@@ -71,7 +71,7 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     }
     let words: Vec<OsString> = match text::words(line) {
         Ok(words) => words.into_iter().map(OsString::from_vec).collect(),
-        Err(invalid) => return (!is_verb && !is_request).then(|| ParsedLine::Invalid(invalid.to_string())),
+        Err(invalid) => return (!is_command && !is_request).then(|| ParsedLine::Invalid(invalid.to_string())),
     };
     match Arguments::parse_from(&[&["ios".into()], &words[..]].concat(), &[]) {
         Ok(arguments) => Some(program(words, arguments.command)),
@@ -79,7 +79,7 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
         Err(_) if is_request || first == "if" => None,
         // Errors in the store's own commands are left to the store's parser. The next arm handles `etcdctl` and
         // `redis-cli` commands, for which the command-line parser has better advice.
-        Err(_) if !has_option && VERBS.iter().any(|verb| verb.name == first) => None,
+        Err(_) if !has_option && COMMANDS.iter().any(|verb| verb.name == first) => None,
         Err(error) => Some(ParsedLine::Invalid(one_line(&error))),
     }
 }

@@ -151,7 +151,7 @@ impl DataDirectory {
         if let (Some(first), Some(last)) = (unknown.first(), unknown.last()) {
             problems.push(format!(
                 "log: {} corrupt, indexes {first} to {last}; {remedy}",
-                count_with_verb(unknown.len(), "record")
+                count_with_command(unknown.len(), "record")
             ));
         }
         if self.recovered.has_loss() {
@@ -268,6 +268,6 @@ fn read_with_holes(directory: &mut dyn ReadDisk, id: FileId, bytes: u64) -> Vec<
 }
 
 /// For example "1 record is" or "2 records are".
-fn count_with_verb(count: usize, what: &str) -> String {
+fn count_with_command(count: usize, what: &str) -> String {
     if count == 1 { format!("1 {what} is") } else { format!("{count} {what}s are") }
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 use client_examples::{jobs, lock_and_watch, lock_and_watch_tokio, tickets};
 use iosdb::EtcdClient;
-use iosdb_checker::history::{EncodedReply, Data, History, LeftOut, Metadata, Outcome, Verb, store::change_count};
+use iosdb_checker::history::{EncodedReply, Data, History, LeftOut, Metadata, Outcome, StoreCommand, store::change_count};
 use iosdb_client::{ClientOptions, Credentials, Store, StoreError};
 use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::{
@@ -196,11 +196,11 @@ fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History
         let (is_write, is_stale, now) = (number % 7 < 3, number % 7 > 4, clock.now().0);
         let (id, result) = if is_write {
             let id =
-                history.invoke(now, client, vec![Verb::Put { key: key.as_str().into(), value: value.as_str().into() }]);
+                history.invoke(now, client, vec![StoreCommand::Put { key: key.as_str().into(), value: value.as_str().into() }]);
             (id, etcd.put(&key, &value).map(|it| written(Revision(it.header.unwrap().revision.cast_unsigned()))))
         } else {
             let invoke = if is_stale { History::invoke_stale } else { History::invoke };
-            let id = invoke(&mut history, now, client, vec![Verb::Get { key: key.as_str().into() }]);
+            let id = invoke(&mut history, now, client, vec![StoreCommand::Get { key: key.as_str().into() }]);
             (id, etcd.get(&key, is_stale).map(found))
         };
         let outcome = result.unwrap_or_else(|error| {
@@ -224,7 +224,7 @@ fn history_of_lease(store: &Store, key: &str, is_over: &AtomicBool) -> History {
     let (mut history, mut clock) = (History::new(), Clock::default());
     let mut refreshed_at = clock.now();
     let Ok(lease) = store.grant(Duration::from_secs(1)) else { return history };
-    let id = history.invoke(clock.now().0, 0, vec![Verb::Put { key: key.into(), value: "".into() }]);
+    let id = history.invoke(clock.now().0, 0, vec![StoreCommand::Put { key: key.into(), value: "".into() }]);
     let outcome = store.put_with_lease(key, "", lease).map_or(Outcome::Unknown, written);
     history.end(clock.now().0, id, outcome);
     while let now = clock.now()
@@ -234,7 +234,7 @@ fn history_of_lease(store: &Store, key: &str, is_over: &AtomicBool) -> History {
         refreshed_at = now;
         thread::sleep(Duration::from_millis(100));
     }
-    history.invoke((refreshed_at + Nanos::millis(990)).0, 0, vec![Verb::Delete { key: key.into() }]);
+    history.invoke((refreshed_at + Nanos::millis(990)).0, 0, vec![StoreCommand::Delete { key: key.into() }]);
     history
 }
 

@@ -5,7 +5,7 @@ use crate::fixture::{Cluster, TIMEOUT, eventually};
 use iosdb_checker::{
     Verdict, check,
     history::{
-        self, CommandReply, Data, History, LeftOut, Verb,
+        self, CommandReply, Data, History, LeftOut, StoreCommand,
         store::{self, encode_request},
     },
 };
@@ -170,7 +170,7 @@ impl Worker {
         self.request_count += 1;
         if self.request_count.is_multiple_of(10) {
             let key = format!("kept/{}/{}", self.number, self.request_count);
-            let done = self.execute(vec![Verb::Put { key: key.as_str().into(), value: "here".into() }]);
+            let done = self.execute(vec![StoreCommand::Put { key: key.as_str().into(), value: "here".into() }]);
             if done {
                 self.acknowledged_keys.push(key);
             }
@@ -180,32 +180,32 @@ impl Worker {
         self.execute(request)
     }
 
-    fn pick_request(&mut self) -> Vec<Verb> {
+    fn pick_request(&mut self) -> Vec<StoreCommand> {
         let key: Data = format!("k{}", self.random(5)).as_str().into();
         let value: Data = format!("{}-{}", self.number, self.request_count).as_str().into();
         match self.random(20) {
-            0..7 => vec![Verb::Get { key }],
-            7..12 => vec![Verb::Put { key, value }],
+            0..7 => vec![StoreCommand::Get { key }],
+            7..12 => vec![StoreCommand::Put { key, value }],
             12..15 => {
                 let expected =
                     format!("{}-{}", self.random(CLIENTS), self.request_count.saturating_sub(self.random(5)));
-                vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
+                vec![StoreCommand::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
-            15 => vec![Verb::Delete { key }],
-            16 => vec![Verb::Exists { key }],
-            17 => vec![Verb::Count],
-            18 => vec![Verb::List {
+            15 => vec![StoreCommand::Delete { key }],
+            16 => vec![StoreCommand::Exists { key }],
+            17 => vec![StoreCommand::Count],
+            18 => vec![StoreCommand::List {
                 prefix: "k".into(),
                 limit: 3,
                 from: key,
                 keys_only: self.request_count.is_multiple_of(2),
             }],
-            _ => vec![Verb::Get { key: key.clone() }, Verb::Put { key, value }, Verb::Count],
+            _ => vec![StoreCommand::Get { key: key.clone() }, StoreCommand::Put { key, value }, StoreCommand::Count],
         }
     }
 
-    fn execute(&mut self, request: Vec<Verb>) -> bool {
-        let access = if request.iter().any(Verb::writes) { Access::Write } else { Access::Read };
+    fn execute(&mut self, request: Vec<StoreCommand>) -> bool {
+        let access = if request.iter().any(StoreCommand::writes) { Access::Write } else { Access::Read };
         let payload = encode_request(&request).unwrap();
         let id = self.history.invoke(self.clock.now().0, self.number, request.clone());
         let outcome = self.client.call(access, payload, Nanos::secs(3)).unwrap();
@@ -229,7 +229,7 @@ impl Worker {
 fn list_all_keys(addresses: &[String]) -> (History, Vec<String>) {
     let mut reader = Worker::new(CLIENTS, addresses, None);
     let begun = Instant::now();
-    while !reader.execute(vec![Verb::list("", u32::MAX)]) {
+    while !reader.execute(vec![StoreCommand::list("", u32::MAX)]) {
         assert!(begun.elapsed() < TIMEOUT, "the cluster does not recover");
     }
     let operations = reader.history.operations();

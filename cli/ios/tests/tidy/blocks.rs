@@ -65,7 +65,7 @@ pub fn mentioned_commands(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (page, text) in pages {
         for command in backticked(text).filter(|span| span.starts_with("ios ")) {
-            let unknown = unknown_word(reference, command);
+            let unknown = unknown_token(reference, command);
             problems.extend(unknown.map(|word| format!("{page}: mentions `{command}`, but {REFERENCE} lacks {word}")));
         }
     }
@@ -73,7 +73,7 @@ pub fn mentioned_commands(tree: &Tree) -> Vec<String> {
 }
 
 /// The first subcommand or long option in `command` that the text of the reference page does not list.
-fn unknown_word<'a>(reference: &str, command: &'a str) -> Option<&'a str> {
+fn unknown_token<'a>(reference: &str, command: &'a str) -> Option<&'a str> {
     let section = |heading: &str| reference.split_once(&format!("# {heading}\n"))?.1.split("\n#").next();
     let words = command.split_whitespace().skip(1).take_while(|word| !["--", "|"].contains(word));
     let (mut path, mut own_section) = ("ios".to_owned(), "");

@@ -6,9 +6,9 @@ use iosdb_core::{
 };
 
 /// The words of a message: its kind, a view, and `key=value` pairs.
-struct Words<'a>(&'a [&'a str]);
+struct Tokens<'a>(&'a [&'a str]);
 
-impl Words<'_> {
+impl Tokens<'_> {
     fn parse_view(text: &str) -> Option<View> {
         let (round, node) = text.split_once(".n")?;
         Some(View { round: round.parse().ok()?, node: NodeId(node.parse().ok()?) })
@@ -40,7 +40,7 @@ impl Words<'_> {
 
 /// Builds a message from the words of a script. Fields that are not given are zero.
 pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
-    let words = Words(words);
+    let words = Tokens(words);
     let incarnation = Incarnation(words.number("incarnation"));
     let digest = Digest(words.number("digest"));
     let index = words.index("index");
@@ -114,7 +114,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
 
 /// Builds a request or an answer that carries a nonce. The nonce pairs an answer with its request, and consists of the
 /// script's values for `incarnation` and `counter`.
-fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> {
+fn message_with_nonce(kind: &str, words: &Tokens) -> Result<PeerMessage, String> {
     let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
     let (view, index) = (words.view(), words.index("index"));
     Ok(match kind {

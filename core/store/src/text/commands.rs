@@ -15,7 +15,7 @@ use iosdb_core::{LeaseId, Revision, Nanos, units::duration_or_seconds};
 
 /// A text command, for help and completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Verb {
+pub struct CommandInfo {
     /// The first word of the command.
     pub name: &'static str,
     /// Its arguments, such as `[key] [value]`.
@@ -25,47 +25,47 @@ pub struct Verb {
 }
 
 /// The commands, in the order in which the interactive client lists them.
-pub const VERBS: &[Verb] = &[
-    Verb { name: "get", arguments: "[key]", description: "to return the value of a given key" },
-    Verb { name: "exists", arguments: "[key]", description: "to test if a given key is present" },
-    Verb {
+pub const COMMANDS: &[CommandInfo] = &[
+    CommandInfo { name: "get", arguments: "[key]", description: "to return the value of a given key" },
+    CommandInfo { name: "exists", arguments: "[key]", description: "to test if a given key is present" },
+    CommandInfo {
         name: "update",
         arguments: "[key] [value]",
         description: "to set the value of a given key, if key already exists then overwrite",
     },
-    Verb { name: "delete", arguments: "[key]", description: "to remove a key value pair if present" },
-    Verb { name: "count", arguments: "", description: "to return the number of keys" },
-    Verb { name: "print", arguments: "", description: "to return all key value pairs" },
-    Verb { name: "put", arguments: "[key] [value]", description: "the same as update" },
-    Verb {
+    CommandInfo { name: "delete", arguments: "[key]", description: "to remove a key value pair if present" },
+    CommandInfo { name: "count", arguments: "", description: "to return the number of keys" },
+    CommandInfo { name: "print", arguments: "", description: "to return all key value pairs" },
+    CommandInfo { name: "put", arguments: "[key] [value]", description: "the same as update" },
+    CommandInfo {
         name: "cas",
         arguments: "[key] [old] [new]",
         description: "to set a given key to [new] if its current value is [old]",
     },
-    Verb {
+    CommandInfo {
         name: "incr",
         arguments: "[key]",
         description: "to increase a numeric value by 1, or by an amount given after the key",
     },
-    Verb {
+    CommandInfo {
         name: "ls",
         arguments: "[prefix]",
         description: "to return the pairs whose key has the prefix, or all pairs if no prefix is given",
     },
-    Verb {
+    CommandInfo {
         name: "lease grant",
         arguments: "[ttl]",
         description: "to create a lease with a time to live such as 10s, and return its id",
     },
-    Verb { name: "lease refresh", arguments: "[id]", description: "to reset the time to live of a lease" },
-    Verb { name: "lease revoke", arguments: "[id]", description: "to end a lease and delete its keys" },
-    Verb { name: "lease show", arguments: "[id]", description: "to return the remaining time and the keys of a lease" },
-    Verb { name: "lease ls", arguments: "", description: "to return the ids of all leases" },
-    Verb { name: "compact", arguments: "[revision]", description: "to discard the history before a revision" },
+    CommandInfo { name: "lease refresh", arguments: "[id]", description: "to reset the time to live of a lease" },
+    CommandInfo { name: "lease revoke", arguments: "[id]", description: "to end a lease and delete its keys" },
+    CommandInfo { name: "lease show", arguments: "[id]", description: "to return the remaining time and the keys of a lease" },
+    CommandInfo { name: "lease ls", arguments: "", description: "to return the ids of all leases" },
+    CommandInfo { name: "compact", arguments: "[revision]", description: "to discard the history before a revision" },
 ];
 
 /// A word of a command.
-pub(super) struct Word<'l> {
+pub(super) struct Token<'l> {
     pub bytes: Cow<'l, [u8]>,
     /// Whether the word was quoted. A quoted word is always data, never the name of an option.
     pub is_quoted: bool,
@@ -75,9 +75,9 @@ pub(super) struct Word<'l> {
 const ALIASES: [(&[u8], &[u8]); 5] =
     [(b"set", b"put"), (b"del", b"delete"), (b"rm", b"delete"), (b"list", b"ls"), (b"compaction", b"compact")];
 
-/// Resolves a command name or alias to the name in [`VERBS`]. The lookup is case-insensitive.
+/// Resolves a command name or alias to the name in [`COMMANDS`]. The lookup is case-insensitive.
 fn canonical_name(name: &[u8]) -> &[u8] {
-    let names = VERBS.iter().filter_map(|verb| verb.name.split(' ').next()).map(str::as_bytes);
+    let names = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next()).map(str::as_bytes);
     let mut all = names.map(|name| (name, name)).chain(ALIASES);
     all.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(name, |(_, resolved)| resolved)
 }
@@ -113,7 +113,7 @@ fn split_option(word: &[u8]) -> (&[u8], Option<&[u8]>) {
 
 impl Options {
     /// Separates the words after a command into options and arguments.
-    fn parse<'w>(command: &[u8], words: &'w [Word<'_>]) -> Result<(Self, Vec<&'w [u8]>), InvalidCommand> {
+    fn parse<'w>(command: &[u8], words: &'w [Token<'_>]) -> Result<(Self, Vec<&'w [u8]>), InvalidCommand> {
         let mut options = Options {
             is_prefix: false,
             at: Revision(0),
@@ -158,7 +158,7 @@ impl Options {
 }
 
 /// Appends the operation of one command to a request.
-pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<(), InvalidCommand> {
+pub(super) fn push_command(request: &mut Vec<u8>, words: &[Token<'_>]) -> Result<(), InvalidCommand> {
     let Some((name, arguments)) = words.split_first() else {
         return Err(InvalidCommand("there is no command where one is expected".to_string()));
     };
@@ -251,8 +251,8 @@ fn parse<T: FromStr>(word: &[u8], complaint: &str) -> Result<T, InvalidCommand> 
 
 /// The error for a command that cannot be parsed, with a hint on how to fix it.
 fn usage_error(name: &str, argument_count: usize) -> InvalidCommand {
-    let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
-        let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
+    let Some(verb) = COMMANDS.iter().find(|verb| verb.name == name) else {
+        let names: Vec<&str> = COMMANDS.iter().map(|verb| verb.name).collect();
         return InvalidCommand(format!("{name:?} is not a command; the commands are {}", names.join(", ")));
     };
     let expected = verb.arguments.split_whitespace().count();

@@ -51,8 +51,8 @@ use alloc::{
     vec::Vec,
 };
 use bytes::Bytes;
-pub use commands::{VERBS, Verb, is_option};
-use commands::{Word, format_outcomes, format_pairs};
+pub use commands::{COMMANDS, CommandInfo, is_option};
+use commands::{Token, format_outcomes, format_pairs};
 use iosdb_core::{Revision, service::Access};
 
 /// The error for an invalid line, with a hint on how to fix it. Nothing in the line is executed.
@@ -80,8 +80,8 @@ pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
 
 /// Parses one command into a request, and also returns whether the request is read-only. The words may contain any
 /// bytes, and none is treated as an option.
-pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
-    let words: Vec<Word<'_>> = words.iter().map(|word| Word { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
+pub fn parse_arguments(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
+    let words: Vec<Token<'_>> = words.iter().map(|word| Token { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
     let mut request = Vec::new();
     commands::push_command(&mut request, &words)?;
     finish(request)
@@ -96,7 +96,7 @@ pub fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
 /// Splits a line before the first word outside quotes and JSON for which `is_match` holds. Used to embed commands in
 /// another text. Malformed words are passed over, and left to [`parse_line`].
 pub fn split_before(line: &str, is_match: impl Fn(&str) -> bool) -> (&str, &str) {
-    line.split_at(parser::find_word(line, &is_match))
+    line.split_at(parser::find_token(line, &is_match))
 }
 
 fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {

@@ -1,8 +1,8 @@
 //! The grammar of command lines: words, quotes, semicolons, and `if ... then ... else ...`.
 
 use super::{
-    InvalidCommand, VERBS,
-    commands::{Word, lease, number, push_command},
+    InvalidCommand, COMMANDS,
+    commands::{Token, lease, number, push_command},
 };
 use crate::{
     Compare, Keys, List, Operation, Relation, Target,
@@ -59,7 +59,7 @@ pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), InvalidComm
 pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
     parser.advance_to(line);
-    let mut words: Vec<Word<'_>> = Vec::new();
+    let mut words: Vec<Token<'_>> = Vec::new();
     loop {
         match parser.take_terminator(words.last())? {
             None => words.extend(parser.word()?),
@@ -70,7 +70,7 @@ pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
 }
 
 /// The offset of the first word that matches, or the length of the line.
-pub(super) fn find_word(line: &str, is_match: &dyn Fn(&str) -> bool) -> usize {
+pub(super) fn find_token(line: &str, is_match: &dyn Fn(&str) -> bool) -> usize {
     let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
     parser.advance_to(line);
     loop {
@@ -130,7 +130,7 @@ impl<'l> Parser<'l> {
     }
 
     /// Consumes and returns the terminator if the command ends here. `last` is the command's last word so far.
-    fn take_terminator(&mut self, last: Option<&Word<'_>>) -> Result<Option<Terminator>, InvalidCommand> {
+    fn take_terminator(&mut self, last: Option<&Token<'_>>) -> Result<Option<Terminator>, InvalidCommand> {
         if let Some(rest) = self.rest.strip_prefix(';').filter(|rest| rest.is_empty() || rest.starts_with(' ')) {
             self.advance_to(rest);
             if self.rest.is_empty() {
@@ -182,7 +182,7 @@ impl<'l> Parser<'l> {
         match terminator {
             Terminator::Else if self.depth == 0 => Err(error_at(at, "this \"if\" has a second \"else\"".to_string())),
             Terminator::End => {
-                let end = Word { bytes: Cow::Borrowed(b"end"), is_quoted: false };
+                let end = Token { bytes: Cow::Borrowed(b"end"), is_quoted: false };
                 self.take_terminator(Some(&end))?.ok_or_else(|| self.unexpected("a semicolon or the end of the line"))
             }
             terminator => Ok(terminator),
@@ -260,14 +260,14 @@ impl<'l> Parser<'l> {
     }
 
     /// Takes the next word. Returns `None` if a semicolon that separates commands comes next instead.
-    fn word(&mut self) -> Result<Option<Word<'l>>, InvalidCommand> {
+    fn word(&mut self) -> Result<Option<Token<'l>>, InvalidCommand> {
         let is_quoted = self.rest.starts_with(['"', '\'']);
         let bracketed = if self.is_unbalanced { None } else { bracketed_len(self.rest) };
         self.is_unbalanced = bracketed.is_none();
         let (word, rest) =
-            if is_quoted { quoted_word(self.rest)? } else { unquoted_word(self.rest, bracketed.unwrap_or(0))? };
+            if is_quoted { quoted_token(self.rest)? } else { unquoted_token(self.rest, bracketed.unwrap_or(0))? };
         self.advance_to(rest);
-        Ok(word.map(|word| Word { bytes: into_byte_cow(word), is_quoted }))
+        Ok(word.map(|word| Token { bytes: into_byte_cow(word), is_quoted }))
     }
 
     fn unexpected(&self, expected: &str) -> InvalidCommand {
@@ -326,11 +326,11 @@ fn bracketed_len(text: &str) -> Option<usize> {
 
 /// Parses an unquoted word at the start of `rest`, whose first `bracketed` bytes are taken as they are. Returns the
 /// word and the text after it. The word is `None` if `rest` begins with the semicolon that separates commands.
-fn unquoted_word(rest: &str, bracketed: usize) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
+fn unquoted_token(rest: &str, bracketed: usize) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let whole = &rest[..rest[bracketed..].find(' ').map_or(rest.len(), |space| bracketed + space)];
     let word = whole.strip_suffix(';').unwrap_or(whole);
     check_visible(&word[bracketed..])?;
-    let begins_command = |(_, after): (&str, &str)| VERBS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
+    let begins_command = |(_, after): (&str, &str)| COMMANDS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
     if word.ends_with(';') || word.rsplit_once(';').is_some_and(begins_command) {
         return Err(InvalidCommand(format!(
             "commands are separated by one semicolon and a space; write \"{whole}\" with quotes if that is one word"
@@ -341,7 +341,7 @@ fn unquoted_word(rest: &str, bracketed: usize) -> Result<(Option<Cow<'_, str>>, 
 }
 
 /// Parses a quoted word at the start of `rest`. Returns the word and the text after it.
-fn quoted_word(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
+fn quoted_token(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let (word, after) = quoted_text(rest)?;
     let trailing = after.strip_prefix(';').unwrap_or(after);
     if !trailing.is_empty() && !trailing.starts_with(' ') {

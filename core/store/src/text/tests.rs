@@ -279,11 +279,11 @@ fn typing_errors_do_not_become_data() {
 
 #[test]
 fn words_that_are_already_split_need_no_quotes() {
-    assert_eq!(parse_words(&[b"update", b"k", b"a; b"]), parse_line("update k 'a; b'"));
-    assert_eq!(parse_words(&[b"update", b"k", b"\"\""]), parse_line("update k '\"\"'"));
+    assert_eq!(parse_arguments(&[b"update", b"k", b"a; b"]), parse_line("update k 'a; b'"));
+    assert_eq!(parse_arguments(&[b"update", b"k", b"\"\""]), parse_line("update k '\"\"'"));
     let put = encode(&[Operation::put(b"", b"\xff\n")]).unwrap();
-    assert_eq!(parse_words(&[b"put", b"", b"\xff\n"]), Ok((Access::Write, put)));
-    assert!(parse_words(&[]).is_err() && parse_words(&[b"get a"]).is_err());
+    assert_eq!(parse_arguments(&[b"put", b"", b"\xff\n"]), Ok((Access::Write, put)));
+    assert!(parse_arguments(&[]).is_err() && parse_arguments(&[b"get a"]).is_err());
 }
 
 #[test]
@@ -300,8 +300,8 @@ fn line_is_a_read_unless_one_of_its_commands_writes() {
 }
 
 #[test]
-fn every_listed_verb_parses() {
-    for verb in VERBS {
+fn every_listed_command_parses() {
+    for verb in COMMANDS {
         let sample = |word| match word {
             "[ttl]" => " 10s",
             "[id]" | "[revision]" => " 10",
@@ -350,6 +350,6 @@ fn truncated_results_are_errors() {
 #[test]
 fn trailing_line_break_is_ignored() {
     for end in ["\n", "\r\n", "\r"] {
-        assert_eq!(parse_line(&format!("count{end}")), parse_words(&[b"count"]), "{end:?}");
+        assert_eq!(parse_line(&format!("count{end}")), parse_arguments(&[b"count"]), "{end:?}");
     }
 }

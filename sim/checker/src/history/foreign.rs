@@ -13,7 +13,7 @@
 //! has an empty value. In all other models the store is empty.
 
 use super::{
-    CommandReply, Data, History, Outcome, Verb,
+    CommandReply, Data, History, Outcome, StoreCommand,
     edn::{Edn, Reader},
     text::HistoryError,
 };
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The text that precedes the operation in a line of a Jepsen log.
 const LOG_MARKER: &str = "jepsen.util - ";
 /// Maximum number of reads and writes in one transaction.
-const VERBS_MAX: usize = 10_000;
+const COMMANDS_MAX: usize = 10_000;
 
 /// The data model of a history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -200,7 +200,7 @@ impl Event<'_> {
         let invalid = || {
             self.invalid(format!("expected reads and writes such as [[:r :x nil]], found {:.60}", self.value.content()))
         };
-        let items = self.value.items().filter(|items| (1..=VERBS_MAX).contains(&items.len())).ok_or_else(invalid)?;
+        let items = self.value.items().filter(|items| (1..=COMMANDS_MAX).contains(&items.len())).ok_or_else(invalid)?;
         let micro = items.iter().map(|item| match item.items() {
             Some([Edn::Keyword(name), key, value]) => Ok((name.as_str(), data(key), value)),
             _ => Err(invalid()),
@@ -209,37 +209,37 @@ impl Event<'_> {
     }
 
     /// The requested operation, as a list of verbs. A verb is a single read or write; only a transaction has several.
-    fn request(&self, function: &str) -> Result<Vec<Verb>, HistoryError> {
+    fn request(&self, function: &str) -> Result<Vec<StoreCommand>, HistoryError> {
         let key = self.key();
         Ok(vec![match function {
-            "read" | "get" => Verb::Get { key },
-            "write" | "put" => Verb::Put { key, value: data(self.value) },
-            "append" => Verb::Append { key, value: data(self.value) },
-            "delete" => Verb::Delete { key },
-            "exists" => Verb::Exists { key },
-            "count" => Verb::Count,
+            "read" | "get" => StoreCommand::Get { key },
+            "write" | "put" => StoreCommand::Put { key, value: data(self.value) },
+            "append" => StoreCommand::Append { key, value: data(self.value) },
+            "delete" => StoreCommand::Delete { key },
+            "exists" => StoreCommand::Exists { key },
+            "count" => StoreCommand::Count,
             "cas" => {
                 let (expected, value) = self.expected_and_new_value()?;
-                Verb::Cas { key, expected: non_nil(expected), value: data(value) }
+                StoreCommand::Cas { key, expected: non_nil(expected), value: data(value) }
             }
-            "acquire" => Verb::Cas { key, expected: None, value: "held".into() },
-            "release" => Verb::Delete { key },
+            "acquire" => StoreCommand::Cas { key, expected: None, value: "held".into() },
+            "release" => StoreCommand::Delete { key },
             "txn" => return self.transaction(),
             _ => return Err(self.invalid(format!("there is no operation :{function} in any model"))),
         }])
     }
 
-    fn transaction(&self) -> Result<Vec<Verb>, HistoryError> {
+    fn transaction(&self) -> Result<Vec<StoreCommand>, HistoryError> {
         let verb = |(name, key, value): (&str, Data, &Edn)| match name {
-            "r" | "read" => Ok(Verb::Get { key }),
-            "w" | "write" => Ok(Verb::Put { key, value: data(value) }),
+            "r" | "read" => Ok(StoreCommand::Get { key }),
+            "w" | "write" => Ok(StoreCommand::Put { key, value: data(value) }),
             _ => Err(self.invalid(format!("expected :r or :w, found :{name}"))),
         };
         self.micro_operations()?.into_iter().map(verb).collect()
     }
 
     /// The answers of a completed operation, one for each verb.
-    fn answers(&self, function: &str, request: &[Verb]) -> Result<Vec<CommandReply>, HistoryError> {
+    fn answers(&self, function: &str, request: &[StoreCommand]) -> Result<Vec<CommandReply>, HistoryError> {
         let read_response = |value: &Edn| match non_nil(value) {
             Some(value) => CommandReply::Value { value, metadata: None },
             None => CommandReply::Missing,
@@ -263,7 +263,7 @@ impl Event<'_> {
                 let micro = self.micro_operations()?;
                 let has_same_length = request.len() == micro.len();
                 let answers = request.iter().zip(&micro).map(|(verb, (_, _, observed))| match verb {
-                    Verb::Get { .. } => read_response(observed),
+                    StoreCommand::Get { .. } => read_response(observed),
                     _ => CommandReply::Written { modified: None },
                 });
                 return if has_same_length {
@@ -353,7 +353,7 @@ impl Builder {
         let model = model.unwrap_or_else(|| self.detect_model());
         if model == Model::KvAppend {
             for operation in self.history.operations().to_vec() {
-                for key in operation.request.iter().filter_map(Verb::key) {
+                for key in operation.request.iter().filter_map(StoreCommand::key) {
                     self.history.add_initial_key(key.clone(), Data::default());
                 }
             }

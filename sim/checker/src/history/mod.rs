@@ -31,7 +31,7 @@ pub struct Data(pub Bytes);
 /// A single command to the store. An [`Operation`] consists of one or more verbs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Verb {
+pub enum StoreCommand {
     Get {
         key: Data,
     },
@@ -69,27 +69,27 @@ pub enum Verb {
     },
 }
 
-impl Verb {
+impl StoreCommand {
     /// Lists the first `limit` keys with a prefix, with their values.
-    pub fn list(prefix: impl Into<Data>, limit: u32) -> Verb {
-        Verb::List { prefix: prefix.into(), limit, from: Data::default(), keys_only: false }
+    pub fn list(prefix: impl Into<Data>, limit: u32) -> StoreCommand {
+        StoreCommand::List { prefix: prefix.into(), limit, from: Data::default(), keys_only: false }
     }
 
     /// Whether the verb can modify the store.
     pub fn writes(&self) -> bool {
-        matches!(self, Verb::Put { .. } | Verb::Append { .. } | Verb::Delete { .. } | Verb::Cas { .. })
+        matches!(self, StoreCommand::Put { .. } | StoreCommand::Append { .. } | StoreCommand::Delete { .. } | StoreCommand::Cas { .. })
     }
 
     /// The key of a single-key verb.
     pub fn key(&self) -> Option<&Data> {
         match self {
-            Verb::Get { key }
-            | Verb::Exists { key }
-            | Verb::Put { key, .. }
-            | Verb::Append { key, .. }
-            | Verb::Delete { key }
-            | Verb::Cas { key, .. } => Some(key),
-            Verb::Count | Verb::List { .. } => None,
+            StoreCommand::Get { key }
+            | StoreCommand::Exists { key }
+            | StoreCommand::Put { key, .. }
+            | StoreCommand::Append { key, .. }
+            | StoreCommand::Delete { key }
+            | StoreCommand::Cas { key, .. } => Some(key),
+            StoreCommand::Count | StoreCommand::List { .. } => None,
         }
     }
 }
@@ -182,7 +182,7 @@ pub struct Operation {
     /// The client that sent the operation (a "process" in Jepsen's terms). Operations of one client are not implicitly
     /// ordered: a client can have several pending operations at once.
     pub process: u64,
-    pub request: Vec<Verb>,
+    pub request: Vec<StoreCommand>,
     /// Whether the answer is allowed to come from an earlier state. That state must really have existed.
     pub stale: bool,
     pub began: EventPosition,
@@ -203,7 +203,7 @@ pub struct EventPosition {
 impl Operation {
     /// Whether the operation only reads.
     pub fn is_read(&self) -> bool {
-        !self.request.iter().any(Verb::writes)
+        !self.request.iter().any(StoreCommand::writes)
     }
 
     /// The earliest event at which the operation can take effect.
@@ -266,17 +266,17 @@ impl History {
     }
 
     /// Begins an operation. Returns its number, which is the `id` that [`History::end`] needs.
-    pub fn invoke(&mut self, time: u64, process: u64, request: Vec<Verb>) -> usize {
+    pub fn invoke(&mut self, time: u64, process: u64, request: Vec<StoreCommand>) -> usize {
         self.begin(time, process, request, false)
     }
 
     /// Begins a read that may be answered from an earlier state.
-    pub fn invoke_stale(&mut self, time: u64, process: u64, request: Vec<Verb>) -> usize {
-        assert!(!request.iter().any(Verb::writes), "only reads can be stale");
+    pub fn invoke_stale(&mut self, time: u64, process: u64, request: Vec<StoreCommand>) -> usize {
+        assert!(!request.iter().any(StoreCommand::writes), "only reads can be stale");
         self.begin(time, process, request, true)
     }
 
-    fn begin(&mut self, time: u64, process: u64, request: Vec<Verb>, stale: bool) -> usize {
+    fn begin(&mut self, time: u64, process: u64, request: Vec<StoreCommand>, stale: bool) -> usize {
         assert!(!request.is_empty(), "a request has at least one verb");
         let began = self.next_moment(time);
         let outcome = Outcome::Unknown;
@@ -288,7 +288,7 @@ impl History {
     /// Records that the store has answered operation `id` with at most `keys_max` keys for each `List`.
     pub fn limit_pages(&mut self, id: usize, keys_max: u32) {
         for verb in &mut self.operations[id].request {
-            if let Verb::List { limit, .. } = verb {
+            if let StoreCommand::List { limit, .. } = verb {
                 *limit = keys_max.min(*limit);
             }
         }
@@ -387,10 +387,10 @@ mod tests {
     #[test]
     fn merge_sorts_by_time_and_treats_ties_as_concurrent() {
         let mut one = History::new();
-        let id = one.invoke(5, 1, vec![Verb::Count]);
+        let id = one.invoke(5, 1, vec![StoreCommand::Count]);
         one.end(7, id, Outcome::NotDone);
         let mut two = History::new();
-        let id = two.invoke(7, 2, vec![Verb::Count]);
+        let id = two.invoke(7, 2, vec![StoreCommand::Count]);
         two.end(9, id, Outcome::Unknown);
         let merged = History::merge(vec![two, one], &LeftOut::default());
         let [first, second] = merged.operations() else { panic!("the merged history must have two operations") };

@@ -6,7 +6,7 @@
 //! An empty store is at revision 1, but a history begins at revision 0. [`change_count`] converts the store's
 //! revisions to those of a history.
 
-use super::{CommandReply, Metadata, Outcome, Verb};
+use super::{CommandReply, Metadata, Outcome, StoreCommand};
 use bytes::Bytes;
 use iosdb_core::{Revision, backup::RESTORE_GAP};
 use iosdb_store as store;
@@ -16,24 +16,24 @@ use iosdb_store::{
 
 /// Encodes a request. Fails for a request that the store would refuse as malformed, such as one that writes a key
 /// twice. No history may contain such a request.
-pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
+pub fn encode_request(verbs: &[StoreCommand]) -> Result<Bytes, BadRequest> {
     let mut request = Vec::new();
     for verb in verbs {
         let mut range_end = Vec::new();
         let operation = match verb {
-            Verb::Get { key } => Operation::get(&key.0),
-            Verb::Exists { key } => Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(&key.0)) }),
-            Verb::Count => Operation::count(Keys::ALL),
-            Verb::List { prefix, limit, from, keys_only } => {
+            StoreCommand::Get { key } => Operation::get(&key.0),
+            StoreCommand::Exists { key } => Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(&key.0)) }),
+            StoreCommand::Count => Operation::count(Keys::ALL),
+            StoreCommand::List { prefix, limit, from, keys_only } => {
                 let part = if *keys_only { Part::Keys } else { Part::Entries };
                 let keys = Keys::with_prefix(&prefix.0, &from.0, &mut range_end);
                 Operation::Range(Range { limit: *limit, part, ..Range::new(keys) })
             }
-            Verb::Put { key, value } => Operation::put(&key.0, &value.0),
+            StoreCommand::Put { key, value } => Operation::put(&key.0, &value.0),
             // The store has no append operation.
-            Verb::Append { .. } => return Err(BadRequest::Malformed),
-            Verb::Delete { key } => Operation::delete(&key.0),
-            Verb::Cas { key, expected, value } => {
+            StoreCommand::Append { .. } => return Err(BadRequest::Malformed),
+            StoreCommand::Delete { key } => Operation::delete(&key.0),
+            StoreCommand::Cas { key, expected, value } => {
                 let expected = expected.as_ref().map(|expected| &expected.0[..]);
                 Transaction::compare_and_set(&key.0, expected, &value.0).operation().encode(&mut request);
                 continue;
@@ -52,7 +52,7 @@ pub fn change_count(revision: Revision) -> u64 {
 }
 
 /// Decodes the reply to `request`, answered at `revision`, into the outcome of the operation.
-pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcome, DecodeReplyError> {
+pub fn decode_outcome(request: &[StoreCommand], revision: Revision, reply: &[u8]) -> Result<Outcome, DecodeReplyError> {
     let revision = change_count(revision);
     let answers = match Reply::decode(reply)? {
         Reply::Outcomes(outcomes) if outcomes.len() == request.len() => {
@@ -68,31 +68,31 @@ pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Res
     Ok(Outcome::Done { revision: Some(revision), answers })
 }
 
-fn convert_response(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Option<CommandReply> {
+fn convert_response(verb: &StoreCommand, revision: u64, outcome: &store::OperationReply<'_>) -> Option<CommandReply> {
     Some(match (verb, outcome) {
-        (Verb::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
+        (StoreCommand::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
             Some(pair) => CommandReply::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) },
             None if found.more => CommandReply::Omitted,
             None => CommandReply::Missing,
         },
-        (Verb::Exists { .. }, store::OperationReply::Found(found)) if found.more => CommandReply::Omitted,
-        (Verb::Exists { .. }, store::OperationReply::Found(found)) => {
+        (StoreCommand::Exists { .. }, store::OperationReply::Found(found)) if found.more => CommandReply::Omitted,
+        (StoreCommand::Exists { .. }, store::OperationReply::Found(found)) => {
             CommandReply::Exists { there: found.count > 0, modified: modified(found) }
         }
-        (Verb::Count, store::OperationReply::Found(found)) => CommandReply::Count(found.count),
-        (Verb::List { .. }, store::OperationReply::Found(found)) => {
+        (StoreCommand::Count, store::OperationReply::Found(found)) => CommandReply::Count(found.count),
+        (StoreCommand::List { .. }, store::OperationReply::Found(found)) => {
             let pairs = found
                 .pairs
                 .items()
                 .map(|pair| (pair.key.into(), pair.value.into(), Some(convert_metadata(&pair.metadata))));
             CommandReply::List { pairs: pairs.collect(), more: found.more }
         }
-        (Verb::Put { .. }, store::OperationReply::Written { .. }) => CommandReply::Written { modified: Some(revision) },
-        (Verb::Delete { .. }, store::OperationReply::Deleted(found)) => CommandReply::Deleted { found: found.count > 0 },
-        (Verb::Cas { .. }, store::OperationReply::Branch { succeeded: true, .. }) => {
+        (StoreCommand::Put { .. }, store::OperationReply::Written { .. }) => CommandReply::Written { modified: Some(revision) },
+        (StoreCommand::Delete { .. }, store::OperationReply::Deleted(found)) => CommandReply::Deleted { found: found.count > 0 },
+        (StoreCommand::Cas { .. }, store::OperationReply::Branch { succeeded: true, .. }) => {
             CommandReply::Swapped { modified: Some(revision) }
         }
-        (Verb::Cas { .. }, store::OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..] {
+        (StoreCommand::Cas { .. }, store::OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..] {
             [store::OperationReply::Found(found)] => CommandReply::NotSwapped { modified: modified(found) },
             _ => return None,
         },
@@ -120,9 +120,9 @@ mod tests {
     #[test]
     fn invalid_request_or_reply_is_an_error() {
         assert_eq!(encode_request(&[]), Err(BadRequest::Empty));
-        let append = Verb::Append { key: Data::from("k"), value: Data::from("v") };
+        let append = StoreCommand::Append { key: Data::from("k"), value: Data::from("v") };
         assert_eq!(encode_request(&[append]), Err(BadRequest::Malformed));
-        assert!(decode_outcome(&[Verb::Count], Revision(1), &[9]).is_err());
-        assert!(decode_outcome(&[Verb::Count], Revision(1), &[0]).is_err(), "a reply needs one outcome per verb");
+        assert!(decode_outcome(&[StoreCommand::Count], Revision(1), &[9]).is_err());
+        assert!(decode_outcome(&[StoreCommand::Count], Revision(1), &[0]).is_err(), "a reply needs one outcome per verb");
     }
 }

@@ -12,7 +12,7 @@
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
 //! any clock. They are for information only: the order of the lines defines the order of events.
 
-use super::{CommandReply, Data, History, EventPosition, Operation, Outcome, Verb};
+use super::{CommandReply, Data, History, EventPosition, Operation, Outcome, StoreCommand};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -29,7 +29,7 @@ enum Line {
         id: usize,
         process: u64,
         time: u64,
-        request: Vec<Verb>,
+        request: Vec<StoreCommand>,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         stale: bool,
     },
@@ -105,7 +105,7 @@ impl std::str::FromStr for History {
                 Line::Invoke { request, id, .. } if request.is_empty() => {
                     return Err(invalid(format!("operation {id} has an empty request")));
                 }
-                Line::Invoke { id, request, stale: true, .. } if request.iter().any(Verb::writes) => {
+                Line::Invoke { id, request, stale: true, .. } if request.iter().any(StoreCommand::writes) => {
                     return Err(invalid(format!("operation {id} writes, so it cannot be stale")));
                 }
                 Line::Invoke { id, process, time, request, stale } => {
@@ -169,16 +169,16 @@ mod tests {
 
     fn sample() -> History {
         let mut history = History::new();
-        let put = history.invoke(10, 0, vec![Verb::Put { key: "k".into(), value: Data::from(&[0xff, 0][..]) }]);
+        let put = history.invoke(10, 0, vec![StoreCommand::Put { key: "k".into(), value: Data::from(&[0xff, 0][..]) }]);
         let transaction = vec![
-            Verb::Get { key: "k".into() },
-            Verb::Cas { key: "k".into(), expected: None, value: "\u{e9}".into() },
-            Verb::list("", 3),
-            Verb::List { prefix: "".into(), limit: 3, from: "k".into(), keys_only: true },
+            StoreCommand::Get { key: "k".into() },
+            StoreCommand::Cas { key: "k".into(), expected: None, value: "\u{e9}".into() },
+            StoreCommand::list("", 3),
+            StoreCommand::List { prefix: "".into(), limit: 3, from: "k".into(), keys_only: true },
         ];
         let transaction = history.invoke(11, 1, transaction);
         history.end(12, put, Outcome::Done { revision: Some(1), answers: vec![CommandReply::Written { modified: Some(1) }] });
-        let lost = history.invoke(13, 0, vec![Verb::Delete { key: "k".into() }]);
+        let lost = history.invoke(13, 0, vec![StoreCommand::Delete { key: "k".into() }]);
         let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
         let value = || Data::from(&[0xff, 0][..]);
         let answers = vec![
@@ -188,7 +188,7 @@ mod tests {
             CommandReply::List { pairs: vec![("k".into(), "".into(), metadata)], more: false },
         ];
         history.end(14, transaction, Outcome::Done { revision: Some(1), answers });
-        history.invoke_stale(15, 2, vec![Verb::Count]);
+        history.invoke_stale(15, 2, vec![StoreCommand::Count]);
         history.add_initial_key("z".into(), "".into());
         history.end(16, lost, Outcome::NotDone);
         history

@@ -8,7 +8,7 @@
 //! keys, and the verb `List` touches the keys that start with its prefix.
 
 use super::values::{Interner, Values};
-use crate::history::{CommandReply, Data, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Operation, Outcome, StoreCommand};
 use std::collections::BTreeMap;
 
 /// The space for values in one reply of the Ios store, in bytes. A history whose replies might need more is left
@@ -43,7 +43,7 @@ pub enum Action<'h> {
 
 /// A verb and its answer, with interned keys and values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum CompiledVerb<'h> {
+pub enum CompiledCommand<'h> {
     /// A verb on one key.
     Key(u32, Action<'h>),
     /// Observes that exactly this many keys exist.
@@ -62,8 +62,8 @@ pub struct Op {
     pub earliest: u64,
     /// The event by which the operation must take effect; `u64::MAX` if it need not take effect at all.
     pub deadline: u64,
-    /// The range of its verbs in [`Component::verbs`].
-    pub verbs: (u32, u32),
+    /// The range of its verbs in [`Component::commands`].
+    pub commands: (u32, u32),
     /// Whether the operation can modify the store.
     pub writes: bool,
     /// The equivalence class of a write: writes of the same class differ only in `earliest` and `deadline`. [`NONE`] if
@@ -86,7 +86,7 @@ impl Op {
 pub struct Component<'h> {
     /// The operations in the order in which they began.
     pub ops: Vec<Op>,
-    pub verbs: Vec<CompiledVerb<'h>>,
+    pub commands: Vec<CompiledCommand<'h>>,
     /// The possible values of keys.
     pub values: Values<'h>,
     /// The initial value of each key.
@@ -139,7 +139,7 @@ struct Keys<'h> {
     longest_value_bytes: usize,
     longest_key_bytes: usize,
     /// The maximum number of verbs in an operation.
-    verbs_max: usize,
+    commands_max: usize,
 }
 
 impl<'h> Keys<'h> {
@@ -153,7 +153,7 @@ impl<'h> Keys<'h> {
             has_count: false,
             longest_value_bytes: 0,
             longest_key_bytes: 0,
-            verbs_max: 0,
+            commands_max: 0,
         };
         for (key, value) in history.initial() {
             keys.intern(key);
@@ -179,19 +179,19 @@ impl<'h> Keys<'h> {
         {
             return Err("an answer omits a large value".into());
         }
-        self.verbs_max = self.verbs_max.max(operation.request.len());
+        self.commands_max = self.commands_max.max(operation.request.len());
         let mut first = NONE;
         for verb in &operation.request {
             match verb {
-                Verb::Count => self.has_count = true,
-                Verb::List { prefix, .. } => self.prefixes.push(prefix),
-                Verb::Put { value, .. } | Verb::Cas { value, .. } => {
+                StoreCommand::Count => self.has_count = true,
+                StoreCommand::List { prefix, .. } => self.prefixes.push(prefix),
+                StoreCommand::Put { value, .. } | StoreCommand::Cas { value, .. } => {
                     self.longest_value_bytes = self.longest_value_bytes.max(value.0.len())
                 }
                 _ => {}
             }
             let key = match verb {
-                Verb::List { prefix, .. } => Some(prefix),
+                StoreCommand::List { prefix, .. } => Some(prefix),
                 _ => verb.key(),
             };
             let Some(key) = key.map(|key| self.intern(key)) else { continue };
@@ -209,7 +209,7 @@ impl<'h> Keys<'h> {
         let reply_bytes = self
             .longest_value_bytes
             .saturating_add(self.longest_key_bytes + 32)
-            .saturating_mul(self.verbs_max)
+            .saturating_mul(self.commands_max)
             .saturating_mul(pairs_max);
         if reply_bytes < REPLY_BYTES_MAX {
             Ok(())
@@ -297,13 +297,13 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
     if has_appends {
         values.sort();
     }
-    let mut compiler = Compiler { keys, values, verbs: Vec::with_capacity(ids.len()), classes: Classes::default() };
+    let mut compiler = Compiler { keys, values, commands: Vec::with_capacity(ids.len()), classes: Classes::default() };
     let mut ops = Vec::with_capacity(ids.len());
     let mut is_register = group.len() == 1;
     for &id in ids {
         let op = compiler.op(id as usize, &operations[id as usize]);
-        let verbs = &compiler.verbs[op.verbs.0 as usize..op.verbs.1 as usize];
-        is_register &= matches!(verbs, [CompiledVerb::Key(..)]);
+        let verbs = &compiler.commands[op.commands.0 as usize..op.commands.1 as usize];
+        is_register &= matches!(verbs, [CompiledCommand::Key(..)]);
         ops.push(op);
     }
     let initial = |(position, key): (u32, &u32)| {
@@ -314,7 +314,7 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
         }
     };
     let initial = (0..).zip(group).map(initial).collect();
-    Component { ops, verbs: compiler.verbs, values: compiler.values, initial, is_register }
+    Component { ops, commands: compiler.commands, values: compiler.values, initial, is_register }
 }
 
 /// Collects the values that an operation observed or might observe. Returns whether the operation appends.
@@ -322,18 +322,18 @@ fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut 
     let mut has_appends = false;
     for (at, verb) in operation.request.iter().enumerate() {
         match verb {
-            Verb::Append { .. } => has_appends = true,
-            Verb::Cas { key, expected: Some(expected), .. } => {
+            StoreCommand::Append { .. } => has_appends = true,
+            StoreCommand::Cas { key, expected: Some(expected), .. } => {
                 keys.position_of(key).into_iter().for_each(|position| values.observe(position, &expected.0));
             }
             _ => {}
         }
         let Outcome::Done { answers, .. } = &operation.outcome else { continue };
         match (verb, answers.get(at)) {
-            (Verb::Get { key }, Some(CommandReply::Value { value, .. })) => {
+            (StoreCommand::Get { key }, Some(CommandReply::Value { value, .. })) => {
                 keys.position_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
             }
-            (Verb::List { keys_only: false, .. }, Some(CommandReply::List { pairs, .. })) => {
+            (StoreCommand::List { keys_only: false, .. }, Some(CommandReply::List { pairs, .. })) => {
                 for (key, value, _) in pairs {
                     keys.position_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
                 }
@@ -347,44 +347,44 @@ fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut 
 struct Compiler<'k, 'h> {
     keys: &'k Keys<'h>,
     values: Values<'h>,
-    verbs: Vec<CompiledVerb<'h>>,
+    commands: Vec<CompiledCommand<'h>>,
     classes: Classes<'h>,
 }
 
 impl<'h> Compiler<'_, 'h> {
     fn op(&mut self, id: usize, operation: &'h Operation) -> Op {
-        let from = self.verbs.len();
+        let from = self.commands.len();
         let observed = match &operation.outcome {
             Outcome::Done { answers, .. } => Some(&answers[..]),
             _ => None,
         };
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
-            self.verbs.push(CompiledVerb::Key(0, Action::Impossible));
+            self.commands.push(CompiledCommand::Key(0, Action::Impossible));
         } else {
             // A verb is optional if the outcome is unknown and the operation has no other verb. The search can then
             // leave out the verb by leaving out the whole operation.
             let is_optional = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
-                let compiled_verb = self.compiled_verb(
+                let compiled_command = self.compiled_command(
                     verb,
                     observed.map_or(&CommandReply::Unrecorded, |observed| &observed[at]),
                     is_optional,
                 );
-                self.verbs.push(compiled_verb);
+                self.commands.push(compiled_command);
             }
         }
-        let verbs = &self.verbs[from..];
+        let verbs = &self.commands[from..];
         let (blind_write_key, overwritten_key) = match verbs {
-            [CompiledVerb::Key(key, Action::Put(_))] => (*key, *key),
-            [CompiledVerb::Key(key, Action::Append(_))] => (*key, NONE),
+            [CompiledCommand::Key(key, Action::Put(_))] => (*key, *key),
+            [CompiledCommand::Key(key, Action::Append(_))] => (*key, NONE),
             _ => (NONE, NONE),
         };
-        let writes = operation.request.iter().any(Verb::writes) && !verbs.iter().all(is_read_only);
+        let writes = operation.request.iter().any(StoreCommand::writes) && !verbs.iter().all(is_read_only);
         Op {
             id,
             earliest: operation.earliest(),
             deadline: operation.deadline(),
-            verbs: (from as u32, self.verbs.len() as u32),
+            commands: (from as u32, self.commands.len() as u32),
             writes,
             class: if writes { self.classes.of(verbs) } else { NONE },
             blind_write_key,
@@ -392,34 +392,34 @@ impl<'h> Compiler<'_, 'h> {
         }
     }
 
-    fn compiled_verb(&mut self, verb: &'h Verb, answer: &'h CommandReply, is_optional: bool) -> CompiledVerb<'h> {
-        if let Verb::List { prefix, limit, from, keys_only } = verb {
+    fn compiled_command(&mut self, verb: &'h StoreCommand, answer: &'h CommandReply, is_optional: bool) -> CompiledCommand<'h> {
+        if let StoreCommand::List { prefix, limit, from, keys_only } = verb {
             return self.list(prefix, *limit, from, *keys_only, answer);
         }
         let Some(key) = verb.key().map(|key| self.keys.position_of(key).expect("every key of a history is known"))
         else {
             return match answer {
-                CommandReply::Count(count) => CompiledVerb::Count(*count),
-                CommandReply::Unrecorded => CompiledVerb::Key(0, Action::Nothing),
-                _ => CompiledVerb::Key(0, Action::Impossible),
+                CommandReply::Count(count) => CompiledCommand::Count(*count),
+                CommandReply::Unrecorded => CompiledCommand::Key(0, Action::Nothing),
+                _ => CompiledCommand::Key(0, Action::Impossible),
             };
         };
         let missing = Values::missing(key);
         let values = &mut self.values;
         let action = match (verb, answer) {
-            (Verb::Get { .. } | Verb::Exists { .. }, CommandReply::Unrecorded) => Action::Nothing,
-            (Verb::Get { .. }, CommandReply::Value { value, .. }) => Action::Expect(values.number(key, &value.0)),
-            (Verb::Get { .. }, CommandReply::Missing) => Action::Expect(missing),
-            (Verb::Exists { .. }, CommandReply::Exists { there: true, .. }) => Action::ExpectNot(missing),
-            (Verb::Exists { .. }, CommandReply::Exists { there: false, .. }) => Action::Expect(missing),
-            (Verb::Put { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => {
+            (StoreCommand::Get { .. } | StoreCommand::Exists { .. }, CommandReply::Unrecorded) => Action::Nothing,
+            (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => Action::Expect(values.number(key, &value.0)),
+            (StoreCommand::Get { .. }, CommandReply::Missing) => Action::Expect(missing),
+            (StoreCommand::Exists { .. }, CommandReply::Exists { there: true, .. }) => Action::ExpectNot(missing),
+            (StoreCommand::Exists { .. }, CommandReply::Exists { there: false, .. }) => Action::Expect(missing),
+            (StoreCommand::Put { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => {
                 Action::Put(values.number(key, &value.0))
             }
-            (Verb::Append { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => Action::Append(&value.0),
-            (Verb::Delete { .. }, CommandReply::Unrecorded) => Action::Put(missing),
-            (Verb::Delete { .. }, CommandReply::Deleted { found: true }) => Action::Remove,
-            (Verb::Delete { .. }, CommandReply::Deleted { found: false }) => Action::Expect(missing),
-            (Verb::Cas { expected, value, .. }, answer) => {
+            (StoreCommand::Append { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => Action::Append(&value.0),
+            (StoreCommand::Delete { .. }, CommandReply::Unrecorded) => Action::Put(missing),
+            (StoreCommand::Delete { .. }, CommandReply::Deleted { found: true }) => Action::Remove,
+            (StoreCommand::Delete { .. }, CommandReply::Deleted { found: false }) => Action::Expect(missing),
+            (StoreCommand::Cas { expected, value, .. }, answer) => {
                 let expected = expected.as_ref().map_or(missing, |expected| values.number(key, &expected.0));
                 let value = values.number(key, &value.0);
                 match answer {
@@ -434,7 +434,7 @@ impl<'h> Compiler<'_, 'h> {
             }
             _ => Action::Impossible,
         };
-        CompiledVerb::Key(key, action)
+        CompiledCommand::Key(key, action)
     }
 
     fn list(
@@ -444,9 +444,9 @@ impl<'h> Compiler<'_, 'h> {
         first_key: &Data,
         keys_only: bool,
         answer: &'h CommandReply,
-    ) -> CompiledVerb<'h> {
+    ) -> CompiledCommand<'h> {
         let CommandReply::List { pairs, more } = answer else {
-            return CompiledVerb::Key(
+            return CompiledCommand::Key(
                 0,
                 if *answer == CommandReply::Unrecorded { Action::Nothing } else { Action::Impossible },
             );
@@ -460,18 +460,18 @@ impl<'h> Compiler<'_, 'h> {
         let mut listed = Vec::with_capacity(pairs.len());
         for (key, value, _) in pairs {
             let Some(position) = self.keys.position_of(key).filter(|position| (from..to).contains(position)) else {
-                return CompiledVerb::Key(0, Action::Impossible);
+                return CompiledCommand::Key(0, Action::Impossible);
             };
             listed.push((position, if keys_only { NONE } else { self.values.number(position, &value.0) }));
         }
-        CompiledVerb::List { from, to, limit, pairs: listed, more: *more }
+        CompiledCommand::List { from, to, limit, pairs: listed, more: *more }
     }
 }
 
-fn is_read_only(compiled_verb: &CompiledVerb<'_>) -> bool {
+fn is_read_only(compiled_command: &CompiledCommand<'_>) -> bool {
     !matches!(
-        compiled_verb,
-        CompiledVerb::Key(
+        compiled_command,
+        CompiledCommand::Key(
             _,
             Action::Put(_) | Action::Append(_) | Action::Swap(..) | Action::MaybeSwap(..) | Action::Remove
         )
@@ -486,16 +486,16 @@ struct Classes<'h> {
     table: Vec<(u32, u32, u32)>,
     table_entries: u32,
     /// The classes of all other operations.
-    complex_classes: BTreeMap<Vec<CompiledVerb<'h>>, u32>,
+    complex_classes: BTreeMap<Vec<CompiledCommand<'h>>, u32>,
     /// The number of classes assigned so far.
     count: u32,
 }
 
 impl<'h> Classes<'h> {
-    fn of(&mut self, verbs: &[CompiledVerb<'h>]) -> u32 {
+    fn of(&mut self, verbs: &[CompiledCommand<'h>]) -> u32 {
         let (expected_value, written) = match verbs {
-            [CompiledVerb::Key(_, Action::Put(value))] => (NONE, *value),
-            [CompiledVerb::Key(_, Action::Swap(expected_value, value))] => (*expected_value, *value),
+            [CompiledCommand::Key(_, Action::Put(value))] => (NONE, *value),
+            [CompiledCommand::Key(_, Action::Swap(expected_value, value))] => (*expected_value, *value),
             _ => {
                 if let Some(class) = self.complex_classes.get(verbs) {
                     return *class;

@@ -1,7 +1,7 @@
 //! Counts, for each value, the operations that still need to observe it and the operations that can still write it.
 
 use super::{
-    component::{Action, CompiledVerb, Component, NONE},
+    component::{Action, CompiledCommand, Component, NONE},
     values::Values,
 };
 
@@ -51,13 +51,13 @@ impl Demand {
         let mut written_keys = Vec::new();
         for (at, op) in component.ops.iter().enumerate() {
             written_keys.clear();
-            let verbs = &component.verbs[op.verbs.0 as usize..op.verbs.1 as usize];
+            let verbs = &component.commands[op.commands.0 as usize..op.commands.1 as usize];
             let reads_at = demand.lists.len();
-            verbs.iter().for_each(|compiled_verb| demand.add_reads(compiled_verb, &mut written_keys));
+            verbs.iter().for_each(|compiled_command| demand.add_reads(compiled_command, &mut written_keys));
             let writes_at = demand.lists.len();
-            verbs.iter().for_each(|compiled_verb| demand.add_writes(compiled_verb, &component.values));
+            verbs.iter().for_each(|compiled_command| demand.add_writes(compiled_command, &component.values));
             let wildcards_at = demand.lists.len();
-            verbs.iter().for_each(|compiled_verb| demand.add_wildcards(compiled_verb, &component.values));
+            verbs.iter().for_each(|compiled_command| demand.add_wildcards(compiled_command, &component.values));
             demand.ranges.push([reads_at as u32, writes_at as u32, wildcards_at as u32]);
             for position in reads_at..writes_at {
                 let value = demand.lists[position] as usize;
@@ -76,9 +76,9 @@ impl Demand {
     }
 
     /// Adds the values that a verb must observe, except for keys that the same operation has written earlier.
-    fn add_reads(&mut self, compiled_verb: &CompiledVerb<'_>, written_keys: &mut Vec<u32>) {
-        match compiled_verb {
-            CompiledVerb::Key(key, action) => {
+    fn add_reads(&mut self, compiled_command: &CompiledCommand<'_>, written_keys: &mut Vec<u32>) {
+        match compiled_command {
+            CompiledCommand::Key(key, action) => {
                 if written_keys.contains(key) {
                     return;
                 }
@@ -92,16 +92,16 @@ impl Demand {
                     written_keys.push(*key);
                 }
             }
-            CompiledVerb::List { pairs, .. } => {
+            CompiledCommand::List { pairs, .. } => {
                 let seen = pairs.iter().filter(|(key, value)| *value != NONE && !written_keys.contains(key));
                 self.lists.extend(seen.map(|(_, value)| *value));
             }
-            CompiledVerb::Count(_) => {}
+            CompiledCommand::Count(_) => {}
         }
     }
 
-    fn add_writes(&mut self, compiled_verb: &CompiledVerb<'_>, values: &Values<'_>) {
-        let CompiledVerb::Key(key, action) = compiled_verb else { return };
+    fn add_writes(&mut self, compiled_command: &CompiledCommand<'_>, values: &Values<'_>) {
+        let CompiledCommand::Key(key, action) = compiled_command else { return };
         let value = match action {
             Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => *value,
             Action::Remove => Values::missing(*key),
@@ -122,8 +122,8 @@ impl Demand {
         to - from > REACHABLE_VALUES_MAX || value == Values::missing(values.reachable_range(value).0)
     }
 
-    fn add_wildcards(&mut self, compiled_verb: &CompiledVerb<'_>, values: &Values<'_>) {
-        let CompiledVerb::Key(key, action) = compiled_verb else { return };
+    fn add_wildcards(&mut self, compiled_command: &CompiledCommand<'_>, values: &Values<'_>) {
+        let CompiledCommand::Key(key, action) = compiled_command else { return };
         let is_wildcard = match action {
             Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => {
                 self.has_appends && self.is_wildcard(*value, values)

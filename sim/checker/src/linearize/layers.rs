@@ -10,7 +10,7 @@ use super::{
 use crate::history::Data;
 
 /// Generates a request, given its sequence number.
-type RequestGenerator = fn(&mut Random, usize) -> Vec<Verb>;
+type RequestGenerator = fn(&mut Random, usize) -> Vec<StoreCommand>;
 
 /// The data models, each with a generator of requests.
 const MODELS: [(&str, RequestGenerator); 6] = [
@@ -30,65 +30,65 @@ fn small_value(random: &mut Random) -> Data {
     Data::from(["0", "1", "2"][random.below(3)])
 }
 
-fn register(random: &mut Random, _: usize) -> Vec<Verb> {
+fn register(random: &mut Random, _: usize) -> Vec<StoreCommand> {
     let key = Data::from("r");
     vec![match random.below(3) {
-        0 => Verb::Get { key },
-        1 => Verb::Put { key, value: small_value(random) },
+        0 => StoreCommand::Get { key },
+        1 => StoreCommand::Put { key, value: small_value(random) },
         _ => {
-            Verb::Cas { key, expected: (!random.percent(25)).then(|| small_value(random)), value: small_value(random) }
+            StoreCommand::Cas { key, expected: (!random.percent(25)).then(|| small_value(random)), value: small_value(random) }
         }
     }]
 }
 
-fn unique_writes(random: &mut Random, number: usize) -> Vec<Verb> {
+fn unique_writes(random: &mut Random, number: usize) -> Vec<StoreCommand> {
     let key = key(random, 2);
     vec![match random.percent(50) {
-        true => Verb::Get { key },
-        false => Verb::Put { key, value: Data::from(&*format!("v{number}")) },
+        true => StoreCommand::Get { key },
+        false => StoreCommand::Put { key, value: Data::from(&*format!("v{number}")) },
     }]
 }
 
-fn kv(random: &mut Random, number: usize) -> Vec<Verb> {
+fn kv(random: &mut Random, number: usize) -> Vec<StoreCommand> {
     let key = key(random, 3);
     vec![match random.below(10) {
-        0..3 => Verb::Put {
+        0..3 => StoreCommand::Put {
             key,
             value: if random.percent(50) { small_value(random) } else { Data::from(&*format!("{number}")) },
         },
-        3 => Verb::Delete { key },
-        4 => Verb::Exists { key },
-        5 if random.percent(60) => Verb::Count,
+        3 => StoreCommand::Delete { key },
+        4 => StoreCommand::Exists { key },
+        5 if random.percent(60) => StoreCommand::Count,
         5 => list(random, key),
         6 => {
-            Verb::Cas { key, expected: (!random.percent(40)).then(|| small_value(random)), value: small_value(random) }
+            StoreCommand::Cas { key, expected: (!random.percent(40)).then(|| small_value(random)), value: small_value(random) }
         }
-        _ => Verb::Get { key },
+        _ => StoreCommand::Get { key },
     }]
 }
 
-fn appends(random: &mut Random, number: usize) -> Vec<Verb> {
+fn appends(random: &mut Random, number: usize) -> Vec<StoreCommand> {
     let key = key(random, 2);
     let value = if random.percent(40) { small_value(random) } else { Data::from(&*format!("{number}.")) };
     vec![match random.below(8) {
-        0..3 => Verb::Append { key, value },
-        3 => Verb::Put { key, value },
-        4 if random.percent(50) => Verb::Delete { key },
-        5 if random.percent(30) => Verb::Count,
-        _ => Verb::Get { key },
+        0..3 => StoreCommand::Append { key, value },
+        3 => StoreCommand::Put { key, value },
+        4 if random.percent(50) => StoreCommand::Delete { key },
+        5 if random.percent(30) => StoreCommand::Count,
+        _ => StoreCommand::Get { key },
     }]
 }
 
-fn transaction(random: &mut Random, number: usize) -> Vec<Verb> {
+fn transaction(random: &mut Random, number: usize) -> Vec<StoreCommand> {
     let generator = if random.percent(20) { appends } else { kv };
     (0..1 + random.below(3)).flat_map(|position| generator(random, number * 4 + position)).collect()
 }
 
-fn lock(random: &mut Random, _: usize) -> Vec<Verb> {
+fn lock(random: &mut Random, _: usize) -> Vec<StoreCommand> {
     let key = key(random, 2);
     vec![match random.percent(50) {
-        true => Verb::Cas { key, expected: None, value: "held".into() },
-        false => Verb::Delete { key },
+        true => StoreCommand::Cas { key, expected: None, value: "held".into() },
+        false => StoreCommand::Delete { key },
     }]
 }
 

@@ -47,7 +47,7 @@ mod visited;
 mod witness;
 mod zones;
 
-use crate::history::{CommandReply, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, History, Operation, Outcome, StoreCommand};
 use model::{Change, Store, fits};
 use std::{collections::BTreeSet, fmt};
 
@@ -340,11 +340,11 @@ impl Mismatch {
     /// Builds a contradiction from the mismatched operation and the latest earlier operations that wrote its keys.
     fn explain(&self, history: &History, before: &[usize]) -> Illegal {
         let operations = history.operations();
-        let mut keys: BTreeSet<_> = operations[self.id].request.iter().filter_map(Verb::key).collect();
+        let mut keys: BTreeSet<_> = operations[self.id].request.iter().filter_map(StoreCommand::key).collect();
         let mut involved = Vec::new();
         for &id in before.iter().rev().filter(|id| may_have_changed_the_store(&operations[**id])) {
             let mut wrote_key = false;
-            for key in operations[id].request.iter().filter(|verb| verb.writes()).filter_map(Verb::key) {
+            for key in operations[id].request.iter().filter(|verb| verb.writes()).filter_map(StoreCommand::key) {
                 wrote_key |= keys.remove(key);
             }
             if wrote_key {

@@ -2,7 +2,7 @@
 //!
 //! It shares no code with the service that it checks. A register is modelled as a store with a single key.
 
-use crate::history::{CommandReply, Data, Metadata, Verb};
+use crate::history::{CommandReply, Data, Metadata, StoreCommand};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -46,12 +46,12 @@ impl Store {
 
     /// Executes a request. Replaces the contents of `answers` with the request's answers, and appends the request's
     /// changes to `undo`.
-    pub fn perform(&mut self, request: &[Verb], answers: &mut Vec<CommandReply>, undo: &mut Vec<Change>) {
+    pub fn perform(&mut self, request: &[StoreCommand], answers: &mut Vec<CommandReply>, undo: &mut Vec<Change>) {
         answers.clear();
         let revision = self.revision + 1;
         let mut bytes_left = REPLY_BYTES_MAX;
         for verb in request {
-            let answer = self.perform_verb(verb, revision, &mut bytes_left, undo);
+            let answer = self.perform_command(verb, revision, &mut bytes_left, undo);
             if answer.changed() {
                 self.revision = revision;
             }
@@ -70,35 +70,35 @@ impl Store {
         self.revision = revision;
     }
 
-    fn perform_verb(&mut self, verb: &Verb, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> CommandReply {
+    fn perform_command(&mut self, verb: &StoreCommand, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> CommandReply {
         match verb {
-            Verb::Get { key } => match self.entries.get(key) {
+            StoreCommand::Get { key } => match self.entries.get(key) {
                 None => CommandReply::Missing,
                 Some(KeyState { value, metadata }) if reserve(bytes_left, key.0.len() + value.0.len()) => {
                     CommandReply::Value { value: value.clone(), metadata: Some(*metadata) }
                 }
                 Some(_) => CommandReply::Omitted,
             },
-            Verb::Exists { key } => {
+            StoreCommand::Exists { key } => {
                 let modified = self.modified(key);
                 if modified.is_some() && !reserve(bytes_left, key.0.len()) {
                     return CommandReply::Omitted;
                 }
                 CommandReply::Exists { there: modified.is_some(), modified }
             }
-            Verb::Count => CommandReply::Count(self.entries.len() as u64),
-            Verb::List { prefix, limit, from, keys_only } => self.list(prefix, *limit, from, *keys_only, bytes_left),
-            Verb::Put { key, value } => {
+            StoreCommand::Count => CommandReply::Count(self.entries.len() as u64),
+            StoreCommand::List { prefix, limit, from, keys_only } => self.list(prefix, *limit, from, *keys_only, bytes_left),
+            StoreCommand::Put { key, value } => {
                 self.put(key, value, revision, undo);
                 CommandReply::Written { modified: Some(revision) }
             }
-            Verb::Append { key, value } => {
+            StoreCommand::Append { key, value } => {
                 let mut appended = self.entries.get(key).map_or(Vec::new(), |entry| entry.value.0.to_vec());
                 appended.extend_from_slice(&value.0);
                 self.put(key, &Data(appended.into()), revision, undo);
                 CommandReply::Written { modified: Some(revision) }
             }
-            Verb::Delete { key } => {
+            StoreCommand::Delete { key } => {
                 let before = self.entries.remove(key);
                 let found = before.is_some();
                 if found {
@@ -106,7 +106,7 @@ impl Store {
                 }
                 CommandReply::Deleted { found }
             }
-            Verb::Cas { key, expected, value } => {
+            StoreCommand::Cas { key, expected, value } => {
                 if self.entries.get(key).map(|entry| &entry.value) != expected.as_ref() {
                     return CommandReply::NotSwapped {
                         modified: self.modified(key).filter(|_| reserve(bytes_left, key.0.len())),

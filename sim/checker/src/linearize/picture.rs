@@ -7,7 +7,7 @@
 //! process 2      |--put k=2-------- ?
 //! ```
 
-use crate::history::{CommandReply, Data, History, Metadata, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Metadata, Operation, Outcome, StoreCommand};
 use std::collections::BTreeMap;
 
 /// Maximum length of a label, in characters.
@@ -58,7 +58,7 @@ pub fn label(operation: &Operation) -> String {
         Outcome::Done { answers, .. } => &answers[..],
         _ => &[],
     };
-    let verb = |(at, verb): (usize, &Verb)| verb_label(verb, answers.get(at));
+    let verb = |(at, verb): (usize, &StoreCommand)| command_label(verb, answers.get(at));
     let text = operation.request.iter().enumerate().map(verb).collect::<Vec<_>>().join("; ");
     match text.char_indices().nth(LABEL_MAX) {
         Some((end, _)) => format!("{}..", &text[..end]),
@@ -67,7 +67,7 @@ pub fn label(operation: &Operation) -> String {
 }
 
 /// A request with all that its answers say, because a contradiction may rest on any part.
-pub(super) fn full_label(request: &[Verb], answers: &[CommandReply]) -> String {
+pub(super) fn full_label(request: &[StoreCommand], answers: &[CommandReply]) -> String {
     let revisions = |metadata: &Option<Metadata>| {
         let text =
             |it: &Metadata| format!(" (created {}, modified {}, version {})", it.created, it.modified, it.version);
@@ -85,11 +85,11 @@ pub(super) fn full_label(request: &[Verb], answers: &[CommandReply]) -> String {
         | CommandReply::NotSwapped { modified: Some(modified) } => format!(" (modified {modified})"),
         _ => String::new(),
     };
-    let verb = |(at, verb)| verb_label(verb, answers.get(at)) + &answers.get(at).map(rest).unwrap_or_default();
+    let verb = |(at, verb)| command_label(verb, answers.get(at)) + &answers.get(at).map(rest).unwrap_or_default();
     request.iter().enumerate().map(verb).collect::<Vec<_>>().join("; ")
 }
 
-fn verb_label(verb: &Verb, answer: Option<&CommandReply>) -> String {
+fn command_label(verb: &StoreCommand, answer: Option<&CommandReply>) -> String {
     let observed = match answer {
         None | Some(CommandReply::Unrecorded | CommandReply::Written { .. } | CommandReply::Swapped { .. }) => String::new(),
         Some(CommandReply::Value { value, .. }) => format!(": {value:?}"),
@@ -103,16 +103,16 @@ fn verb_label(verb: &Verb, answer: Option<&CommandReply>) -> String {
         Some(CommandReply::Error(why)) => format!(": {why}"),
     };
     let key_text = |key: &Data| if key.0.is_empty() { String::new() } else { format!(" {key}") };
-    let verb_text = match verb {
-        Verb::Get { key } => format!("get{}", key_text(key)),
-        Verb::Exists { key } => format!("exists{}", key_text(key)),
-        Verb::Count => "count".into(),
-        Verb::List { prefix, .. } => format!("list{}", key_text(prefix)),
-        Verb::Put { key, value } => format!("put{} {value:?}", key_text(key)),
-        Verb::Append { key, value } => format!("append{} {value:?}", key_text(key)),
-        Verb::Delete { key } => format!("delete{}", key_text(key)),
-        Verb::Cas { key, expected: Some(expected), value } => format!("cas{} {expected:?} {value:?}", key_text(key)),
-        Verb::Cas { key, expected: None, value } => format!("cas{} none {value:?}", key_text(key)),
+    let command_text = match verb {
+        StoreCommand::Get { key } => format!("get{}", key_text(key)),
+        StoreCommand::Exists { key } => format!("exists{}", key_text(key)),
+        StoreCommand::Count => "count".into(),
+        StoreCommand::List { prefix, .. } => format!("list{}", key_text(prefix)),
+        StoreCommand::Put { key, value } => format!("put{} {value:?}", key_text(key)),
+        StoreCommand::Append { key, value } => format!("append{} {value:?}", key_text(key)),
+        StoreCommand::Delete { key } => format!("delete{}", key_text(key)),
+        StoreCommand::Cas { key, expected: Some(expected), value } => format!("cas{} {expected:?} {value:?}", key_text(key)),
+        StoreCommand::Cas { key, expected: None, value } => format!("cas{} none {value:?}", key_text(key)),
     };
-    verb_text + &observed
+    command_text + &observed
 }

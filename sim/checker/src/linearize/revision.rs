@@ -11,7 +11,7 @@
 //! contradicts the revisions cannot reproduce the answers either.
 
 use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
-use crate::history::{CommandReply, Data, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Operation, Outcome, StoreCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The budget of the search for fillers, in replayed operations per position in the order.
@@ -253,16 +253,16 @@ impl<'a> Search<'a> {
 }
 
 /// A request without its unobserved values. The flag says that the value of that verb is left out.
-type Effect = Vec<(Verb, bool)>;
+type Effect = Vec<(StoreCommand, bool)>;
 
 /// The effect of each write with an unknown outcome. Writes with equal effects can swap places in any order: both have
 /// begun before the earlier gap, and no answer or comparison tells them apart.
 fn effects(history: &History) -> BTreeMap<usize, Effect> {
     let observed = observed_values(history);
-    let effect = |verb: &Verb| {
+    let effect = |verb: &StoreCommand| {
         let mut verb = verb.clone();
         match (&mut verb, &observed) {
-            (Verb::Put { value, .. } | Verb::Cas { value, .. }, Some(observed)) if !observed.contains(value) => {
+            (StoreCommand::Put { value, .. } | StoreCommand::Cas { value, .. }, Some(observed)) if !observed.contains(value) => {
                 *value = Data::default();
                 (verb, true)
             }
@@ -280,14 +280,14 @@ fn observed_values(history: &History) -> Option<BTreeSet<&Data>> {
         let answers = if let Outcome::Done { answers, .. } = outcome { &answers[..] } else { &[] };
         for (position, verb) in request.iter().enumerate() {
             match (verb, answers.get(position)) {
-                (Verb::Append { .. }, _) | (_, Some(CommandReply::Omitted)) => return None,
-                (Verb::List { limit, .. }, Some(CommandReply::List { pairs, more })) => {
+                (StoreCommand::Append { .. }, _) | (_, Some(CommandReply::Omitted)) => return None,
+                (StoreCommand::List { limit, .. }, Some(CommandReply::List { pairs, more })) => {
                     if *more && pairs.len() < *limit as usize {
                         return None;
                     }
                     observed.extend(pairs.iter().map(|(_, value, _)| value));
                 }
-                (Verb::Cas { expected, .. }, _) => observed.extend(expected),
+                (StoreCommand::Cas { expected, .. }, _) => observed.extend(expected),
                 (_, Some(CommandReply::Value { value, .. })) => _ = observed.insert(value),
                 _ => {}
             }
@@ -346,15 +346,15 @@ fn collect_evidence<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &
     let Outcome::Done { answers, .. } = &operation.outcome else { return };
     for (verb, answer) in operation.request.iter().zip(answers) {
         match (verb, answer) {
-            (Verb::Get { key }, CommandReply::Value { value, metadata: Some(metadata) }) => {
+            (StoreCommand::Get { key }, CommandReply::Value { value, metadata: Some(metadata) }) => {
                 report(metadata.modified, key, Some(value));
                 report(metadata.created, key, None);
             }
-            (Verb::Exists { key }, CommandReply::Exists { modified: Some(modified), .. })
-            | (Verb::Cas { key, .. }, CommandReply::NotSwapped { modified: Some(modified) }) => {
+            (StoreCommand::Exists { key }, CommandReply::Exists { modified: Some(modified), .. })
+            | (StoreCommand::Cas { key, .. }, CommandReply::NotSwapped { modified: Some(modified) }) => {
                 report(*modified, key, None);
             }
-            (Verb::List { keys_only, .. }, CommandReply::List { pairs, .. }) => {
+            (StoreCommand::List { keys_only, .. }, CommandReply::List { pairs, .. }) => {
                 for (key, value, metadata) in pairs {
                     if let Some(metadata) = metadata {
                         report(metadata.modified, key, Some(value).filter(|_| !keys_only));
@@ -370,7 +370,7 @@ fn collect_evidence<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &
 /// Whether an operation could write this key, and this value if one is given.
 fn could_write(operation: &Operation, key: &Data, value: Option<&Data>) -> bool {
     operation.request.iter().any(|verb| match verb {
-        Verb::Put { key: written, value: new } | Verb::Cas { key: written, value: new, .. } => {
+        StoreCommand::Put { key: written, value: new } | StoreCommand::Cas { key: written, value: new, .. } => {
             written == key && value.is_none_or(|value| value == new)
         }
         _ => false,

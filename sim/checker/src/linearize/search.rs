@@ -21,7 +21,7 @@
 //!   pending operation writes, no pending write is tried.
 
 use super::{
-    component::{Action, CompiledVerb, Component, NONE, Op},
+    component::{Action, CompiledCommand, Component, NONE, Op},
     demand::Demand,
     space::{Space, mix},
     visited::Visited,
@@ -118,8 +118,8 @@ impl<'c, 'h> Search<'c, 'h> {
     /// Searches for a valid order of the operations of one component, in at most `budget` steps.
     pub fn run(component: &'c mut Component<'h>, budget: u64) -> SearchResult {
         let is_impossible = |op: &Op| {
-            component.verbs[op.verbs.0 as usize..op.verbs.1 as usize]
-                .contains(&CompiledVerb::Key(0, Action::Impossible))
+            component.commands[op.commands.0 as usize..op.commands.1 as usize]
+                .contains(&CompiledCommand::Key(0, Action::Impossible))
         };
         if let Some(op) = component.ops.iter().find(|op| !op.is_unknown() && is_impossible(op)) {
             return SearchResult::NoOrder(op.id);
@@ -141,22 +141,22 @@ impl<'c, 'h> Search<'c, 'h> {
             silent: vec![0; words],
             known_outcome: vec![0; words],
             is_simple_register: component.is_register
-                && !component.verbs.iter().any(|compiled_verb| {
+                && !component.commands.iter().any(|compiled_command| {
                     matches!(
-                        compiled_verb,
-                        CompiledVerb::Key(_, Action::Remove | Action::Append(_) | Action::MaybeSwap(..))
+                        compiled_command,
+                        CompiledCommand::Key(_, Action::Remove | Action::Append(_) | Action::MaybeSwap(..))
                     )
                 }),
-            observes_inequality: component.verbs.iter().any(|compiled_verb| {
+            observes_inequality: component.commands.iter().any(|compiled_command| {
                 matches!(
-                    compiled_verb,
-                    CompiledVerb::Key(_, Action::ExpectNot(_) | Action::Remove)
-                        | CompiledVerb::Count(_)
-                        | CompiledVerb::List { .. }
+                    compiled_command,
+                    CompiledCommand::Key(_, Action::ExpectNot(_) | Action::Remove)
+                        | CompiledCommand::Count(_)
+                        | CompiledCommand::List { .. }
                 )
             }),
             has_complex_writers: !component.is_register
-                || component.verbs.contains(&CompiledVerb::Key(0, Action::Remove)),
+                || component.commands.contains(&CompiledCommand::Key(0, Action::Remove)),
             hash: 0,
             undo_log: Vec::with_capacity(component.ops.len() * 4),
             choice_points: Vec::new(),

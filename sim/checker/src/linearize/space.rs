@@ -5,7 +5,7 @@
 //! interned value. In other components, the states are stored in one long list, and numbered by their position.
 
 use super::{
-    component::{Action, CompiledVerb, Component, NONE},
+    component::{Action, CompiledCommand, Component, NONE},
     values::Values,
 };
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl Space {
     #[inline]
     pub fn step(&mut self, component: &mut Component<'_>, op: usize, state: u32) -> Option<u32> {
         if self.is_register {
-            let CompiledVerb::Key(key, action) = component.verbs[component.ops[op].verbs.0 as usize] else {
+            let CompiledCommand::Key(key, action) = component.commands[component.ops[op].commands.0 as usize] else {
                 unreachable!("each operation of a register is one verb on its key")
             };
             return apply(&mut component.values, key, action, state);
@@ -78,9 +78,9 @@ impl Space {
         let mut current = std::mem::take(&mut self.scratch);
         current.clear();
         current.extend_from_slice(self.values(state));
-        let (verbs_from, verbs_to) = component.ops[op].verbs;
-        let fits = (verbs_from..verbs_to).all(|verb_index| match &component.verbs[verb_index as usize] {
-            CompiledVerb::Key(key, action) => match apply(&mut component.values, *key, *action, current[*key as usize])
+        let (commands_from, commands_to) = component.ops[op].commands;
+        let fits = (commands_from..commands_to).all(|command_index| match &component.commands[command_index as usize] {
+            CompiledCommand::Key(key, action) => match apply(&mut component.values, *key, *action, current[*key as usize])
             {
                 Some(value) => {
                     current[*key as usize] = value;
@@ -88,10 +88,10 @@ impl Space {
                 }
                 None => false,
             },
-            CompiledVerb::Count(count) => {
+            CompiledCommand::Count(count) => {
                 *count == (0..).zip(&current).filter(|(key, value)| is_present(*key, **value)).count() as u64
             }
-            CompiledVerb::List { from, to, limit, pairs, more } => {
+            CompiledCommand::List { from, to, limit, pairs, more } => {
                 let present = (*from..*to)
                     .map(|key| (key, current[key as usize]))
                     .filter(|(key, value)| is_present(*key, *value));

@@ -30,7 +30,7 @@ impl Random {
 #[derive(Clone, Debug)]
 struct PlannedOperation {
     process: u64,
-    request: Vec<Verb>,
+    request: Vec<StoreCommand>,
     outcome: Outcome,
     began: u64,
     ended: Option<u64>,
@@ -50,7 +50,7 @@ impl Sample {
     }
 
     /// Generates a sample with a custom request generator, which receives the request number.
-    pub(super) fn of(seed: u64, count: usize, draw_request: fn(&mut Random, usize) -> Vec<Verb>) -> Sample {
+    pub(super) fn of(seed: u64, count: usize, draw_request: fn(&mut Random, usize) -> Vec<StoreCommand>) -> Sample {
         let mut draw = Random::new(seed);
         let (delay_spread, unknown_percent, not_done_percent) = (1 + draw.below(40), draw.below(30), draw.below(15));
         let mut planned: Vec<PlannedOperation> = Vec::new();
@@ -105,7 +105,7 @@ impl Sample {
                 numbers[id] = history.invoke(time, planned.process, planned.request.clone());
             }
         }
-        let logged = self.effect_order.iter().filter(|id| self.planned[**id].request.iter().any(Verb::writes));
+        let logged = self.effect_order.iter().filter(|id| self.planned[**id].request.iter().any(StoreCommand::writes));
         (history, logged.map(|id| numbers[*id]).collect())
     }
 
@@ -115,40 +115,40 @@ impl Sample {
     }
 }
 
-fn request(draw: &mut Random, id: usize) -> Vec<Verb> {
-    let verb_count = if draw.percent(15) { 2 + draw.below(2) } else { 1 };
-    (0..verb_count).map(|position| verb(draw, id * 4 + position)).collect()
+fn request(draw: &mut Random, id: usize) -> Vec<StoreCommand> {
+    let command_count = if draw.percent(15) { 2 + draw.below(2) } else { 1 };
+    (0..command_count).map(|position| store_command(draw, id * 4 + position)).collect()
 }
 
-fn writes_a_key_twice(request: &[Verb]) -> bool {
-    let keys: Vec<_> = request.iter().filter(|verb| verb.writes()).map(Verb::key).collect();
+fn writes_a_key_twice(request: &[StoreCommand]) -> bool {
+    let keys: Vec<_> = request.iter().filter(|verb| verb.writes()).map(StoreCommand::key).collect();
     (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
 }
 
-fn verb(draw: &mut Random, number: usize) -> Verb {
+fn store_command(draw: &mut Random, number: usize) -> StoreCommand {
     let key = Data::from(["a", "b", "c"][draw.below(3)]);
     // Most values are unique. The others are shared by several writes, so a read of one does not identify its write.
     let value =
         |draw: &mut Random| if draw.percent(80) { Data::from(&*format!("v{number}")) } else { Data::from("same") };
     match draw.below(10) {
-        0..4 => Verb::Put { value: value(draw), key },
-        4 => Verb::Delete { key },
+        0..4 => StoreCommand::Put { value: value(draw), key },
+        4 => StoreCommand::Delete { key },
         5 => {
             let expected = (!draw.percent(40)).then(|| Data::from("same"));
-            Verb::Cas { value: value(draw), key, expected }
+            StoreCommand::Cas { value: value(draw), key, expected }
         }
-        6 => Verb::Exists { key },
-        7 if draw.percent(50) => Verb::Count,
+        6 => StoreCommand::Exists { key },
+        7 if draw.percent(50) => StoreCommand::Count,
         7 => list(draw, key),
-        _ => Verb::Get { key },
+        _ => StoreCommand::Get { key },
     }
 }
 
 /// A random list request.
-pub(super) fn list(draw: &mut Random, key: Data) -> Verb {
+pub(super) fn list(draw: &mut Random, key: Data) -> StoreCommand {
     let prefix = if draw.percent(50) { key } else { "".into() };
     let from = if draw.percent(30) { Data::from(["a\0", "b", "d"][draw.below(3)]) } else { "".into() };
-    Verb::List { prefix, limit: 1 + draw.below(3) as u32, from, keys_only: draw.percent(30) }
+    StoreCommand::List { prefix, limit: 1 + draw.below(3) as u32, from, keys_only: draw.percent(30) }
 }
 
 /// Ways to falsify a history. Each corresponds to a bug that a cluster could have.
@@ -185,7 +185,7 @@ impl Mutation {
         match self {
             Mutation::OlderValue => {
                 let reads: Vec<usize> =
-                    done.into_iter().filter(|id| !sample.planned[*id].request.iter().any(Verb::writes)).collect();
+                    done.into_iter().filter(|id| !sample.planned[*id].request.iter().any(StoreCommand::writes)).collect();
                 let id = pick(draw, &reads)?;
                 let position = sample.effect_order.iter().position(|other| *other == id)?;
                 let earlier = draw.below(position + 1);
@@ -211,7 +211,7 @@ impl Mutation {
             }
             Mutation::DoubledEffect => {
                 let writes: Vec<usize> =
-                    done.into_iter().filter(|id| sample.planned[*id].request.iter().any(Verb::writes)).collect();
+                    done.into_iter().filter(|id| sample.planned[*id].request.iter().any(StoreCommand::writes)).collect();
                 let id = pick(draw, &writes)?;
                 let position = sample.effect_order.iter().position(|other| *other == id)?;
                 let repeat_at = position + 1 + draw.below(sample.effect_order.len() - position);
@@ -336,7 +336,7 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
 }
 
 /// Builds a history from tuples of (start time, end time, verb, outcome).
-fn history(operations: Vec<(u64, Option<u64>, Verb, Outcome)>) -> History {
+fn history(operations: Vec<(u64, Option<u64>, StoreCommand, Outcome)>) -> History {
     let planned = operations.into_iter().enumerate().map(|(id, (began, ended, verb, outcome))| PlannedOperation {
         process: id as u64,
         request: vec![verb],
@@ -347,12 +347,12 @@ fn history(operations: Vec<(u64, Option<u64>, Verb, Outcome)>) -> History {
     Sample { planned: planned.collect(), effect_order: Vec::new() }.history().0
 }
 
-fn put(value: &str) -> Verb {
-    Verb::Put { key: "k".into(), value: value.into() }
+fn put(value: &str) -> StoreCommand {
+    StoreCommand::Put { key: "k".into(), value: value.into() }
 }
 
-fn get() -> Verb {
-    Verb::Get { key: "k".into() }
+fn get() -> StoreCommand {
+    StoreCommand::Get { key: "k".into() }
 }
 
 fn written(revision: u64) -> Outcome {
@@ -474,9 +474,9 @@ fn model_matches_real_store() {
     let large = |text: &str| Data::from(&*text.repeat(700 << 10));
     for at in 0..3000 {
         let request = match at {
-            2000..2004 => vec![Verb::Put { key: Data::from(["w", "x", "y", "z"][at - 2000]), value: large("l") }],
-            2004 => ["w", "x", "y", "a", "z"].map(|key| Verb::Get { key: key.into() }).to_vec(),
-            2005 => vec![Verb::list("", 100), Verb::Get { key: "a".into() }],
+            2000..2004 => vec![StoreCommand::Put { key: Data::from(["w", "x", "y", "z"][at - 2000]), value: large("l") }],
+            2004 => ["w", "x", "y", "a", "z"].map(|key| StoreCommand::Get { key: key.into() }).to_vec(),
+            2005 => vec![StoreCommand::list("", 100), StoreCommand::Get { key: "a".into() }],
             // The store refuses a request that writes a key twice.
             _ => std::iter::from_fn(|| Some(request(&mut draw, at)))
                 .find(|request| !writes_a_key_twice(request))
@@ -486,7 +486,7 @@ fn model_matches_real_store() {
             ApplyContext { index: Index(at as u64 + 1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let mut reply = Vec::new();
         let encoded = encode_request(&request).unwrap();
-        if request.iter().any(Verb::writes) {
+        if request.iter().any(StoreCommand::writes) {
             real.apply(&context, &encoded, &mut reply);
         } else {
             real.query(&encoded, &mut reply);
@@ -504,7 +504,7 @@ fn model_matches_real_store() {
 /// that never existed. Every layer must agree.
 #[test]
 fn a_stale_read_sees_only_states_that_once_existed() {
-    let put = |value: &str| vec![Verb::Put { key: "k".into(), value: value.into() }];
+    let put = |value: &str| vec![StoreCommand::Put { key: "k".into(), value: value.into() }];
     let written = |revision| Outcome::Done {
         revision: Some(revision),
         answers: vec![CommandReply::Written { modified: Some(revision) }],
@@ -525,7 +525,7 @@ fn a_stale_read_sees_only_states_that_once_existed() {
         let mut history = History::new();
         let first = history.invoke(0, 0, put("a"));
         history.end(1, first, written(1));
-        let get = vec![Verb::Get { key: "k".into() }];
+        let get = vec![StoreCommand::Get { key: "k".into() }];
         let read = |history: &mut History| {
             let id = match is_stale {
                 true => history.invoke_stale(2, 1, get.clone()),

@@ -15,7 +15,7 @@
 //! prefix of any observed value. A key with any other kind of operation keeps all its writes.
 
 use super::contradiction::Inclusion;
-use crate::history::{CommandReply, Data, History, Operation, Outcome, Verb};
+use crate::history::{CommandReply, Data, History, Operation, Outcome, StoreCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An observed value longer than this many bytes is not searched. It is assumed to contain the bytes of every append.
@@ -47,12 +47,12 @@ struct KeyAccesses<'h> {
 pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
     let mut keys: BTreeMap<&Data, KeyAccesses<'_>> = BTreeMap::new();
     for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| inclusions[*id] != Inclusion::Out) {
-        let has_one_verb = operation.request.len() == 1;
+        let has_one_command = operation.request.len() == 1;
         for verb in &operation.request {
             // A count or list request reads many keys. If the history contains one, no write is left out.
             let Some(name) = verb.key() else { return };
             let key = keys.entry(name).or_default();
-            match access(id, operation, verb, inclusions[id] == Inclusion::Unknown).filter(|_| has_one_verb) {
+            match access(id, operation, verb, inclusions[id] == Inclusion::Unknown).filter(|_| has_one_command) {
                 Some(access) => key.accesses.push(access),
                 None => key.has_unsupported_operations = true,
             }
@@ -67,7 +67,7 @@ pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
     }
 }
 
-fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, is_unknown: bool) -> Option<Access<'h>> {
+fn access<'h>(id: usize, operation: &'h Operation, verb: &'h StoreCommand, is_unknown: bool) -> Option<Access<'h>> {
     let observed = match &operation.outcome {
         Outcome::Done { answers, .. } if !is_unknown => answers.first()?,
         _ => &CommandReply::Unrecorded,
@@ -85,14 +85,14 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, is_unknown: b
         appends: false,
     };
     match (verb, observed) {
-        (Verb::Get { .. }, CommandReply::Value { value, .. }) => Some(Access { observes: Some(Some(value)), ..base }),
-        (Verb::Get { .. }, CommandReply::Missing) => Some(Access { observes: Some(None), ..base }),
-        (Verb::Put { value, .. }, _) => Some(Access { writes: Some(value), ..base }),
-        (Verb::Append { value, .. }, _) => Some(Access { writes: Some(value), appends: true, ..base }),
-        (Verb::Cas { expected, .. }, CommandReply::NotSwapped { .. }) => {
+        (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => Some(Access { observes: Some(Some(value)), ..base }),
+        (StoreCommand::Get { .. }, CommandReply::Missing) => Some(Access { observes: Some(None), ..base }),
+        (StoreCommand::Put { value, .. }, _) => Some(Access { writes: Some(value), ..base }),
+        (StoreCommand::Append { value, .. }, _) => Some(Access { writes: Some(value), appends: true, ..base }),
+        (StoreCommand::Cas { expected, .. }, CommandReply::NotSwapped { .. }) => {
             Some(Access { observes: Some(expected.as_ref()), observes_mismatch: true, ..base })
         }
-        (Verb::Cas { expected, value, .. }, observed) if is_unknown || matches!(observed, CommandReply::Swapped { .. }) => {
+        (StoreCommand::Cas { expected, value, .. }, observed) if is_unknown || matches!(observed, CommandReply::Swapped { .. }) => {
             Some(Access { observes: Some(expected.as_ref()), writes: Some(value), ..base })
         }
         _ => None,

@@ -10,7 +10,7 @@
 //!
 //! A write with an unknown outcome is treated as if it never ended. Such a write is ignored if nobody read its value.
 
-use super::component::{Action, CompiledVerb, Component, NONE};
+use super::component::{Action, CompiledCommand, Component, NONE};
 
 /// The write and the reads of one value.
 #[derive(Clone, Copy)]
@@ -102,7 +102,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     // All values that nobody reads (*junk*) share one number, so each write of such a value needs its own cluster.
     let mut junk_clusters = Vec::new();
     for (at, op) in (0u32..).zip(&component.ops) {
-        let CompiledVerb::Key(_, action) = component.verbs[op.verbs.0 as usize] else { return None };
+        let CompiledCommand::Key(_, action) = component.commands[op.commands.0 as usize] else { return None };
         let (value, is_write) = match action {
             Action::Expect(value) => (value, false),
             Action::Put(value) => (value, true),
@@ -149,7 +149,7 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     let mut position = vec![NONE; component.values.count()];
     for (at, cluster) in (0..).zip(clusters) {
         let op = if cluster.write == NONE { cluster.last } else { cluster.write };
-        if let Some(CompiledVerb::Key(_, Action::Expect(value) | Action::Put(value))) = first_verb(component, op)
+        if let Some(CompiledCommand::Key(_, Action::Expect(value) | Action::Put(value))) = first_command(component, op)
             && !component.values.is_junk(*value)
         {
             position[*value as usize] = at;
@@ -157,7 +157,7 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     }
     let mut reads = vec![Vec::new(); clusters.len()];
     for op in &component.ops {
-        if let CompiledVerb::Key(_, Action::Expect(value)) = component.verbs[op.verbs.0 as usize] {
+        if let CompiledCommand::Key(_, Action::Expect(value)) = component.commands[op.commands.0 as usize] {
             reads[position[value as usize] as usize].push(op.id);
         }
     }
@@ -170,6 +170,6 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     order
 }
 
-fn first_verb<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a CompiledVerb<'h>> {
-    component.verbs.get(component.ops.get(op as usize)?.verbs.0 as usize)
+fn first_command<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a CompiledCommand<'h>> {
+    component.commands.get(component.ops.get(op as usize)?.commands.0 as usize)
 }

@@ -6,7 +6,7 @@
 
 use super::store::StoreOption;
 use crate::scenario::LockRequestKind;
-use iosdb_checker::history::{CommandReply, Verb};
+use iosdb_checker::history::{CommandReply, StoreCommand};
 use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown,
     client::ClientInput,
@@ -77,7 +77,7 @@ kinds! {
     } never { NoData };
     Denial { NoUser Credentials Forbidden } never { ForbiddenBecause };
     ReadMode { Leader Participant Stale };
-    Verb { Get Exists Count List Put Delete Cas } never { Append };
+    StoreCommand { Get Exists Count List Put Delete Cas } never { Append };
     // The answers in the `never` list do not occur as long as replies stay below their size limit.
     CommandReply { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {

@@ -13,7 +13,7 @@ use crate::{
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
     story::{Course, Overview},
-    words::{duration, with_short_durations, with_short_indexes},
+    describe::{duration, with_short_durations, with_short_indexes},
     world::{
         network::BlockId,
         scheduled::IncarnationNumber,

@@ -21,7 +21,7 @@ use crate::{
     outcome::Outcome,
     scenario::Scenario,
     story::is_short,
-    words::clock,
+    describe::clock,
     world::{
         World,
         timeline::{Part, Timeline},

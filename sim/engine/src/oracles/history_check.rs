@@ -11,7 +11,7 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::Counter,
     subject::{ClientOperation, ServiceUnderTest, Step},
-    words::cited,
+    describe::cited,
 };
 use iosdb_checker::{
     Illegal, Verdict as Checked, check, check_with_witness,
@@ -169,17 +169,17 @@ fn reply_of(answer: &CommandReply) -> &[u8] {
 mod tests {
     use super::*;
     use crate::oracles::fixture::{Fixture, violated};
-    use history::{Data, Metadata, Outcome, Verb};
+    use history::{Data, Metadata, Outcome, StoreCommand};
 
     #[test]
     fn history_check_detects_unwritten_value() {
         for (value, expected) in [("a", None), ("b", Some(Oracle::Linearizability))] {
             let mut fixture = Fixture::new("");
             let data = |text: &str| Data(text.to_string().into());
-            let put = fixture.history.invoke(1, 0, vec![Verb::Put { key: data("k"), value: data("a") }]);
+            let put = fixture.history.invoke(1, 0, vec![StoreCommand::Put { key: data("k"), value: data("a") }]);
             let answers = vec![CommandReply::Written { modified: Some(1) }];
             fixture.history.end(2, put, Outcome::Done { revision: Some(1), answers });
-            let get = fixture.history.invoke(3, 0, vec![Verb::Get { key: data("k") }]);
+            let get = fixture.history.invoke(3, 0, vec![StoreCommand::Get { key: data("k") }]);
             let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
             let answers = vec![CommandReply::Value { value: data(value), metadata }];
             fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers });

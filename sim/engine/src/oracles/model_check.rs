@@ -17,7 +17,7 @@ use crate::{
     oracle::{Oracle, Violation},
     scenario::Scenario,
     store_model::{State, StoreModel},
-    words::{cited, request_text},
+    describe::{cited, request_text},
 };
 use bytes::Bytes;
 use iosdb_core::{

@@ -144,7 +144,7 @@ fn check_recovery(event: &Event<'_>, lost: NodeSet, applied: Index) -> Verdict {
 mod tests {
     use super::*;
     use crate::oracles::fixture::{Fixture, violated};
-    use iosdb_checker::history::{Data, Verb};
+    use iosdb_checker::history::{Data, StoreCommand};
     use iosdb_core::{NodeId, Nanos};
 
     /// Whether the oracle allows a write, an election, a lost write and a long time without a leader.
@@ -153,7 +153,7 @@ mod tests {
         let mut oracle = Survival::new(&fixture.scenario);
         lost.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Stops(NodeId(*id)))).unwrap());
         fixture.now = Time::ZERO + Nanos::secs(60);
-        let position = fixture.history.invoke(1, 0, vec![Verb::Delete { key: Data::default() }]);
+        let position = fixture.history.invoke(1, 0, vec![StoreCommand::Delete { key: Data::default() }]);
         let answers = vec![CommandReply::Deleted { found: true }];
         fixture.history.end(2, position, Outcome::Done { revision: None, answers });
         fixture.ghost.begin_from_backup(Index(5), Time::ZERO, 0);

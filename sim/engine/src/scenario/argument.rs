@@ -4,7 +4,7 @@
 use super::{
     MessageKind, Scenario, check,
     fields::Value,
-    parse::{Words, kind, node, duration, unknown_word},
+    parse::{Tokens, kind, node, duration, unknown_token},
     plan::Endpoint,
 };
 use iosdb_core::{Index, NodeId, Nanos};
@@ -12,7 +12,7 @@ use std::fmt;
 
 /// An argument of a fault. Arguments follow the fault's name, in the order of the fault's fields.
 pub(crate) trait Argument {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String>
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String>
     where
         Self: Sized;
 
@@ -67,7 +67,7 @@ impl fmt::Display for Target {
 }
 
 impl Argument for Target {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         match rest.next("a node")? {
             "leader" => Ok(Target::Leader),
             "follower" => Ok(Target::Follower),
@@ -97,7 +97,7 @@ impl Argument for Target {
 
 /// A member given by its name; `leader` and `it` are not allowed.
 impl Argument for NodeId {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         node(rest.next("a node")?)
     }
 
@@ -116,7 +116,7 @@ impl Argument for NodeId {
 
 /// An optional second member, such as the receiver of a leadership transfer.
 impl Argument for Option<NodeId> {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         rest.peek().is_some().then(|| NodeId::read(rest)).transpose()
     }
 
@@ -141,7 +141,7 @@ impl ClientId {
 }
 
 impl Argument for ClientId {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let name = rest.next("a client")?;
         Self::parse(name).ok_or_else(|| format!("\"{name}\" is not a client, such as c0"))
     }
@@ -157,7 +157,7 @@ impl Argument for ClientId {
 
 /// A length of time, written as `TIME`.
 impl Argument for Nanos {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         duration(rest.next("a length of time")?)
     }
 
@@ -172,7 +172,7 @@ impl Argument for Nanos {
 
 /// A kind of message between members.
 impl Argument for MessageKind {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         kind(rest.next("a kind of message")?)
     }
 
@@ -189,10 +189,10 @@ impl Argument for MessageKind {
 
 /// `index=N`: an optional log index.
 impl Argument for Option<Index> {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         match rest.pair() {
             Some(("index", value)) => Ok(Some(Index(Value::read(value)?))),
-            Some((key, _)) => Err(unknown_word("key", key, ["index"])),
+            Some((key, _)) => Err(unknown_token("key", key, ["index"])),
             None => Ok(None),
         }
     }
@@ -218,11 +218,11 @@ pub(crate) trait Keyword: Copy + PartialEq + 'static {
 }
 
 impl<T: Keyword> Argument for T {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let word = rest.next(&format!("a {}", Self::WHAT))?;
         let found = Self::WORDS.iter().find(|(known, _)| *known == word);
         let names = || Self::WORDS.iter().map(|(name, _)| *name).collect::<Vec<_>>();
-        found.map(|(_, value)| *value).ok_or_else(|| unknown_word(Self::WHAT, word, names()))
+        found.map(|(_, value)| *value).ok_or_else(|| unknown_token(Self::WHAT, word, names()))
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -232,7 +232,7 @@ impl<T: Keyword> Argument for T {
 
 /// `a>b ...`: pairs of sender and receiver.
 impl Argument for Vec<(Endpoint, Endpoint)> {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut links = Vec::new();
         while links.is_empty() || rest.peek().is_some_and(|word| !word.contains('=')) {
             let link = rest.next("a link, such as n0>n1")?;
@@ -281,14 +281,14 @@ impl From<Option<Nanos>> for FaultDuration {
 }
 
 impl Argument for FaultDuration {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let (mut time, mut times, mut gap) = (None, None, None);
         while let Some((key, value)) = rest.pair() {
             match key {
                 "for" => time = Some(duration(value)?),
                 "times" => times = Some(Value::read(value)?),
                 "gap" => gap = Some(duration(value)?),
-                other => return Err(unknown_word("key", other, ["for", "times", "gap"])),
+                other => return Err(unknown_token("key", other, ["for", "times", "gap"])),
             }
         }
         match (time, times, gap) {
@@ -325,10 +325,10 @@ impl Argument for FaultDuration {
 
 /// `[for=TIME]`: the time until the stopped member is restarted. The fault schedules the restart itself.
 impl Argument for Option<Nanos> {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         match rest.pair() {
             Some(("for", value)) => duration(value).map(Some),
-            Some((key, _)) => Err(unknown_word("key", key, ["for"])),
+            Some((key, _)) => Err(unknown_token("key", key, ["for"])),
             None => Ok(None),
         }
     }

@@ -4,8 +4,8 @@ use super::{
     Action, Scenario,
     argument::Argument,
     check,
-    parse::{Words, node, duration, unknown_word},
-    words::{has_client_quotes, quote, word_of},
+    parse::{Tokens, node, duration, unknown_token},
+    tokens::{has_client_quotes, quote, word_of},
 };
 use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{NodeId, NodeSet, Nanos};
@@ -50,10 +50,10 @@ const KEYWORDS: [(&str, Expected); 5] = [
     ("missing", Expected::Missing),
 ];
 
-fn read_within(rest: &mut Words<'_>) -> Result<Option<Nanos>, String> {
+fn read_within(rest: &mut Tokens<'_>) -> Result<Option<Nanos>, String> {
     match rest.pair() {
         Some(("within", time)) => duration(time).and_then(|time| check::time(time).map(|()| Some(time))),
-        Some((key, _)) => Err(unknown_word("key", key, ["within"])),
+        Some((key, _)) => Err(unknown_token("key", key, ["within"])),
         None if rest.take("within") => Err("a time limit is written as within=1s".into()),
         None => Ok(None),
     }
@@ -61,8 +61,8 @@ fn read_within(rest: &mut Words<'_>) -> Result<Option<Nanos>, String> {
 
 impl Expectation {
     /// Returns `None` if no assertion follows.
-    pub(super) fn read(rest: &mut Words<'_>) -> Result<Option<Self>, String> {
-        let has_limit = |rest: &Words<'_>| rest.peek().is_some_and(|word| word.starts_with("within="));
+    pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Option<Self>, String> {
+        let has_limit = |rest: &Tokens<'_>| rest.peek().is_some_and(|word| word.starts_with("within="));
         if !rest.take("expect") && !has_limit(rest) {
             return Ok(None);
         }
@@ -280,13 +280,13 @@ impl Leaders {
 }
 
 impl Argument for Leaders {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let role = ROLES.into_iter().find(|(word, _)| rest.take(word));
         let who = match (role, rest.peek().filter(|word| !word.starts_with("within"))) {
             (Some((_, who)), _) => who,
             (None, None) => Who::Any,
             (None, Some(word)) if node(word).is_ok() => Who::OneOf(NodeSet::read(rest)?),
-            (None, Some(word)) => return Err(unknown_word("leader", word, ["any", "none", "new", "same", "n0"])),
+            (None, Some(word)) => return Err(unknown_token("leader", word, ["any", "none", "new", "same", "n0"])),
         };
         Ok(Self { who, within: read_within(rest)? })
     }

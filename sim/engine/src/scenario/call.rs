@@ -1,8 +1,8 @@
 //! A request to a service other than the store. Only that service knows what its words mean.
 
 use super::{
-    parse::Words,
-    words::{Word, word_of},
+    parse::Tokens,
+    tokens::{Token, word_of},
 };
 use iosdb_core::service::Access;
 use std::fmt;
@@ -19,7 +19,7 @@ pub struct Call {
 
 impl Call {
     /// Returns `None` for another kind of request.
-    pub(super) fn read(rest: &mut Words<'_>) -> Result<Option<Self>, String> {
+    pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Option<Self>, String> {
         let access = match () {
             () if rest.take("propose") => Access::Write,
             () if rest.take("query") => Access::Read,
@@ -45,7 +45,7 @@ impl fmt::Display for Call {
         f.write_str(if self.access == Access::Write { "propose" } else { "query" })?;
         self.words.iter().try_for_each(|word| {
             let is_plain = word.split(|byte| *byte == b'=').all(|part| word_of(part).as_bytes() == part);
-            write!(f, " {}", Word { bytes: word.clone(), quoted: !is_plain || begins_assertion(word) }.to_text())
+            write!(f, " {}", Token { bytes: word.clone(), quoted: !is_plain || begins_assertion(word) }.to_text())
         })
     }
 }

@@ -1,11 +1,11 @@
 //! A line of the interactive client. It stays text, and [the client's parser](iosdb_store::text) says what it means.
 
-use super::{Action, Operation, Scenario, Verb, check::require, fields::Value, parse::unknown_word};
+use super::{Action, Operation, Scenario, StoreCommand, check::require, fields::Value, parse::unknown_token};
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Nanos, message::ReadMode, service::Access};
 use iosdb_store::{
     Keys, List, Operation as StoreOperation, Put, Target, Transaction, Watch, split_rewrites,
-    text::{self, InvalidCommand, VERBS, split_before},
+    text::{self, InvalidCommand, COMMANDS, split_before},
 };
 use std::fmt;
 
@@ -68,9 +68,9 @@ impl Command {
             format!("\"{text}\" writes, so it cannot be a {mode} read")
         })?;
         let has_names = !split_before(text, |word| name_in(word).is_some()).1.is_empty();
-        match (&kind, List::new(&template).items().map(recorded_verb).collect()) {
+        match (&kind, List::new(&template).items().map(recorded_command).collect()) {
             (CommandKind::Unrecorded, Some(verbs)) if !has_names => {
-                kind = CommandKind::Recorded(Operation { mode, verbs });
+                kind = CommandKind::Recorded(Operation { mode, commands: verbs });
             }
             (CommandKind::Watch { .. }, _) => require(mode == ReadMode::Leader && !has_names, || {
                 "a watch takes neither a kind of read nor the name of a lease".into()
@@ -149,11 +149,11 @@ fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(A
     };
     let parsed = text::parse_line(&line);
     let verb = line.split(' ').next().unwrap_or_default();
-    let verbs = VERBS.iter().filter_map(|verb| verb.name.split(' ').next());
+    let verbs = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
     if parsed.as_ref().is_err_and(|why| why.0.starts_with(&format!("{verb:?} is not a command"))) {
         let mut known: Vec<&str> = verbs.chain(["if", "watch", "lock", "unlock"]).collect();
         known.dedup();
-        return Err(unknown_word("command", verb, known));
+        return Err(unknown_token("command", verb, known));
     }
     // Otherwise the `--all` of `delete --all` would be a key.
     let is_known = |word: &str| verbs.clone().any(|verb| text::is_option(verb.as_bytes(), word.as_bytes()));
@@ -197,22 +197,22 @@ fn watch(line: &str) -> Result<(Access, Bytes, CommandKind), String> {
 }
 
 /// Ranges have no such verb: they may include the keys of locks, which the history lacks.
-fn recorded_verb(operation: StoreOperation<'_>) -> Option<Verb> {
+fn recorded_command(operation: StoreOperation<'_>) -> Option<StoreCommand> {
     match operation {
         StoreOperation::Range(range) => {
             let key = range.keys.first();
-            let exists = (operation == StoreOperation::count(Keys::One(key))).then(|| Verb::Exists(key.into()));
-            exists.or((operation == StoreOperation::get(key)).then(|| Verb::Get(key.into())))
+            let exists = (operation == StoreOperation::count(Keys::One(key))).then(|| StoreCommand::Exists(key.into()));
+            exists.or((operation == StoreOperation::get(key)).then(|| StoreCommand::Get(key.into())))
         }
         StoreOperation::Put(Put { key, value: Some(value), .. }) if operation == StoreOperation::put(key, value) => {
-            Some(Verb::Put(key.into(), value.into()))
+            Some(StoreCommand::Put(key.into(), value.into()))
         }
-        StoreOperation::Delete { keys: Keys::One(key), limit: u32::MAX, .. } => Some(Verb::Delete(key.into())),
+        StoreOperation::Delete { keys: Keys::One(key), limit: u32::MAX, .. } => Some(StoreCommand::Delete(key.into())),
         StoreOperation::If { compares, then, .. } => {
             let Target::Value(old) = compares.items().next()?.target else { return None };
-            let Verb::Put(key, new) = recorded_verb(then.items().next()?)? else { return None };
+            let StoreCommand::Put(key, new) = recorded_command(then.items().next()?)? else { return None };
             let is_cas = operation == Transaction::compare_and_set(&key, Some(old), &new).operation();
-            is_cas.then(|| Verb::Cas(key, old.into(), new))
+            is_cas.then(|| StoreCommand::Cas(key, old.into(), new))
         }
         _ => None,
     }

@@ -3,17 +3,17 @@
 use super::{
     Delivery, Endpoint, Override, SyncEffect,
     fields::Value,
-    parse::{Words, kind, node, duration, unknown_word, view},
+    parse::{Tokens, kind, node, duration, unknown_token, view},
 };
 
 /// Parses the rest of a `set` line, which describes an override.
-pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
+pub(super) fn set(rest: &mut Tokens<'_>) -> Result<Override, String> {
     let decision = rest.next("delay, drop, duplicate or sync")?;
     if decision == "sync" {
         return set_sync(rest);
     }
     if !["delay", "drop", "duplicate"].contains(&decision) {
-        return Err(unknown_word("decision", decision, ["delay", "drop", "duplicate", "sync"]));
+        return Err(unknown_token("decision", decision, ["delay", "drop", "duplicate", "sync"]));
     }
     let link = rest.next("a link, such as n0>any")?;
     let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>any"))?;
@@ -27,7 +27,7 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
             "view" => at_view = Some(view(value)?),
             "index" => index = Some(Value::read(value)?),
             "nth" => nth = Some(Value::read(value)?),
-            other => return Err(unknown_word("key", other, ["view", "index", "nth"])),
+            other => return Err(unknown_token("key", other, ["view", "index", "nth"])),
         }
     }
     let effect = match decision {
@@ -38,7 +38,7 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
     Ok(Override::Message { from, to, kind, view: at_view, index, nth, effect })
 }
 
-fn set_sync(rest: &mut Words<'_>) -> Result<Override, String> {
+fn set_sync(rest: &mut Tokens<'_>) -> Result<Override, String> {
     let node = node(rest.next("a node")?)?;
     let nth = match rest.pair() {
         Some(("nth", value)) => Value::read(value)?,
@@ -49,7 +49,7 @@ fn set_sync(rest: &mut Words<'_>) -> Result<Override, String> {
         "kept" => SyncEffect::Kept,
         "torn" => SyncEffect::Torn,
         time => {
-            SyncEffect::Latency(duration(time).map_err(|_| unknown_word("effect", time, ["lost", "kept", "torn", "10ms"]))?)
+            SyncEffect::Latency(duration(time).map_err(|_| unknown_token("effect", time, ["lost", "kept", "torn", "10ms"]))?)
         }
     };
     Ok(Override::Sync { node, nth, effect })

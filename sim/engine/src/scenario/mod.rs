@@ -44,7 +44,7 @@ pub mod parse;
 pub mod plan;
 mod print;
 mod sites;
-pub mod words;
+pub mod tokens;
 
 pub use argument::{ClientId, FaultDuration, Flap, Target};
 pub use call::Call;
@@ -53,7 +53,7 @@ pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
 pub use gateway::{GATEWAY_REQUEST_TIMEOUT, GatewayLimits, Retention};
-pub use operation::{LockRequestKind, EtcdWorkload, Operation, Verb, Workload};
+pub use operation::{LockRequestKind, EtcdWorkload, Operation, StoreCommand, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};

@@ -3,8 +3,8 @@
 use super::{
     check,
     fields::{Percent, Value},
-    parse::{Words, unknown_word},
-    words::word_of,
+    parse::{Tokens, unknown_token},
+    tokens::word_of,
 };
 use crate::{
     choice::{Chooser, Stream},
@@ -29,7 +29,7 @@ impl LockAction {
     const TTL_MIN: Nanos = Nanos::millis(100);
 
     /// Returns `None` if the next word is another verb.
-    pub(super) fn read(rest: &mut Words<'_>) -> Result<Option<Self>, String> {
+    pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Option<Self>, String> {
         let is_lock = rest.take("lock");
         if !is_lock && !rest.take("unlock") {
             return Ok(None);
@@ -41,7 +41,7 @@ impl LockAction {
         })?;
         let ttl = match is_lock.then(|| rest.pair()).flatten() {
             Some(("ttl", time)) => Nanos::read(time)?,
-            Some((key, _)) => return Err(unknown_word("key", key, ["ttl"])),
+            Some((key, _)) => return Err(unknown_token("key", key, ["ttl"])),
             None => Self::DEFAULT_TTL,
         };
         check::time(ttl)?;
@@ -63,11 +63,11 @@ pub struct Operation {
     /// The read mode; always [`ReadMode::Leader`] for writes.
     pub mode: ReadMode,
     /// There is at least one.
-    pub verbs: Vec<Verb>,
+    pub commands: Vec<StoreCommand>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Verb {
+pub enum StoreCommand {
     Get(Vec<u8>),
     /// `put KEY VALUE`.
     Put(Vec<u8>, Vec<u8>),
@@ -90,67 +90,67 @@ pub enum Verb {
 
 impl Operation {
     /// An operation that only the leader is allowed to answer.
-    pub fn by_leader(verbs: Vec<Verb>) -> Self {
-        Self { mode: ReadMode::Leader, verbs }
+    pub fn by_leader(verbs: Vec<StoreCommand>) -> Self {
+        Self { mode: ReadMode::Leader, commands: verbs }
     }
 
     /// Whether two of its verbs can write the same key.
     fn writes_twice(&self) -> bool {
-        let keys: Vec<_> = self.verbs.iter().filter_map(Verb::written_key).collect();
+        let keys: Vec<_> = self.commands.iter().filter_map(StoreCommand::written_key).collect();
         (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
     }
 
     /// Whether the operation changes nothing, so that it can be sent as a read.
     pub fn is_read(&self) -> bool {
-        self.verbs.iter().all(|verb| matches!(verb, Verb::Get(_) | Verb::Exists(_) | Verb::Count | Verb::List { .. }))
+        self.commands.iter().all(|verb| matches!(verb, StoreCommand::Get(_) | StoreCommand::Exists(_) | StoreCommand::Count | StoreCommand::List { .. }))
     }
 }
 
-impl Verb {
+impl StoreCommand {
     /// The key that the verb can write, if any.
     fn written_key(&self) -> Option<&[u8]> {
         match self {
-            Verb::Put(key, _) | Verb::Delete(key) | Verb::Absent(key, _) | Verb::Cas(key, ..) => Some(key),
-            Verb::Get(_) | Verb::Exists(_) | Verb::Count | Verb::List { .. } => None,
+            StoreCommand::Put(key, _) | StoreCommand::Delete(key) | StoreCommand::Absent(key, _) | StoreCommand::Cas(key, ..) => Some(key),
+            StoreCommand::Get(_) | StoreCommand::Exists(_) | StoreCommand::Count | StoreCommand::List { .. } => None,
         }
     }
 
     /// Converts the verb for the linearizability checker.
-    pub(crate) fn to_history(&self) -> history::Verb {
+    pub(crate) fn to_history(&self) -> history::StoreCommand {
         let data = |bytes: &Vec<u8>| history::Data::from(bytes.as_slice());
         match self {
-            Verb::Get(key) => history::Verb::Get { key: data(key) },
-            Verb::Put(key, value) => history::Verb::Put { key: data(key), value: data(value) },
-            Verb::Delete(key) => history::Verb::Delete { key: data(key) },
-            Verb::Exists(key) => history::Verb::Exists { key: data(key) },
-            Verb::Count => history::Verb::Count,
-            Verb::List { prefix, limit, from, keys_only } => {
-                history::Verb::List { prefix: data(prefix), limit: *limit, from: data(from), keys_only: *keys_only }
+            StoreCommand::Get(key) => history::StoreCommand::Get { key: data(key) },
+            StoreCommand::Put(key, value) => history::StoreCommand::Put { key: data(key), value: data(value) },
+            StoreCommand::Delete(key) => history::StoreCommand::Delete { key: data(key) },
+            StoreCommand::Exists(key) => history::StoreCommand::Exists { key: data(key) },
+            StoreCommand::Count => history::StoreCommand::Count,
+            StoreCommand::List { prefix, limit, from, keys_only } => {
+                history::StoreCommand::List { prefix: data(prefix), limit: *limit, from: data(from), keys_only: *keys_only }
             }
-            Verb::Absent(key, value) => history::Verb::Cas { key: data(key), expected: None, value: data(value) },
-            Verb::Cas(key, expected, value) => {
-                history::Verb::Cas { key: data(key), expected: Some(data(expected)), value: data(value) }
+            StoreCommand::Absent(key, value) => history::StoreCommand::Cas { key: data(key), expected: None, value: data(value) },
+            StoreCommand::Cas(key, expected, value) => {
+                history::StoreCommand::Cas { key: data(key), expected: Some(data(expected)), value: data(value) }
             }
         }
     }
 }
 
-impl fmt::Display for Verb {
+impl fmt::Display for StoreCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Verb::Get(key) => write!(f, "get {}", word_of(key)),
-            Verb::Put(key, value) => write!(f, "put {} {}", word_of(key), word_of(value)),
-            Verb::Delete(key) => write!(f, "delete {}", word_of(key)),
-            Verb::Exists(key) => write!(f, "exists {}", word_of(key)),
-            Verb::Count => f.write_str("count"),
-            Verb::List { prefix, limit, from, keys_only } => {
+            StoreCommand::Get(key) => write!(f, "get {}", word_of(key)),
+            StoreCommand::Put(key, value) => write!(f, "put {} {}", word_of(key), word_of(value)),
+            StoreCommand::Delete(key) => write!(f, "delete {}", word_of(key)),
+            StoreCommand::Exists(key) => write!(f, "exists {}", word_of(key)),
+            StoreCommand::Count => f.write_str("count"),
+            StoreCommand::List { prefix, limit, from, keys_only } => {
                 let option = if *keys_only { " --keys-only" } else { "" };
                 write!(f, "ls {} --limit {limit}{option} (from {})", word_of(prefix), word_of(from))
             }
-            Verb::Absent(key, value) => {
+            StoreCommand::Absent(key, value) => {
                 write!(f, "if version({0}) = 0 then put {0} {1} end", word_of(key), word_of(value))
             }
-            Verb::Cas(key, old, new) => write!(f, "cas {} {} {}", word_of(key), word_of(old), word_of(new)),
+            StoreCommand::Cas(key, old, new) => write!(f, "cas {} {} {}", word_of(key), word_of(old), word_of(new)),
         }
     }
 }
@@ -351,25 +351,25 @@ impl Workload {
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
         let choice_key = |decision: u64| [u64::from(client), u64::from(number), decision];
         let roll = |decision| choose.between(0, 99, Stream::Operation, &choice_key(decision));
-        let verb = |position: u64, is_read: bool| self.verb(choose, client, number, position, is_read);
+        let verb = |position: u64, is_read: bool| self.store_command(choose, client, number, position, is_read);
         if roll(0) < u64::from(self.reads.0) {
             let mode = match () {
                 () if roll(3) < u64::from(self.participant.0) => ReadMode::Participant,
                 () if roll(4) < u64::from(self.stale.0) => ReadMode::Stale,
                 () => ReadMode::Leader,
             };
-            return Operation { mode, verbs: vec![verb(0, true)] };
+            return Operation { mode, commands: vec![store_command(0, true)] };
         }
         if roll(1) >= u64::from(self.multi.0) {
-            return Operation::by_leader(vec![verb(0, false)]);
+            return Operation::by_leader(vec![store_command(0, false)]);
         }
         let count = choose.between(2, 4, Stream::Operation, &choice_key(2));
         let mut operation = Operation::by_leader(Vec::new());
         for position in 0..count {
-            operation.verbs.push(verb(position, roll(10 + position) < 40));
+            operation.commands.push(store_command(position, roll(10 + position) < 40));
             if operation.writes_twice() {
-                let key = operation.verbs.pop().as_ref().and_then(Verb::written_key).unwrap_or_default().to_vec();
-                operation.verbs.push(Verb::Get(key));
+                let key = operation.commands.pop().as_ref().and_then(StoreCommand::written_key).unwrap_or_default().to_vec();
+                operation.commands.push(StoreCommand::Get(key));
             }
         }
         operation
@@ -400,35 +400,35 @@ impl Workload {
         choose.duration(self.think, Stream::Think, &[u64::from(client), u64::from(number)])
     }
 
-    fn verb(&self, choose: Chooser, client: u8, number: u32, position: u64, is_read: bool) -> Verb {
+    fn store_command(&self, choose: Chooser, client: u8, number: u32, position: u64, is_read: bool) -> StoreCommand {
         let draw = |low, high, what: u64| {
             choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
         };
         let key = format!("k{}", draw(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
         if is_read {
             return match draw(0, 19, 1) {
-                0 | 1 => Verb::Count,
-                2 | 3 => Verb::Exists(key),
+                0 | 1 => StoreCommand::Count,
+                2 | 3 => StoreCommand::Exists(key),
                 // A `list` operation involves all keys, which makes histories expensive to check. So most runs have
                 // none.
                 4 if choose.chance(250_000, Stream::Operation, &[u64::MAX]) => {
                     let prefix = if draw(0, 1, 5) == 0 { b"k".to_vec() } else { b"k1".to_vec() };
-                    Verb::List { prefix, limit: draw(0, 5, 6) as u32, from: key, keys_only: draw(0, 1, 7) == 0 }
+                    StoreCommand::List { prefix, limit: draw(0, 5, 6) as u32, from: key, keys_only: draw(0, 1, 7) == 0 }
                 }
-                _ => Verb::Get(key),
+                _ => StoreCommand::Get(key),
             };
         }
         let roll = draw(0, 99, 2);
         let (deletes, cas) = (u64::from(self.deletes.0), u64::from(self.cas.0));
         let value = self.padded(format!("{client}.{number}.{position}"));
         if roll < deletes {
-            Verb::Delete(key)
+            StoreCommand::Delete(key)
         } else if roll < deletes + cas && draw(0, 7, 5) == 0 {
-            Verb::Absent(key, value)
+            StoreCommand::Absent(key, value)
         } else if roll < deletes + cas {
-            Verb::Cas(key, self.guess_expected_value(choose, client, number, position), value)
+            StoreCommand::Cas(key, self.guess_expected_value(choose, client, number, position), value)
         } else {
-            Verb::Put(key, value)
+            StoreCommand::Put(key, value)
         }
     }
 

@@ -6,7 +6,7 @@
 //! concurrency testing (PCT, Burckhardt et al. 2010) to messages.
 
 use super::{
-    parse::{Words, node, duration, unknown_word},
+    parse::{Tokens, node, duration, unknown_token},
     plan::Endpoint,
 };
 use iosdb_core::{NodeId, Nanos};
@@ -57,18 +57,18 @@ impl fmt::Display for Order {
 }
 
 /// Parses the rest of an `order` line.
-pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
+pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Order, String> {
     match rest.next("independent, priorities or slow-link")? {
         "independent" => Ok(Order::Independent),
         "priorities" => {
             let by = match rest.next("links or nodes")? {
                 "links" => RankedBy::Links,
                 "nodes" => RankedBy::Nodes,
-                other => return Err(unknown_word("priority scope", other, ["links", "nodes"])),
+                other => return Err(unknown_token("priority scope", other, ["links", "nodes"])),
             };
             let step = match rest.pair() {
                 Some(("step", value)) => duration(value)?,
-                Some((key, _)) => return Err(unknown_word("key", key, ["step"])),
+                Some((key, _)) => return Err(unknown_token("key", key, ["step"])),
                 None => return Err("expected step=TIME, the difference in delay between adjacent priorities".into()),
             };
             Ok(Order::Priorities { by, step })
@@ -78,7 +78,7 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
             let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>n1"))?;
             Ok(Order::SlowLink { from: node(from)?, to: node(to)?, by: duration(rest.next("a length of time")?)? })
         }
-        other => Err(unknown_word("order", other, ["independent", "priorities", "slow-link"])),
+        other => Err(unknown_token("order", other, ["independent", "priorities", "slow-link"])),
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     faults,
     fields::{Percent, Record, Value},
     line, order,
-    words::{Word, split},
+    tokens::{Token, split},
 };
 use crate::{oracle::Oracle, scenario::Action};
 use iosdb_core::{Epoch, NodeId, Nanos, Time, View};
@@ -66,17 +66,17 @@ struct Reader {
 }
 
 impl Reader {
-    fn read_line(&mut self, line_number: usize, words: &[Word]) -> Result<(), String> {
+    fn read_line(&mut self, line_number: usize, words: &[Token]) -> Result<(), String> {
         let Some(first) = words.first() else { return Ok(()) };
         let name = first.unquoted().ok_or("a directive must not be quoted")?;
-        let mut rest = Words { words: &words[1..] };
+        let mut rest = Tokens { words: &words[1..] };
         let directives = DIRECTIVES.iter().map(|(name, ..)| *name);
         let is_assertion = name == "expect" && rest.peek() == Some("leader");
         if is_assertion || ClientId::parse(name).is_some() || faults::NAMES.contains(&name) {
             return self.plan_line(line_number, &Condition::Next, words);
         }
         let Some(directive) = directives.clone().find(|directive| *directive == name) else {
-            return Err(unknown_word("directive", name, directives.chain(faults::NAMES.iter().copied())));
+            return Err(unknown_token("directive", name, directives.chain(faults::NAMES.iter().copied())));
         };
         if directive == "ios-scenario" && !self.is_empty() {
             return Err(format!("\"ios-scenario {FORMAT_VERSION}\" must be the first directive, and occur only once"));
@@ -109,9 +109,9 @@ impl Reader {
         self.seen_directives.iter().all(|(seen, _)| *seen != directive)
     }
 
-    fn plan_line(&mut self, line_number: usize, condition: &Condition, rest: &[Word]) -> Result<(), String> {
+    fn plan_line(&mut self, line_number: usize, condition: &Condition, rest: &[Token]) -> Result<(), String> {
         for words in self.scenario.sites.expand(rest)? {
-            let mut rest = Words { words: &words };
+            let mut rest = Tokens { words: &words };
             self.scenario.plan.push(Line { condition: condition.clone(), action: Action::read(&mut rest)? });
             self.plan_line_numbers.push(line_number);
             rest.expect_end()?;
@@ -120,7 +120,7 @@ impl Reader {
     }
 
     /// Parses a directive that may occur only once.
-    fn unique_directive(&mut self, directive: &str, rest: &mut Words<'_>) -> Result<(), String> {
+    fn unique_directive(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<(), String> {
         let scenario = &mut self.scenario;
         match directive {
             "ios-scenario" => {
@@ -162,7 +162,7 @@ impl Reader {
         Ok(())
     }
 
-    fn condition(&mut self, directive: &str, rest: &mut Words<'_>) -> Result<Condition, String> {
+    fn condition(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<Condition, String> {
         match directive {
             "at" => Ok(Condition::At(Time(duration(rest.next("a time, such as 12ms")?)?.0))),
             "after" => {
@@ -205,11 +205,11 @@ impl Reader {
 }
 
 /// The remaining words of a line.
-pub(crate) struct Words<'a> {
-    words: &'a [Word],
+pub(crate) struct Tokens<'a> {
+    words: &'a [Token],
 }
 
-impl<'a> Words<'a> {
+impl<'a> Tokens<'a> {
     /// The next word, which must not be quoted. `what` describes the expected word in errors.
     pub fn next(&mut self, what: &str) -> Result<&'a str, String> {
         let word = self.word(what)?;
@@ -217,7 +217,7 @@ impl<'a> Words<'a> {
     }
 
     /// The next word, quoted or not.
-    pub fn word(&mut self, what: &str) -> Result<&'a Word, String> {
+    pub fn word(&mut self, what: &str) -> Result<&'a Token, String> {
         let (first, rest) =
             self.words.split_first().ok_or_else(|| format!("expected {what}, found the end of the line"))?;
         self.words = rest;
@@ -226,7 +226,7 @@ impl<'a> Words<'a> {
 
     /// The next word if it is unquoted, without consuming it.
     pub fn peek(&self) -> Option<&'a str> {
-        self.words.first().and_then(Word::unquoted)
+        self.words.first().and_then(Token::unquoted)
     }
 
     /// Consumes the next word if it equals `word`.
@@ -269,11 +269,11 @@ impl<'a> Words<'a> {
 pub fn refinement(name: &str) -> Result<Refinement, String> {
     let all = [Refinement::Off, Refinement::On, Refinement::Only];
     let found = all.into_iter().find(|setting| setting.name() == name);
-    found.ok_or_else(|| unknown_word("setting", name, all.map(Refinement::name)))
+    found.ok_or_else(|| unknown_token("setting", name, all.map(Refinement::name)))
 }
 
 /// The error text for an unknown `name`. It suggests the closest word in `known`, or else lists all of them.
-pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
+pub(crate) fn unknown_token<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
     // The closest word would be a setting with another meaning.
     if ["implicit_commit", "index_exclusivity"].contains(&name) {
         return format!("the setting \"{name}\" no longer exists; remove it");
@@ -293,7 +293,7 @@ pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<
 }
 
 /// Parses `key=value` pairs, and sets the fields of `record` that they name.
-pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<(), String> {
+pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Tokens<'_>) -> Result<(), String> {
     let mut seen: Vec<&str> = Vec::new();
     while let Some((key, value)) = rest.pair() {
         let key = if key == "members" && R::KEYS.contains(&"nodes") { "nodes" } else { key };
@@ -308,7 +308,7 @@ pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<
         match record.set(key, per_million.as_deref().unwrap_or(value)) {
             Some(result) => result.map_err(|message| format!("{key}: {message}"))?,
             None => {
-                return Err(unknown_word(
+                return Err(unknown_token(
                     "key",
                     key,
                     R::KEYS.iter().copied().chain(R::KEYS.contains(&"nodes").then_some("members")),
@@ -319,20 +319,20 @@ pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<
     Ok(())
 }
 
-fn expectation(rest: &mut Words<'_>) -> Result<Expect, String> {
+fn expectation(rest: &mut Tokens<'_>) -> Result<Expect, String> {
     match rest.next("ok or violation")? {
         "ok" => Ok(Expect::Ok),
         "violation" => {
             let name = rest.next("the name of an oracle")?;
             let oracle = Oracle::ALL.iter().find(|oracle| oracle.name() == name);
             let names: Vec<&str> = Oracle::ALL.iter().map(|oracle| oracle.name()).collect();
-            oracle.copied().map(Expect::Violation).ok_or_else(|| unknown_word("oracle", name, names))
+            oracle.copied().map(Expect::Violation).ok_or_else(|| unknown_token("oracle", name, names))
         }
-        other => Err(unknown_word("expectation", other, ["ok", "violation", "leader"])),
+        other => Err(unknown_token("expectation", other, ["ok", "violation", "leader"])),
     }
 }
 
-fn situations(rest: &mut Words<'_>) -> Result<Vec<(String, u64)>, String> {
+fn situations(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> {
     let mut situations = Vec::new();
     while situations.is_empty() || !rest.is_at_end() {
         let word = rest.next("a situation or a counter, such as two_leaders or view_changes=2")?;
@@ -353,7 +353,7 @@ pub fn seed(text: &str) -> Result<u64, String> {
     parsed.map_err(|_| format!("\"{text}\" is not a seed: expected a whole number below 2^64, such as 42 or 0x51c3"))
 }
 
-fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
+fn liveness(rest: &mut Tokens<'_>) -> Result<Liveness, String> {
     if rest.take("off") {
         return Ok(Liveness::Off);
     }
@@ -367,14 +367,14 @@ fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
                 nodes.sort_unstable();
             }
             "within" => within = duration(value)?,
-            other => return Err(unknown_word("key", other, ["core", "within"])),
+            other => return Err(unknown_token("key", other, ["core", "within"])),
         }
     }
     Ok(Liveness::Core { nodes, within })
 }
 
 /// Parses the event of a `when` line, or of a `before` line if `before` is set.
-fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
+fn trigger(before: bool, rest: &mut Tokens<'_>) -> Result<Trigger, String> {
     let who = match rest.next("a node, any or leader")? {
         "any" => NodeSelector::Any,
         "leader" => NodeSelector::Leader,
@@ -386,7 +386,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
         name => {
             let names = || ["sends", "receives"].into_iter().chain(EventKind::NAMES.iter().map(|(_, name)| *name));
             let found = EventKind::NAMES.iter().find(|(_, known)| *known == current_name(name));
-            found.ok_or_else(|| unknown_word("event", name, names().collect::<Vec<_>>()))?.0
+            found.ok_or_else(|| unknown_token("event", name, names().collect::<Vec<_>>()))?.0
         }
     };
     let mut trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before, delay: Nanos::ZERO };
@@ -402,7 +402,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
             "nth" => trigger.nth = Value::read(value)?,
             "in" => trigger.delay = duration(value)?,
             key if key == peer_key => trigger.peer = Some(node(value)?),
-            other => return Err(unknown_word("key", other, ["index", "view", "nth", "in", "to", "from"])),
+            other => return Err(unknown_token("key", other, ["index", "view", "nth", "in", "to", "from"])),
         }
     }
     Ok(trigger)
@@ -423,7 +423,7 @@ pub(crate) fn node(text: &str) -> Result<NodeId, String> {
 pub(super) fn kind(text: &str) -> Result<MessageKind, String> {
     let names = MessageKind::NAMES.iter();
     let found = names.clone().find(|(_, name)| *name == current_name(text));
-    found.map(|(kind, _)| *kind).ok_or_else(|| unknown_word("kind of message", text, names.map(|(_, name)| *name)))
+    found.map(|(kind, _)| *kind).ok_or_else(|| unknown_token("kind of message", text, names.map(|(_, name)| *name)))
 }
 
 pub(crate) fn view(text: &str) -> Result<View, String> {

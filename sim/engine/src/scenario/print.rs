@@ -188,7 +188,7 @@ impl fmt::Display for Operation {
         if self.mode != ReadMode::Leader {
             write!(f, "{} ", self.mode)?;
         }
-        for (position, verb) in self.verbs.iter().enumerate() {
+        for (position, verb) in self.commands.iter().enumerate() {
             write!(f, "{}{verb}", if position == 0 { "" } else { "; " })?;
         }
         Ok(())

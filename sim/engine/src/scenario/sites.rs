@@ -4,8 +4,8 @@
 
 use super::{
     Endpoint, Scenario, check,
-    parse::{Words, duration, unknown_word},
-    words::{Word, split},
+    parse::{Tokens, duration, unknown_token},
+    tokens::{Token, split},
 };
 use iosdb_core::{NodeId, NodeSet, Nanos, check_zone};
 use std::{collections::BTreeMap, fmt};
@@ -52,7 +52,7 @@ impl Sites {
     }
 
     /// Reads the rest of a line with one of the three directives.
-    pub(super) fn read(&mut self, directive: &str, rest: &mut Words<'_>) -> Result<(), String> {
+    pub(super) fn read(&mut self, directive: &str, rest: &mut Tokens<'_>) -> Result<(), String> {
         while let Some((key, value)) = rest.pair() {
             let is_new = match directive {
                 "zones" => {
@@ -86,7 +86,7 @@ impl Sites {
         let delay = |name: &String, time: &Nanos| {
             check::require(self.zones.contains_key(name), || match self.zones.is_empty() {
                 true => format!("there is no zone \"{name}\"; add a line such as: zones {name}=n0,n1"),
-                false => unknown_word("zone", name, self.zones.keys().map(String::as_str)),
+                false => unknown_token("zone", name, self.zones.keys().map(String::as_str)),
             })?;
             check::time(*time)
         };
@@ -97,8 +97,8 @@ impl Sites {
     }
 
     /// The actions that `words` stand for. A fault of one member becomes one for each member of the zone.
-    pub(super) fn expand(&self, words: &[Word]) -> Result<Vec<Vec<Word>>, String> {
-        let word = |at: usize| words.get(at).and_then(Word::unquoted).unwrap_or_default();
+    pub(super) fn expand(&self, words: &[Token]) -> Result<Vec<Vec<Token>>, String> {
+        let word = |at: usize| words.get(at).and_then(Token::unquoted).unwrap_or_default();
         let members = |zone: &str| match self.members(zone) {
             members if members.is_empty() => Err(format!("the zone {zone} has no member")),
             members => Ok(members.iter().map(|id| id.to_string()).collect::<Vec<_>>()),
@@ -111,7 +111,7 @@ impl Sites {
                     Some(ends) if word(0) == "partition" => Ok(ends.iter().map(Endpoint::to_string).collect()),
                     Some(_) => members(name),
                 };
-                let text = words[1..].iter().map(Word::to_text).collect::<Vec<_>>().join(" ").replace('|', " | ");
+                let text = words[1..].iter().map(Token::to_text).collect::<Vec<_>>().join(" ").replace('|', " | ");
                 let names = text.split_whitespace().map(names).collect::<Result<Vec<_>, _>>()?;
                 Ok(vec![split(&format!("{} {}", word(0), names.concat().join(" ")))?])
             }

@@ -76,13 +76,13 @@ impl Candidate {
 
     /// A copy in which `line` lacks the words at the positions `removed`. If only the directive's name remains, the
     /// whole line is removed.
-    pub(super) fn without_words(&self, line: usize, removed: Range<usize>) -> Self {
+    pub(super) fn without_tokens(&self, line: usize, removed: Range<usize>) -> Self {
         let mut words = self.words(line);
         words.drain(removed);
         if words.len() <= 1 { self.without_lines(&[line]) } else { self.with_line(line, words.join(" ")) }
     }
 
-    pub(super) fn with_word(&self, line: usize, word: usize, new: &str) -> Self {
+    pub(super) fn with_token(&self, line: usize, word: usize, new: &str) -> Self {
         let mut words = self.words(line);
         words[word] = new;
         self.with_line(line, words.join(" "))
@@ -105,7 +105,7 @@ impl Candidate {
         };
         let key = format!("{key}=");
         match self.words(line).iter().position(|word| word.starts_with(&key)) {
-            Some(word) => self.with_word(line, word, &setting),
+            Some(word) => self.with_token(line, word, &setting),
             None => self.with_line(line, format!("{} {setting}", self.lines[line])),
         }
     }
@@ -285,8 +285,8 @@ mod tests {
     #[test]
     fn settings_are_removed_changed_and_added() {
         let before = draft("ios-scenario 1\nexpect ok\ncluster nodes=5 window=1\nrun 2s");
-        assert_eq!(text(&before.without_words(2, 1..2)), "ios-scenario 1\nexpect ok\ncluster window=1\nrun 2s");
-        assert_eq!(text(&before.without_words(2, 1..3)), "ios-scenario 1\nexpect ok\nrun 2s");
+        assert_eq!(text(&before.without_tokens(2, 1..2)), "ios-scenario 1\nexpect ok\ncluster window=1\nrun 2s");
+        assert_eq!(text(&before.without_tokens(2, 1..3)), "ios-scenario 1\nexpect ok\nrun 2s");
         let after = before.with_setting("cluster", "nodes", "3").with_setting("workload", "ops", "9");
         assert_eq!(text(&after), "ios-scenario 1\nexpect ok\nworkload ops=9\ncluster nodes=3 window=1\nrun 2s");
         assert_eq!(text(&before.with_directive("run 1s".into())).lines().last(), Some("run 1s"));

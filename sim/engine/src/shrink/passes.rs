@@ -151,7 +151,7 @@ impl Shrinker<'_> {
                     Some(gap) if gap.starts_with("gap=") => word..word + 1,
                     _ => continue,
                 };
-                self.attempt(&self.best.draft.without_words(line, optional_words));
+                self.attempt(&self.best.draft.without_tokens(line, optional_words));
             }
             line += 1;
         }
@@ -211,7 +211,7 @@ impl Shrinker<'_> {
                 let mut begin = 1;
                 while self.best.draft.line_count() == line_count && begin < self.best.draft.words(line).len() {
                     let end = (begin + chunk_size).min(self.best.draft.words(line).len());
-                    if !self.attempt(&self.best.draft.without_words(line, begin..end)) {
+                    if !self.attempt(&self.best.draft.without_tokens(line, begin..end)) {
                         begin = end;
                     }
                 }
@@ -230,7 +230,7 @@ impl Shrinker<'_> {
                 let line_count = self.best.draft.line_count();
                 let Some(value) = self.best.draft.words(line).get(word).map(|word| word.to_string()) else { break };
                 for new in simpler_values(&value) {
-                    if self.attempt(&self.best.draft.with_word(line, word, &new)) {
+                    if self.attempt(&self.best.draft.with_token(line, word, &new)) {
                         break;
                     }
                 }

@@ -3,7 +3,7 @@
 use super::{count_with_noun, narrator::step_down_reason};
 use crate::{
     scenario::{Action, Endpoint, Scenario},
-    words::{duration, with_short_durations, with_short_indexes},
+    describe::{duration, with_short_durations, with_short_indexes},
     world::trace_event::{Loss, TraceEvent},
 };
 use iosdb_checker::history::Outcome;

@@ -14,7 +14,7 @@ use crate::{
     outcome::{Outcome, first_ineffective_line},
     scenario::Scenario,
     shrink::Candidate,
-    words::{clock, with_short_indexes},
+    describe::{clock, with_short_indexes},
     world::World,
 };
 pub(crate) use course::Course;

@@ -3,7 +3,7 @@
 use super::count_with_noun;
 use crate::{
     scenario::{Endpoint, Line, Scenario, argument::Keyword, check::OPERATIONS_MAX},
-    words::{self, with_short_durations, with_short_indexes},
+    describe::{self, with_short_durations, with_short_indexes},
     world::{
         disk::CrashCorruption,
         trace_event::{Loss, Reply, TraceEvent},
@@ -367,7 +367,7 @@ impl Narrator {
 }
 
 fn shortened(text: &str) -> String {
-    words::shortened(text, EVENT_WIDTH)
+    describe::shortened(text, EVENT_WIDTH)
 }
 
 /// Describes a fault, its consequence or its end. `None` if the event deserves no sentence.
@@ -411,7 +411,7 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::StartRejected { node, why } => format!("{node} refuses to start: {why}."),
         TraceEvent::Slowed { node, what, by: Nanos::ZERO } => format!("The slowdown of {node}'s {} ends.", what.word()),
         TraceEvent::Slowed { node, what, by } => {
-            format!("A fault slows {node}'s {} by {}.", what.word(), words::duration(by.0))
+            format!("A fault slows {node}'s {} by {}.", what.word(), describe::duration(by.0))
         }
         TraceEvent::Healed { nodes } => {
             format!("The scenario is over. To check that the cluster recovers, the simulator heals {nodes}.")
@@ -472,7 +472,7 @@ fn priority_delays(delays: &[((Endpoint, Endpoint), Nanos)]) -> Option<String> {
         by_delay.entry(*by).or_default().push(*link);
     }
     let parts: Vec<String> =
-        by_delay.iter().map(|(by, links)| format!("{} by {}", format_links(links), words::duration(by.0))).collect();
+        by_delay.iter().map(|(by, links)| format!("{} by {}", format_links(links), describe::duration(by.0))).collect();
     match parts.is_empty() {
         true => Some("All messages have the same priority from now on.".to_string()),
         false => Some(format!("From now on messages are delayed: {}.", parts.join("; "))),

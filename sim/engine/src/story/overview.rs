@@ -7,7 +7,7 @@ use super::{
     count_with_noun,
     course::{Course, Ending, Incident, OperationEnd},
 };
-use crate::words::{clock, duration, shortened};
+use crate::describe::{clock, duration, shortened};
 use serde::Serialize;
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 

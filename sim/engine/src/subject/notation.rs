@@ -12,12 +12,12 @@ use serde_json::Value;
 const CBOR_PREFIX: &str = "cbor:";
 
 /// The words of a request, without quotes.
-pub(crate) type RequestWords = Vec<Vec<u8>>;
+pub(crate) type RequestTokens = Vec<Vec<u8>>;
 type Parsed = Result<Vec<u8>, String>;
 
 pub(crate) struct Notation {
-    pub request: fn(&[u8]) -> RequestWords,
-    pub parse: fn(Access, &RequestWords) -> Parsed,
+    pub request: fn(&[u8]) -> RequestTokens,
+    pub parse: fn(Access, &RequestTokens) -> Parsed,
     /// The history records a reply in this form.
     pub reply: fn(Access, &[u8]) -> Vec<u8>,
     /// The version to which a request raises the cluster, if any.
@@ -77,14 +77,14 @@ fn cbor(value: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-fn to_words<T: Serialize + DeserializeOwned>(value: &T) -> RequestWords {
+fn to_words<T: Serialize + DeserializeOwned>(value: &T) -> RequestTokens {
     let bytes = cbor(value);
-    let is_exact = |words: &RequestWords| from_words::<T>(words).is_ok_and(|parsed| cbor(&parsed) == bytes);
+    let is_exact = |words: &RequestTokens| from_words::<T>(words).is_ok_and(|parsed| cbor(&parsed) == bytes);
     let hex = || bytes.iter().fold(CBOR_PREFIX.to_owned(), |text, byte| text + &format!("{byte:02x}"));
     json_words(value).filter(is_exact).unwrap_or_else(|| vec![hex().into()])
 }
 
-fn json_words(value: &impl Serialize) -> Option<RequestWords> {
+fn json_words(value: &impl Serialize) -> Option<RequestTokens> {
     let (json, tree) = (serde_json::to_string(value).ok()?, serde_json::to_value(value).ok()?);
     let word = |value: &Value| match value {
         Value::String(text) if parse_value(text) == *value && !text.contains('=') => text.clone(),
@@ -111,13 +111,13 @@ fn json_words(value: &impl Serialize) -> Option<RequestWords> {
 }
 
 /// Only `T` knows whether `5s` is a string or a duration, so both readings are tried.
-fn from_words<T: Serialize + DeserializeOwned>(words: &RequestWords) -> Result<T, String> {
+fn from_words<T: Serialize + DeserializeOwned>(words: &RequestTokens) -> Result<T, String> {
     let with_durations = |word: &str| word.parse().map_or_else(|_| parse_value(word), |span: Nanos| span.0.into());
     read_words(words, parse_value).or_else(|why| read_words(words, with_durations).map_err(|_| why))
 }
 
 fn read_words<T: Serialize + DeserializeOwned>(
-    words: &RequestWords,
+    words: &RequestTokens,
     parse_value: fn(&str) -> Value,
 ) -> Result<T, String> {
     let words: Result<Vec<&str>, _> = words.iter().map(|word| str::from_utf8(word)).collect();

@@ -10,7 +10,7 @@ use crate::{
         Action, Command, CommandKind, Scenario,
         assertion::{Expected, Observed},
     },
-    words::reply_text,
+    describe::reply_text,
     world::{
         Phase, World,
         scheduled::IncarnationNumber,

@@ -11,7 +11,7 @@ use crate::{
     store_model::Change,
 };
 use bytes::Bytes;
-use iosdb_checker::history::{self, CommandReply, LeftOut, Verb};
+use iosdb_checker::history::{self, CommandReply, LeftOut, StoreCommand};
 use iosdb_core::{Revision, client::ExecutionMode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,8 +104,8 @@ impl World {
     fn record_outside_write(&mut self, revision: Revision, changes: &[Change]) {
         let modified = Some(history::store::change_count(revision));
         let convert = |Change { deleted, after, .. }: &Change| match (deleted, after.key[..].into()) {
-            (true, key) => (Verb::Delete { key }, CommandReply::Deleted { found: true }),
-            (false, key) => (Verb::Put { key, value: after.value[..].into() }, CommandReply::Written { modified }),
+            (true, key) => (StoreCommand::Delete { key }, CommandReply::Deleted { found: true }),
+            (false, key) => (StoreCommand::Put { key, value: after.value[..].into() }, CommandReply::Written { modified }),
         };
         let (verbs, answers) = changes.iter().filter(|it| self.is_history_key(&it.after.key)).map(convert).unzip();
         let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });

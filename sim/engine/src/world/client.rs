@@ -4,7 +4,7 @@ use super::{
     event_queue::Handle,
     scheduled::{IncarnationNumber, Scheduled},
 };
-use crate::scenario::{Operation, Verb};
+use crate::scenario::{Operation, StoreCommand};
 use bytes::Bytes;
 use iosdb_checker::history::{
     self,
@@ -102,12 +102,12 @@ pub struct SimConnection {
 
 /// Encodes an operation for the store.
 pub fn encode(operation: &Operation) -> Bytes {
-    encode_request(&to_history_verbs(operation)).expect("a scenario's operations are within the store's limits")
+    encode_request(&to_history_commands(operation)).expect("a scenario's operations are within the store's limits")
 }
 
 /// Converts an operation to the form used in the history.
-pub fn to_history_verbs(operation: &Operation) -> Vec<history::Verb> {
-    operation.verbs.iter().map(Verb::to_history).collect()
+pub fn to_history_commands(operation: &Operation) -> Vec<history::StoreCommand> {
+    operation.commands.iter().map(StoreCommand::to_history).collect()
 }
 
 /// Tells the history of a lowered `range_keys`, which the checker's model does not know. A page of a native client ends
@@ -120,7 +120,7 @@ pub fn apply_range_limit(
     outcome: history::Outcome,
 ) -> history::Outcome {
     let is_above =
-        |verb: &history::Verb| matches!(verb, history::Verb::List { limit, .. } if *limit as usize > range_keys);
+        |verb: &history::StoreCommand| matches!(verb, history::StoreCommand::List { limit, .. } if *limit as usize > range_keys);
     if range_keys >= WorkLimits::DEFAULT.range_keys || !history.operations()[position].request.iter().any(is_above) {
         return outcome;
     }
@@ -136,7 +136,7 @@ pub fn apply_range_limit(
 }
 
 /// Converts the outcome of a request to the form used in the history. Returns `None` if the reply cannot be decoded.
-pub fn history_outcome(request: &[history::Verb], outcome: &Outcome) -> Option<history::Outcome> {
+pub fn history_outcome(request: &[history::StoreCommand], outcome: &Outcome) -> Option<history::Outcome> {
     match outcome {
         Outcome::Done { revision, reply } => store::decode_outcome(request, *revision, reply).ok(),
         Outcome::NotDone { .. } => Some(history::Outcome::NotDone),

@@ -9,7 +9,7 @@ use super::{
     Phase, World,
     client::{
         EndpointState, OperationRecord, Origin, SimClient, SimConnection, apply_range_limit, encode, history_outcome,
-        to_history_verbs,
+        to_history_commands,
     },
     driver::request_key,
     event_queue::Class,
@@ -33,7 +33,7 @@ use crate::{
         assertion::{Expected, Observed},
         event::Subject,
     },
-    words::cited,
+    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_checker::history;
@@ -561,7 +561,7 @@ impl World {
             mode => ExecutionMode::Read(mode),
         };
         self.outcome.marks.record_variant(&operation.mode);
-        let verbs = to_history_verbs(&operation);
+        let verbs = to_history_commands(&operation);
         verbs.iter().for_each(|verb| self.outcome.marks.record_variant(verb));
         self.send_operation(client_id, (execution_mode, encode(&operation)), verbs, origin, &operation);
     }
@@ -571,7 +571,7 @@ impl World {
         &mut self,
         client_id: u8,
         (execution_mode, request): (ExecutionMode, Bytes),
-        verbs: Vec<history::Verb>,
+        verbs: Vec<history::StoreCommand>,
         origin: Origin,
         text: &dyn fmt::Display,
     ) {

@@ -12,7 +12,7 @@ use crate::{
         Earlier, Event, Kind, Oracles, Verdict, WorkloadState,
         view::{ClusterView, Member, OperationRecord, Origin},
     },
-    scenario::{GATEWAY_REQUEST_TIMEOUT, Operation, Scenario, Verb},
+    scenario::{GATEWAY_REQUEST_TIMEOUT, Operation, Scenario, StoreCommand},
 };
 use iosdb_checker::history::History;
 use iosdb_core::{ConnectionId, NodeId, ReadDisk, Sequence, SessionId, Nanos, Time, client::Client};
@@ -97,7 +97,7 @@ impl World {
             self.emit(Kind::LoadSample { has_fault: self.has_lasting_fault() });
             if self.oracles.overload.needs_probe() {
                 self.emit(Kind::ProbeBegan);
-                let put = Verb::Put(b"probe".to_vec(), now.to_string().into_bytes());
+                let put = StoreCommand::Put(b"probe".to_vec(), now.to_string().into_bytes());
                 self.submit_operation(0, Operation::by_leader(vec![put]), Origin::Probe);
             }
         }

@@ -35,7 +35,7 @@ use crate::{
     oracle::Oracle,
     oracles::{Kind, availability::is_log_full, message_budget::Progress},
     outcome::Counter,
-    scenario::{Liveness, Operation, Target, Verb},
+    scenario::{Liveness, Operation, Target, StoreCommand},
     subject::AnyService,
 };
 use iosdb_core::{Index, Node, NodeId, NodeSet, NodeEvent, Nanos, Time};
@@ -211,9 +211,9 @@ impl World {
         let is_first = self.clients[usize::from(client_id)].final_operations_left == FINAL_OPERATIONS;
         let verb = if is_first && !self.scenario.may_reject_puts() {
             let value = format!("fresh{}", self.clients[usize::from(client_id)].operations_begun).into_bytes();
-            Verb::Put(key, value)
+            StoreCommand::Put(key, value)
         } else {
-            Verb::Get(key)
+            StoreCommand::Get(key)
         };
         self.submit_operation(client_id, Operation::by_leader(vec![verb]), Origin::Liveness);
     }

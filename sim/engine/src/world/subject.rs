@@ -7,7 +7,7 @@ use crate::{
     scenario::Call,
     subject::{Random, Request, ServiceUnderTest},
 };
-use iosdb_checker::history::{self, CommandReply, Data, Verb};
+use iosdb_checker::history::{self, CommandReply, Data, StoreCommand};
 use iosdb_core::{
     client::{ExecutionMode, Outcome},
     message::ReadMode,
@@ -55,7 +55,7 @@ impl World {
             Access::Write => ExecutionMode::Write,
             Access::Read => ExecutionMode::Read(ReadMode::Leader),
         };
-        let verbs = vec![Verb::Get { key: Data(call.words.join(&b' ').into()) }];
+        let verbs = vec![StoreCommand::Get { key: Data(call.words.join(&b' ').into()) }];
         self.send_operation(client_id, (execution_mode, bytes.into()), verbs, origin, call);
     }
 }

@@ -5,7 +5,7 @@
 use super::{World, process::Process, trace_event::TraceEvent};
 use crate::{
     subject::AnyService,
-    words::{request_text, shortened},
+    describe::{request_text, shortened},
 };
 use bytes::Bytes;
 use iosdb_core::{

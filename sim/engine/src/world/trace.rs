@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     scenario::{CommandKind, Endpoint, check::OPERATIONS_MAX, event::Subject},
-    words::{reply_text, request_text},
+    describe::{reply_text, request_text},
 };
 use bytes::Bytes;
 use iosdb_checker::history;

@@ -15,7 +15,7 @@ use iosdb_sim::{
         choice::Stream,
         coverage::sometimes,
         scenario::check::OPERATIONS_MAX,
-        words::brief,
+        describe::brief,
         world::{Phase, client::Origin, trace_event::TraceEvent},
     },
 };

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::oracles::Failure;
 use bytes::Bytes;
-use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, Verb, store::change_count};
+use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, StoreCommand, store::change_count};
 use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::messages::{
     etcdserverpb::{
@@ -46,29 +46,29 @@ fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
 }
 
 /// The etcd request for a verb (one command of an operation); `None` if etcd has no such request.
-fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
+fn request_of(verb: &StoreCommand, serializable: bool) -> Option<Request> {
     let get = |key: &Data| RangeRequest { key: key.0.clone(), serializable, ..Default::default() };
     let put = |key: &Data, value: &Data| {
         Request::RequestPut(PutRequest { key: key.0.clone(), value: value.0.clone(), ..Default::default() })
     };
     Some(match verb {
         _ if verb.key().is_some_and(|key| key.0.is_empty()) => return None,
-        Verb::Get { key } => Request::RequestRange(get(key)),
-        Verb::Exists { key } => Request::RequestRange(RangeRequest { keys_only: true, ..get(key) }),
-        Verb::Count => {
+        StoreCommand::Get { key } => Request::RequestRange(get(key)),
+        StoreCommand::Exists { key } => Request::RequestRange(RangeRequest { keys_only: true, ..get(key) }),
+        StoreCommand::Count => {
             Request::RequestRange(RangeRequest { range_end: "\0".into(), count_only: true, ..get(&"\0".into()) })
         }
-        Verb::List { prefix, limit: limit @ 1.., from, keys_only } => {
+        StoreCommand::List { prefix, limit: limit @ 1.., from, keys_only } => {
             let (last_byte, leading_bytes) = prefix.0.split_last()?;
             let range_end = Bytes::from([leading_bytes, &[last_byte.checked_add(1)?]].concat());
             let (limit, keys_only) = (i64::from(*limit), *keys_only);
             Request::RequestRange(RangeRequest { range_end, limit, keys_only, ..get(prefix.max(from)) })
         }
-        Verb::Put { key, value } => put(key, value),
-        Verb::Delete { key } => {
+        StoreCommand::Put { key, value } => put(key, value),
+        StoreCommand::Delete { key } => {
             Request::RequestDeleteRange(DeleteRangeRequest { key: key.0.clone(), ..Default::default() })
         }
-        Verb::Cas { key, expected, value } => {
+        StoreCommand::Cas { key, expected, value } => {
             let operand =
                 expected.as_ref().map_or(TargetUnion::CreateRevision(0), |it| TargetUnion::Value(it.0.clone()));
             Request::RequestTxn(TxnRequest {
@@ -83,7 +83,7 @@ fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
 
 /// The answer that the history records for this etcd response; `None` if the response has the wrong type.
 /// The history stores each revision as a [`change_count`], and `revision` is already in that form.
-fn response_of(verb: &Verb, revision: u64, response: &Response) -> Option<CommandReply> {
+fn response_of(verb: &StoreCommand, revision: u64, response: &Response) -> Option<CommandReply> {
     let changes_at = |revision: i64| change_count(Revision(revision.cast_unsigned()));
     let metadata = |entry: &KeyValue| {
         let version = entry.version.cast_unsigned();
@@ -91,20 +91,20 @@ fn response_of(verb: &Verb, revision: u64, response: &Response) -> Option<Comman
     };
     let modified = |entries: &[KeyValue]| entries.first().map(|entry| changes_at(entry.mod_revision));
     Some(match (verb, response) {
-        (Verb::Get { .. }, Response::ResponseRange(range)) => range.kvs.first().map_or(CommandReply::Missing, |entry| {
+        (StoreCommand::Get { .. }, Response::ResponseRange(range)) => range.kvs.first().map_or(CommandReply::Missing, |entry| {
             CommandReply::Value { value: Data(entry.value.clone()), metadata: metadata(entry) }
         }),
-        (Verb::Exists { .. }, Response::ResponseRange(range)) => {
+        (StoreCommand::Exists { .. }, Response::ResponseRange(range)) => {
             CommandReply::Exists { there: range.count > 0, modified: modified(&range.kvs) }
         }
-        (Verb::Count, Response::ResponseRange(range)) => CommandReply::Count(range.count.cast_unsigned()),
-        (Verb::List { .. }, Response::ResponseRange(range)) => {
+        (StoreCommand::Count, Response::ResponseRange(range)) => CommandReply::Count(range.count.cast_unsigned()),
+        (StoreCommand::List { .. }, Response::ResponseRange(range)) => {
             let pair = |entry: &KeyValue| (Data(entry.key.clone()), Data(entry.value.clone()), metadata(entry));
             CommandReply::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
         }
-        (Verb::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
-        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
-        (Verb::Cas { .. }, Response::ResponseTxn(reply)) => match reply.responses.first()?.response.as_ref()? {
+        (StoreCommand::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
+        (StoreCommand::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
+        (StoreCommand::Cas { .. }, Response::ResponseTxn(reply)) => match reply.responses.first()?.response.as_ref()? {
             Response::ResponseRange(range) => CommandReply::NotSwapped { modified: modified(&range.kvs) },
             _ => CommandReply::Swapped { modified: Some(revision) },
         },
@@ -112,7 +112,7 @@ fn response_of(verb: &Verb, revision: u64, response: &Response) -> Option<Comman
     })
 }
 
-fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
+fn outcome_of(verbs: &[StoreCommand], revision: i64, response: &Response) -> Outcome {
     let revision = change_count(Revision(revision.cast_unsigned()));
     let responses = match response {
         Response::ResponseTxn(reply) if verbs.len() > 1 => {

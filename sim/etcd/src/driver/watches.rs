@@ -10,7 +10,7 @@ use iosdb_gateway::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
-use iosdb_sim::{Oracle, Random, internals::words::brief};
+use iosdb_sim::{Oracle, Random, internals::describe::brief};
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const WATCHES_MAX: usize = 4;

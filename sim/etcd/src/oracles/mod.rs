@@ -34,7 +34,7 @@ use iosdb_sim::{
         coverage::sometimes,
         oracles::{Event, Kind, view::is_gateway},
         scenario::GatewayLimits,
-        words::cited,
+        describe::cited,
     },
 };
 use prost::Message;

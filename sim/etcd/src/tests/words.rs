@@ -11,7 +11,7 @@ use iosdb_gateway::messages::{
 use iosdb_sim::{
     Oracle, Violation,
     internals::{
-        words::{brief, cited},
+        describe::{brief, cited},
         world::trace_event::TraceEvent,
     },
 };

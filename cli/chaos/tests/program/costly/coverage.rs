@@ -31,7 +31,7 @@ fn served() -> Vec<(Door, String)> {
         let paths = literals.filter_map(|rest| rest.split(['"', ' ']).next());
         all.extend(paths.map(|path| (Door::Http, format!("/{}", path.trim_end_matches('/')))));
     }
-    all.extend(iosdb_store::text::VERBS.iter().map(|verb| (Door::Http, format!("/request {}", verb.name))));
+    all.extend(iosdb_store::text::COMMANDS.iter().map(|verb| (Door::Http, format!("/request {}", verb.name))));
     all.extend(iosdb_gateway::METHODS.iter().map(|path| (Door::Grpc, path.rsplit('.').next().unwrap().to_owned())));
     all
 }

@@ -1,6 +1,6 @@
 //! The processes of the members and the links between them, and what faults do to both.
 
-use super::words::{MemberFault, Target, Verb};
+use super::parser::{MemberFault, Target, DevCommand};
 use crate::{exit::CommandError, process::output::notice, server::fault_variable};
 use iosdb_client::driver::send_request;
 use iosdb_core::{
@@ -188,8 +188,8 @@ impl Members {
                 ("healed".to_owned(), None)
             }
             MemberFault::Partition(ref groups, length) => (self.partition(groups, length)?, length),
-            MemberFault::Process(verb @ (Verb::Restart | Verb::Resume), target, _) => {
-                (self.bring_back(verb == Verb::Resume, target)?, None)
+            MemberFault::Process(verb @ (DevCommand::Restart | DevCommand::Resume), target, _) => {
+                (self.bring_back(verb == DevCommand::Resume, target)?, None)
             }
             MemberFault::Process(verb, target, length) => (self.take_down(verb, target, length)?, length),
         };
@@ -200,24 +200,24 @@ impl Members {
         length.map_or(Time::NEVER, |length| self.clock.now() + length)
     }
 
-    fn take_down(&mut self, verb: Verb, target: Target, length: Option<Nanos>) -> Result<String, String> {
+    fn take_down(&mut self, verb: DevCommand, target: Target, length: Option<Nanos>) -> Result<String, String> {
         let mut ids = self.resolve(target, &BTreeSet::new())?;
         let named = names(&ids);
-        ids.retain(|id| self.outages.get(id).is_none_or(|outage| outage.is_pause && verb == Verb::Crash));
+        ids.retain(|id| self.outages.get(id).is_none_or(|outage| outage.is_pause && verb == DevCommand::Crash));
         for &id in &ids {
             let member = self.cluster.get_mut(id);
             match verb {
-                Verb::Crash => _ = member.kill(),
-                Verb::Stop => _ = member.stop(),
+                DevCommand::Crash => _ = member.kill(),
+                DevCommand::Stop => _ = member.stop(),
                 _ => member.signal(Signal::STOP).map_err(|error| error.to_string())?,
             }
             let until = self.end_of(length);
-            self.outages.insert(id, Outage { is_pause: verb == Verb::Pause, target, until });
+            self.outages.insert(id, Outage { is_pause: verb == DevCommand::Pause, target, until });
         }
         match verb {
             _ if ids.is_empty() => Err(format!("{named}: down or paused already")),
-            Verb::Crash => Ok(format!("{} crashed", names(&ids))),
-            Verb::Stop => Ok(format!("{} stopped", names(&ids))),
+            DevCommand::Crash => Ok(format!("{} crashed", names(&ids))),
+            DevCommand::Stop => Ok(format!("{} stopped", names(&ids))),
             _ => Ok(format!("{} paused", names(&ids))),
         }
     }

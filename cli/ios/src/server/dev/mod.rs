@@ -8,7 +8,7 @@ mod faults;
 mod members;
 mod scratch;
 mod supervisor;
-mod words;
+mod parser;
 
 use crate::{
     children::{GRACE_MAX, Launcher, Policy, program::own_path},

@@ -4,7 +4,7 @@ use super::{
     control::{self, Control, Request},
     faults::Faults,
     members::{Members, POLL_INTERVAL},
-    words::MemberFault,
+    parser::MemberFault,
 };
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, Launcher},

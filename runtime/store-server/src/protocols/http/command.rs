@@ -76,7 +76,7 @@ fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
         (false, true) => {
             let words: Option<Vec<Vec<u8>>> = path.split('/').map(percent_decoded).collect();
             let words = words.ok_or_else(|| Response::text(400, "the path is not percent-encoded; write % as %25"))?;
-            text::parse_words(&words.iter().map(|word| &word[..]).collect::<Vec<_>>())
+            text::parse_arguments(&words.iter().map(|word| &word[..]).collect::<Vec<_>>())
         }
     };
     parsed.map_err(|invalid| Response::text(400, invalid.to_string()))

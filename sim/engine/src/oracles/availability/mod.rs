@@ -31,7 +31,7 @@ use crate::{
     rate::limits_resources,
     scenario::{Action, Scenario, faults::Component},
     subject::AnyService,
-    words::cited,
+    describe::cited,
 };
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, DiskError, DiskResult, Epoch, Index, Input,

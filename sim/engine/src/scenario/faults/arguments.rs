@@ -5,7 +5,7 @@ use crate::scenario::{
     argument::{Argument, Keyword},
     check,
     fields::{Record, Value},
-    parse::{Words, node, record, duration, unknown_word},
+    parse::{Tokens, node, record, duration, unknown_token},
 };
 use iosdb_core::{NodeId, NodeSet, Nanos, View};
 use std::fmt;
@@ -16,12 +16,12 @@ use std::fmt;
 pub struct Power(pub bool);
 
 impl Argument for Power {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         match rest.peek().filter(|word| !word.contains('=')) {
             None => Ok(Power(false)),
             Some(_) if rest.take("process") => Ok(Power(false)),
             Some(_) if rest.take("power") => Ok(Power(true)),
-            Some(other) => Err(unknown_word("kind of crash", other, ["process", "power"])),
+            Some(other) => Err(unknown_token("kind of crash", other, ["process", "power"])),
         }
     }
 
@@ -76,7 +76,7 @@ impl Sides {
 }
 
 impl Argument for Sides {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let (mut groups, mut oneway) = (vec![Vec::new()], false);
         while let Some(word) = rest.peek().filter(|word| !word.contains('=')) {
             rest.take(word);
@@ -132,7 +132,7 @@ impl Keyword for Component {
 pub struct Blocked(pub bool);
 
 impl Argument for Blocked {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         Ok(Self(rest.take("blocked")))
     }
 
@@ -201,7 +201,7 @@ impl Keyword for Corruption {
 pub struct Ppm(pub i32);
 
 impl Argument for Ppm {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let text = rest.next("a rate error in ppm")?;
         text.parse().map(Ppm).map_err(|_| format!("\"{text}\" is not a whole number of ppm"))
     }
@@ -223,7 +223,7 @@ pub struct Shift {
 }
 
 impl Argument for Shift {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let text = rest.next("a length of time, such as 2s or -2s")?;
         let (backward, by) = text.strip_prefix('-').map_or((false, text), |by| (true, by));
         Ok(Self { backward, by: duration(by)? })
@@ -247,7 +247,7 @@ pub struct Round(pub u64);
 const ROUND_MAX: u64 = View::ROUND_MAX - (1 << 20);
 
 impl Argument for Round {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let text = rest.next("the round of a view")?;
         text.parse().map(Round).map_err(|_| format!("\"{text}\" is not the round of a view"))
     }
@@ -277,7 +277,7 @@ impl Default for Writes {
 }
 
 impl Argument for Writes {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut writes = Self::default();
         record(&mut writes, rest).map(|()| writes)
     }
@@ -300,7 +300,7 @@ impl Argument for Writes {
 pub struct Rate(pub u64);
 
 impl Argument for Rate {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         Value::read(rest.next("a number of bytes per second")?).map(Rate)
     }
 
@@ -316,7 +316,7 @@ impl Argument for Rate {
 
 /// `n0 n2 ...`: a list of at least one node.
 impl Argument for NodeSet {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut nodes = NodeSet::only(NodeId::read(rest)?);
         while rest.peek().is_some_and(|word| node(word).is_ok()) {
             nodes.insert(NodeId::read(rest)?);

@@ -6,7 +6,7 @@ use crate::scenario::{
     argument::Argument,
     check,
     fields::Value,
-    parse::{Words, unknown_word},
+    parse::{Tokens, unknown_token},
 };
 use iosdb_core::{Configuration, ConfigurationSpec, Epoch, Setting, Nanos};
 use std::fmt;
@@ -43,7 +43,7 @@ impl Settings {
 }
 
 impl Argument for Settings {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut settings = Self::default();
         while let Some((key, value)) = rest.pair() {
             settings.values.push(match key {
@@ -60,7 +60,7 @@ impl Argument for Settings {
                     settings.level = Some(Value::read(value)?);
                     continue;
                 }
-                other => return Err(unknown_word("key", other, Self::KEYS)),
+                other => return Err(unknown_token("key", other, Self::KEYS)),
             });
         }
         Ok(settings)
@@ -104,7 +104,7 @@ impl Retry {
 }
 
 impl Argument for Retry {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         match (rest.pair(), rest.pair()) {
             (Some(("until", epoch)), Some(("every", time))) => {
                 Ok(Self { until: Epoch(Value::read(epoch)?), every: Value::read(time)? })

@@ -4,7 +4,7 @@ use crate::scenario::{
     Scenario,
     argument::{Argument, Keyword},
     fields::Value,
-    parse::{Words, node, unknown_word},
+    parse::{Tokens, node, unknown_token},
 };
 use iosdb_core::NodeSet;
 use std::fmt;
@@ -40,13 +40,13 @@ impl CommandLine {
 }
 
 impl Argument for CommandLine {
-    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mode = Mode::read(rest)?;
         let members =
             if rest.peek().is_some_and(|it| node(it).is_ok()) { NodeSet::read(rest)? } else { NodeSet::EMPTY };
         let token = match rest.pair() {
             Some(("token", value)) => Some(Value::read(value)?),
-            Some((key, _)) => return Err(unknown_word("key", key, ["token"])),
+            Some((key, _)) => return Err(unknown_token("key", key, ["token"])),
             None => None,
         };
         Ok(Self { mode, members, token, is_forced: rest.take("force") })

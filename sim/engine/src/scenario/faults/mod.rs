@@ -19,7 +19,7 @@ use super::{
     assertion::{Expectation, Leaders},
     check,
     operation::LockAction,
-    parse::{Words, unknown_word},
+    parse::{Tokens, unknown_token},
 };
 use bytes::Bytes;
 use iosdb_core::{Index, NodeId, NodeSet, Nanos};
@@ -62,7 +62,7 @@ macro_rules! faults {
         pub(super) const TABLE: &[(&str, &str, &str)] = &[$(($name, $example, concat!($($doc),+)),)*];
 
         /// Reads the arguments of the fault with this name.
-        fn read_fault(name: &str, rest: &mut Words<'_>) -> Result<Action, String> {
+        fn read_fault(name: &str, rest: &mut Tokens<'_>) -> Result<Action, String> {
             match name {
                 $($name => Ok($fault { $($field: Argument::read(rest)?,)* }.into()),)*
                 other => unreachable!("{other} is not in the table"),
@@ -289,7 +289,7 @@ faults! {
 }
 
 impl Action {
-    pub(crate) fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+    pub(crate) fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let first = rest.next("an action")?;
         if let Some(ClientId(client)) = ClientId::parse(first) {
             if let Some(call) = Call::read(rest)? {
@@ -315,7 +315,7 @@ impl Action {
         };
         let one_word_names = || NAMES.iter().filter(|name| !name.contains(' '));
         let found = NAMES.iter().find(matches_both_words).or_else(|| one_word_names().find(|name| **name == first));
-        let name = found.ok_or_else(|| unknown_word("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
+        let name = found.ok_or_else(|| unknown_token("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
         if name.split_once(' ').is_some_and(|(_, object)| object == second) {
             rest.take(second);
         }

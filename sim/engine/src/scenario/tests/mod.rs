@@ -347,10 +347,10 @@ fn workload_is_deterministic_and_within_bounds() {
     let operations: Vec<Operation> = (1..=400).map(|number| workload.operation(choose, 1, number)).collect();
     assert_eq!(operations[0], workload.operation(choose, 1, 1));
     let count =
-        |test: &dyn Fn(&Verb) -> bool| operations.iter().flat_map(|op| &op.verbs).filter(|verb| test(verb)).count();
-    assert!(count(&|verb| matches!(verb, Verb::Get(_))) > 50);
-    assert!(count(&|verb| matches!(verb, Verb::Put(..))) > 100);
-    assert!(count(&|verb| matches!(verb, Verb::Cas(..))) > 10);
-    assert!(count(&|verb| matches!(verb, Verb::Delete(_))) > 5);
-    assert!(operations.iter().any(|operation| operation.verbs.len() > 1));
+        |test: &dyn Fn(&StoreCommand) -> bool| operations.iter().flat_map(|op| &op.commands).filter(|verb| test(verb)).count();
+    assert!(count(&|verb| matches!(verb, StoreCommand::Get(_))) > 50);
+    assert!(count(&|verb| matches!(verb, StoreCommand::Put(..))) > 100);
+    assert!(count(&|verb| matches!(verb, StoreCommand::Cas(..))) > 10);
+    assert!(count(&|verb| matches!(verb, StoreCommand::Delete(_))) > 5);
+    assert!(operations.iter().any(|operation| operation.commands.len() > 1));
 }

@@ -13,7 +13,7 @@ use crate::{
     oracles::Event,
     store_model::State,
     subject::{AnyService, Random},
-    words::cited,
+    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{

@@ -4,7 +4,7 @@ use super::{LockStep, Driver, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
 use crate::{
     choice::Stream,
     oracle::Oracle,
-    scenario::{assertion::Expected, operation::LockAction, words::word_of},
+    scenario::{assertion::Expected, operation::LockAction, describe::word_of},
 };
 use iosdb_core::{Nanos, Time};
 use iosdb_store::recipes::{LockRequest, LockRequestOptions, End, RecipeInput, RecipeOutput, Report, Target};

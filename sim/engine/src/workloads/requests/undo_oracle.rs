@@ -9,7 +9,7 @@ use crate::{
     oracle::Oracle,
     oracles::{Event, Kind, Verdict, model_check::Execution},
     store_model::{Change, StoreModel},
-    words::cited,
+    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision};

@@ -11,7 +11,7 @@ use crate::{
     outcome::Counter,
     scenario::Scenario,
     store_model::Change,
-    words::cited,
+    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{

@@ -9,7 +9,7 @@ use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::{MessageKind, faults::Echo},
-    words::clock,
+    describe::clock,
     world::{
         Phase, World,
         event_queue::Class,

@@ -5,7 +5,7 @@ use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::{
-        Operation, Verb,
+        Operation, StoreCommand,
         faults::{Component, Load, Throttle, Writes},
     },
     world::{World, client::Origin, scheduled::Scheduled, trace_event::FaultText},
@@ -36,7 +36,7 @@ impl Fault for Load {
         let client = nth.checked_rem(other_clients).map_or(0, |other| other as u8 + 1);
         let mut value = format!("{line}:{nth}").into_bytes();
         value.resize(value.len().max(value_bytes as usize), b'.');
-        let put = Verb::Put(format!("big{}", nth % KEY_COUNT).into_bytes(), value);
+        let put = StoreCommand::Put(format!("big{}", nth % KEY_COUNT).into_bytes(), value);
         world.submit_operation(client, Operation::by_leader(vec![put]), Origin::Load);
         true
     }

@@ -8,11 +8,11 @@ use crate::{
     oracle::Oracle,
     outcome::{Counter, first_ineffective_line},
     scenario::{
-        Action, Condition, Endpoint, Line, Operation, Target, Verb,
+        Action, Condition, Endpoint, Line, Operation, Target, StoreCommand,
         assertion::{Expected, Leaders, Observed},
         check::TIME_MAX,
         faults::{Jump, Party, SetDate},
-        words::quote,
+        describe::quote,
     },
 };
 use iosdb_checker::history::{self, Outcome};
@@ -294,7 +294,7 @@ impl World {
         }
         for key in keys.into_iter().take(FINAL_READS_MAX) {
             self.await_operation(None, 0);
-            self.submit_operation(0, Operation::by_leader(vec![Verb::Get(key)]), Origin::Plan);
+            self.submit_operation(0, Operation::by_leader(vec![StoreCommand::Get(key)]), Origin::Plan);
         }
     }
 
@@ -366,19 +366,19 @@ impl World {
 
     /// The last acknowledged write before a read of its key, if it justifies the expectation. A violation names it, so
     /// shrinking keeps it. Otherwise every lost write would shrink to a read of a key that nobody has written.
-    fn missed_write(&self, client: u8, number: u32, expected: &Expected) -> Option<Verb> {
+    fn missed_write(&self, client: u8, number: u32, expected: &Expected) -> Option<StoreCommand> {
         let read = self.recorded(client, number)?;
-        let history::Verb::Get { key } = read.request.last()? else { return None };
+        let history::StoreCommand::Get { key } = read.request.last()? else { return None };
         let mut earlier = self.history.operations().iter().rev().filter(|it| it.deadline() < read.began.event);
         let (write, _) = earlier.find_map(|operation| {
             let Outcome::Done { answers, .. } = &operation.outcome else { return None };
             operation.request.iter().zip(answers).find(|(verb, answer)| verb.key() == Some(key) && answer.changed())
         })?;
         match (write, expected) {
-            (history::Verb::Put { value, .. } | history::Verb::Cas { value, .. }, Expected::Value(expected)) => {
-                (value.0 == *expected).then(|| Verb::Put(key.0.to_vec(), expected.clone()))
+            (history::StoreCommand::Put { value, .. } | history::StoreCommand::Cas { value, .. }, Expected::Value(expected)) => {
+                (value.0 == *expected).then(|| StoreCommand::Put(key.0.to_vec(), expected.clone()))
             }
-            (history::Verb::Delete { .. }, Expected::Missing) => Some(Verb::Delete(key.0.to_vec())),
+            (history::StoreCommand::Delete { .. }, Expected::Missing) => Some(StoreCommand::Delete(key.0.to_vec())),
             _ => None,
         }
     }

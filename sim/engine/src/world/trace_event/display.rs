@@ -3,7 +3,7 @@
 use super::{DiskWork, Loss, MessageId, TraceEvent};
 use crate::{
     scenario::argument::Keyword,
-    words::{brief, with_short_indexes},
+    describe::{brief, with_short_indexes},
     world::disk::CrashCorruption,
 };
 use iosdb_checker::history::{CommandReply, Outcome};

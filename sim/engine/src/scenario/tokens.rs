@@ -5,14 +5,14 @@ use std::fmt::Write;
 
 /// One word of a line.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Word {
+pub struct Token {
     /// The content of the word, with escapes resolved.
     pub bytes: Vec<u8>,
     /// Whether it was written in quotes; a quoted word is never a keyword.
     pub quoted: bool,
 }
 
-impl Word {
+impl Token {
     /// The word as a keyword, number or name; `None` if it was quoted.
     pub fn unquoted(&self) -> Option<&str> {
         if self.quoted { None } else { std::str::from_utf8(&self.bytes).ok() }
@@ -26,13 +26,13 @@ impl Word {
 
 /// Splits a line into words. A `#` at the beginning of a word starts a comment. A command of the interactive client
 /// has its own rules for quotes, so it becomes one quoted word.
-pub fn split(line: &str) -> Result<Vec<Word>, String> {
+pub fn split(line: &str) -> Result<Vec<Token>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     let mut may_be_request = true;
     while !rest.is_empty() && !rest.starts_with('#') {
         let (word, after) = match rest.strip_prefix('"') {
-            Some(after_quote) => quoted_word(after_quote)?,
+            Some(after_quote) => quoted_token(after_quote)?,
             None => bare_word(rest)?,
         };
         let name = word.unquoted().unwrap_or_default();
@@ -49,14 +49,14 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
 }
 
 /// Takes a command, and an expected value that is quoted in a way that only the client knows. Returns the rest.
-fn push_command<'l>(line: &'l str, words: &mut Vec<Word>) -> Result<&'l str, String> {
+fn push_command<'l>(line: &'l str, words: &mut Vec<Token>) -> Result<&'l str, String> {
     let (command, rest) = split_command(line);
-    words.push(Word { bytes: command.trim_end().into(), quoted: true });
+    words.push(Token { bytes: command.trim_end().into(), quoted: true });
     let value = rest.strip_prefix("expect ").map(str::trim_start).filter(|value| has_client_quotes(value.as_bytes()));
     let Some((value, rest)) = value.map(split_command) else { return Ok(rest) };
-    words.push(Word { bytes: b"expect".into(), quoted: false });
+    words.push(Token { bytes: b"expect".into(), quoted: false });
     let values = iosdb_store::text::words(value.trim_end()).map_err(|error| error.0)?;
-    words.extend(values.into_iter().map(|bytes| Word { bytes, quoted: true }));
+    words.extend(values.into_iter().map(|bytes| Token { bytes, quoted: true }));
     Ok(rest)
 }
 
@@ -65,17 +65,17 @@ pub(super) fn has_client_quotes(word: &[u8]) -> bool {
     matches!(word, [b'\'' | b'{' | b'[', ..])
 }
 
-fn bare_word(text: &str) -> Result<(Word, &str), String> {
+fn bare_word(text: &str) -> Result<(Token, &str), String> {
     let end = text.find(char::is_whitespace).unwrap_or(text.len());
     let (word, rest) = text.split_at(end);
     if word.contains('"') {
         return Err(format!("a quote in the middle of {word}; quote the whole word, as in \"a \\\"b\\\"\""));
     }
-    Ok((Word { bytes: word.as_bytes().to_vec(), quoted: false }, rest))
+    Ok((Token { bytes: word.as_bytes().to_vec(), quoted: false }, rest))
 }
 
 /// Parses the rest of a word after its opening quote.
-fn quoted_word(text: &str) -> Result<(Word, &str), String> {
+fn quoted_token(text: &str) -> Result<(Token, &str), String> {
     let mut bytes = Vec::new();
     let mut chars = text.char_indices();
     while let Some((at, char)) = chars.next() {
@@ -85,7 +85,7 @@ fn quoted_word(text: &str) -> Result<(Word, &str), String> {
                 if !rest.is_empty() && !rest.starts_with(char::is_whitespace) {
                     return Err("a closing quote must end the word".into());
                 }
-                return Ok((Word { bytes, quoted: true }, rest));
+                return Ok((Token { bytes, quoted: true }, rest));
             }
             '\\' => match chars.next().map(|(_, escape)| escape) {
                 Some('x') => {
@@ -134,8 +134,8 @@ mod tests {
 
     fn check(line: &str, expected: &[(&[u8], bool)]) {
         let words = split(line).unwrap();
-        let expected: Vec<Word> =
-            expected.iter().map(|(bytes, quoted)| Word { bytes: bytes.to_vec(), quoted: *quoted }).collect();
+        let expected: Vec<Token> =
+            expected.iter().map(|(bytes, quoted)| Token { bytes: bytes.to_vec(), quoted: *quoted }).collect();
         assert_eq!(words, expected, "{line}");
     }
 

@@ -17,7 +17,7 @@ pub enum Target {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verb {
+pub enum DevCommand {
     Crash,
     Stop,
     Restart,
@@ -28,7 +28,7 @@ pub enum Verb {
 /// With a span, the fault ends by itself after that time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberFault {
-    Process(Verb, Target, Option<Nanos>),
+    Process(DevCommand, Target, Option<Nanos>),
     Partition(Vec<Vec<Target>>, Option<Nanos>),
     Heal,
 }
@@ -42,11 +42,11 @@ impl MemberFault {
         let (name, members) = words.split_first().unwrap_or((&"", &[]));
         let verb = match *name {
             "restart" | "resume" | "heal" if length.is_some() => return Err(format!("`{name}` takes no `for=`")),
-            "crash" => Verb::Crash,
-            "stop" => Verb::Stop,
-            "restart" => Verb::Restart,
-            "pause" => Verb::Pause,
-            "resume" => Verb::Resume,
+            "crash" => DevCommand::Crash,
+            "stop" => DevCommand::Stop,
+            "restart" => DevCommand::Restart,
+            "pause" => DevCommand::Pause,
+            "resume" => DevCommand::Resume,
             "heal" if members.is_empty() => return Ok(Self::Heal),
             "heal" => return Err("`heal` takes no member: it ends all partitions".to_owned()),
             "partition" => {
