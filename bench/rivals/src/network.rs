@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::{net::TcpListener, task::JoinSet, time::Instant};
 
 /// The most pieces under way in one direction of a connection. Beyond it, the sender has to wait.
-const PIECES_MAX: usize = 4096;
+const CHUNKS_MAX: usize = 4096;
 
 /// By how many nanoseconds the relays have exceeded their delay.
 static LATENESS: LazyLock<Mutex<Histogram<u64>>> = LazyLock::new(|| Mutex::new(latency_histogram()));
@@ -73,7 +73,7 @@ async fn relay(listener: TcpListener, member: SocketAddr, delay: Duration) -> io
 #[expect(clippy::disallowed_methods, reason = "tokio has coarse timers, and its thread is busy with the load")]
 fn copy_with_delay(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
-    let (sender, pieces) = mpsc::sync_channel(PIECES_MAX);
+    let (sender, pieces) = mpsc::sync_channel(CHUNKS_MAX);
     thread::spawn(move || {
         let mut buffer = vec![0; 1 << 16];
         while let Ok(length @ 1..) = from.read(&mut buffer) {

@@ -201,7 +201,7 @@ impl Exchange {
         }
         self.unrendered_bytes += part.len();
         self.unrendered.push_back(part);
-        if self.unrendered_bytes <= json::PIECE_BYTES_MAX {
+        if self.unrendered_bytes <= json::CHUNK_BYTES_MAX {
             self.render(Work::MAX);
         }
     }
@@ -240,7 +240,7 @@ impl Exchange {
             text.extend(b"{\"result\":");
         }
         let (mut rest, total) = match part {
-            ReplyPart::Whole(message) if length <= json::PIECE_BYTES_MAX => {
+            ReplyPart::Whole(message) if length <= json::CHUNK_BYTES_MAX => {
                 method.encode(message, text);
                 (Bytes::new(), None)
             }

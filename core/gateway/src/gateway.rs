@@ -559,7 +559,7 @@ impl Gateway {
         client: (Caller, bool),
         identify: impl AsyncFnOnce(&mut Call) -> Result<Caller, error::Error> + 'static,
     ) {
-        if !self.calls.has_room(&client.0) {
+        if !self.calls.has_capacity(&client.0) {
             return self.finish_identification(waiting, Err(error::TOO_MANY_REQUESTS));
         }
         let serve = async |mut call: Call| identify(&mut call).await.map(|caller| call.report_caller(caller));
@@ -933,8 +933,8 @@ impl Gateway {
         let started = self.call_counts.start(path);
         let rejection = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
-        } else if self.reached_limits.record("calls_max", !self.calls.has_room(&caller))
-            || !self.has_room_for_unauthenticated(stream.connection, &caller, path)
+        } else if self.reached_limits.record("calls_max", !self.calls.has_capacity(&caller))
+            || !self.has_capacity_for_unauthenticated(stream.connection, &caller, path)
         {
             error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
         } else if scope == Scope::Surplus && !is_probe() {
@@ -985,7 +985,7 @@ impl Gateway {
 
     /// Whether the limits for unauthenticated clients allow one more call. Without these limits, such clients could use
     /// up `calls_max`, because some methods need no authentication, and a call may stay open forever.
-    fn has_room_for_unauthenticated(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
+    fn has_capacity_for_unauthenticated(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
         const PROBES_OF_CONNECTION_MAX: usize = 16;
         const CALLS_OF_ADDRESS_MAX: usize = 1024;
         if self.scope(connection) == Scope::Monitoring {

@@ -31,7 +31,7 @@ const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_fi
 /// The work of decoding or rendering one field.
 pub(crate) const FIELD_WORK: Work = 1000;
 /// A message of up to this many bytes is rendered in one piece. It may consist of fields of a few bytes.
-pub(crate) const PIECE_BYTES_MAX: usize = 512;
+pub(crate) const CHUNK_BYTES_MAX: usize = 512;
 
 /// Estimates the number of objects and fields in a JSON body. Each such element costs far more to decode than its few
 /// bytes suggest.
@@ -131,7 +131,7 @@ fn encode(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec<u8>) {
 
 /// The work of rendering one piece. A long piece is a single key or value.
 pub(crate) fn rendering(bytes: usize) -> Work {
-    FIELD_WORK * (2 + bytes.min(PIECE_BYTES_MAX) as Work / 32) + 3 * work::copying(bytes)
+    FIELD_WORK * (2 + bytes.min(CHUNK_BYTES_MAX) as Work / 32) + 3 * work::copying(bytes)
 }
 
 /// Translates a message to JSON [part by part](crate::transport::ReplyPart).
@@ -173,7 +173,7 @@ impl Encoder {
             let (prefix, field) = (part.len() - rest.len(), message.descriptor.get_field(tag).expect(VALID_REPLY));
             message.bytes_left -= prefix + length;
             message.begin_value(&field, text);
-            if prefix + length > part.len() || length > PIECE_BYTES_MAX && field.kind().as_message().is_some() {
+            if prefix + length > part.len() || length > CHUNK_BYTES_MAX && field.kind().as_message().is_some() {
                 part.advance(prefix);
                 text.push(b'{');
                 let descriptor = field.kind().as_message().expect("only a message is split").clone();

@@ -24,7 +24,7 @@ pub(crate) const UNAUTHENTICATED_BYTES_MAX: usize = 8 << 10;
 const SHRINK_DIVISOR: usize = 4;
 
 /// Limits for all clients together, and for each of their streams. When the limit of calls or of sessions is reached,
-/// tenants with low usage can still draw on a small [reserve](iosdb_core::fair::has_room).
+/// tenants with low usage can still draw on a small [reserve](iosdb_core::fair::has_capacity).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.

@@ -10,7 +10,7 @@ use iosdb_core::{
         PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, Role, Status, ClusterQueryMessage, Unknown,
     },
     wire::{
-        Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Piece, Received, SmallPayloads, VERSION,
+        Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Chunk, Received, SmallPayloads, VERSION,
         checksum, decode_frame,
     },
 };
@@ -23,7 +23,7 @@ pub fn peer_frame(bytes: &[u8]) {
     // A link between peers carries plain frames, and bulk data that is cut into pieces. So the link reader gets two
     // streams: the raw input, and a piece header followed by two repaired copies of the input's first frame.
     let frame = with_checksums::<PeerMessage>(bytes);
-    let piece = Piece { frame: Some(()), range: 0..frame.len(), is_last: true, wants_ack: true, has_backlog: false };
+    let piece = Chunk { frame: Some(()), range: 0..frame.len(), is_last: true, wants_ack: true, has_backlog: false };
     for stream in [bytes, &[&piece.head()[..], &frame, &frame].concat()] {
         let part_len = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
         assert_eq!(read_link([stream]), read_link(stream.chunks(part_len)), "cut into parts of {part_len} bytes");

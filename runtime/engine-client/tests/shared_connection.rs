@@ -107,7 +107,7 @@ fn run_until(driver: &mut Driver, node: &mut Node, mut condition: impl FnMut(&mu
 }
 
 #[test]
-fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
+fn a_slot_ignores_messages_from_a_connection_that_it_has_left() {
     let mut node = Node::new();
     let address = node.listener.local_addr().unwrap().to_string();
     let client = ClientOptions { try_timeout: Nanos::millis(100), ..ClientOptions::default() };
@@ -159,7 +159,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
 }
 
 #[test]
-fn an_unsolicited_member_list_reaches_every_lane_on_the_connection() {
+fn an_unsolicited_member_list_reaches_every_slot_on_the_connection() {
     let (mut old, mut new) = (Node::new(), Node::new());
     let address = |node: &Node| node.listener.local_addr().unwrap().to_string();
     let options = DriverOptions { sessions: 2, connections: 1, client: ClientOptions::default() };
@@ -186,7 +186,7 @@ fn an_unsolicited_member_list_reaches_every_lane_on_the_connection() {
 }
 
 #[test]
-fn all_lanes_stay_with_the_cluster_that_one_of_them_has_found() {
+fn all_slots_stay_with_the_cluster_that_one_of_them_has_found() {
     let mut node = Node::new();
     let address = node.listener.local_addr().unwrap().to_string();
     let options = DriverOptions { sessions: 2, connections: 2, client: ClientOptions::default() };

@@ -48,7 +48,7 @@ pub struct Pipe {
     /// Total bytes in `queue` and `coalesced`.
     queued_bytes: usize,
     /// The bytes that were sent of the first piece in `queue`.
-    sent_of_piece: usize,
+    sent_of_chunk: usize,
 }
 
 /// Why a connection can no longer be used.
@@ -80,7 +80,7 @@ impl Pipe {
             queue,
             coalesced,
             queued_bytes: 0,
-            sent_of_piece: 0,
+            sent_of_chunk: 0,
         }
     }
 
@@ -327,7 +327,7 @@ impl Pipe {
 
     /// The memory of the send queue. A piece is freed only when all of it is sent.
     pub fn held_bytes(&self) -> usize {
-        self.queued() + self.sent_of_piece
+        self.queued() + self.sent_of_chunk
     }
 
     /// Queues the `close_notify` alert, if TLS is in use. Nothing may be queued afterwards.
@@ -344,7 +344,7 @@ impl Pipe {
     fn discard_sent(&mut self, mut written: usize) {
         self.queued_bytes -= written;
         if self.queued_bytes == 0 {
-            self.sent_of_piece = 0;
+            self.sent_of_chunk = 0;
             self.queue.clear();
             self.coalesced.clear();
             if self.coalesced.capacity() > RETAINED_MAX {
@@ -358,11 +358,11 @@ impl Pipe {
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {
                 bytes::Buf::advance(front, written);
-                self.sent_of_piece += written;
+                self.sent_of_chunk += written;
                 return;
             }
             written -= front.len();
-            self.sent_of_piece = 0;
+            self.sent_of_chunk = 0;
             self.queue.pop_front();
         }
     }

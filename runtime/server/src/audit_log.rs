@@ -146,8 +146,8 @@ impl AuditLog {
     /// Remembers a reason if it is new and there is room. Returns whether it did.
     fn admit_reason(&mut self, tenant: Tenant, reason: &str) -> bool {
         let mut known = self.reasons.iter().filter(|(other, _)| *other == tenant);
-        let has_room = self.reasons.len() < LIMITERS_MAX && known.clone().count() < REASONS_MAX;
-        let is_admitted = has_room && known.all(|(_, other)| **other != *reason);
+        let has_capacity = self.reasons.len() < LIMITERS_MAX && known.clone().count() < REASONS_MAX;
+        let is_admitted = has_capacity && known.all(|(_, other)| **other != *reason);
         self.reasons.extend(is_admitted.then(|| (tenant, reason.into())));
         is_admitted
     }

@@ -77,11 +77,11 @@ impl ClusterQueries {
     /// Queues a request. Returns false if too many requests are waiting.
     pub(crate) fn push(&mut self, request: ClusterQueryRequest) -> bool {
         let tenant = request.caller.borrowed().tenant();
-        let has_room = self.waiting.len() < WAITING_MAX && self.waiting.usage(tenant).0 < WAITING_PER_TENANT_MAX;
-        if has_room {
+        let has_capacity = self.waiting.len() < WAITING_MAX && self.waiting.usage(tenant).0 < WAITING_PER_TENANT_MAX;
+        if has_capacity {
             self.waiting.push_back(tenant, COST_BYTES, request);
         }
-        has_room
+        has_capacity
     }
 
     /// Queues the survey that collects the data for the console's overview. This member asks for itself, so the limits

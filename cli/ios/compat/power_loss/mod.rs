@@ -292,7 +292,7 @@ fn a_new_member_keeps_its_genesis_and_is_joining_until_it_votes() {
 
 /// If a large file were synced all at once, that long sync would stall the group commits on the same disk.
 #[test]
-fn new_segments_and_backups_are_synced_in_pieces() {
+fn new_segments_and_backups_are_synced_in_chunks() {
     let (machine, mut recording) =
         Machine::formatted("journal.segment_records = 8\njournal.segment_bytes = \"3MiB\"\n");
     machine.serve(&mut recording, "a", 1);

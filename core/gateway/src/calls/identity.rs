@@ -105,9 +105,9 @@ impl Call {
     fn count_against_caller_tenant(&self) -> Result<(), Error> {
         let (shared, tenant) = (&mut *self.shared.borrow_mut(), self.caller.borrowed().tenant());
         shared.calls.subtract(std::mem::replace(&mut self.inbox.borrow_mut().tenant, tenant), 1);
-        let has_room = shared.calls.has_room(tenant, shared.limits.calls_max);
+        let has_capacity = shared.calls.has_capacity(tenant, shared.limits.calls_max);
         shared.calls.add(tenant, 1);
-        if has_room { Ok(()) } else { Err(error::TOO_MANY_REQUESTS.at(Limit::CallsMax)) }
+        if has_capacity { Ok(()) } else { Err(error::TOO_MANY_REQUESTS.at(Limit::CallsMax)) }
     }
 
     /// Checks that the caller may perform `read`. If this member's own state denies it, the check is repeated with a

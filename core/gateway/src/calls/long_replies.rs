@@ -89,7 +89,7 @@ fn next_call(shared: &Shared) -> Option<CallId> {
     let LongReplies { granted, waiting } = &shared.long_replies;
     let permits = (shared.limits.request_memory_max / REPLY_MEMORY_BYTES).max(1);
     let (tenant, calls) = waiting.iter().min_by_key(|(tenant, calls)| (granted.of(**tenant), calls.first()))?;
-    calls.first().copied().filter(|_| granted.has_room(*tenant, permits))
+    calls.first().copied().filter(|_| granted.has_capacity(*tenant, permits))
 }
 
 fn wake_next(shared: &mut Shared) {

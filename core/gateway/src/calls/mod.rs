@@ -118,9 +118,9 @@ impl Calls {
     }
 
     /// Whether this caller may start another call.
-    pub fn has_room(&self, caller: &Caller) -> bool {
+    pub fn has_capacity(&self, caller: &Caller) -> bool {
         let shared = self.shared.borrow();
-        shared.calls.has_room(caller.borrowed().tenant(), shared.limits.calls_max)
+        shared.calls.has_capacity(caller.borrowed().tenant(), shared.limits.calls_max)
     }
 
     /// Number of calls that count against this caller's fair share.

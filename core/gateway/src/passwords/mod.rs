@@ -20,7 +20,7 @@ use crate::{
 };
 use iosdb_core::{
     Nanos, Time,
-    fair::{FairQueue, Tenant, TokenBuckets, has_room},
+    fair::{FairQueue, Tenant, TokenBuckets, has_capacity},
 };
 use sha2::{Digest, Sha256};
 use std::{
@@ -189,7 +189,7 @@ impl Passwords {
             queue.guessed_users.insert(user);
         }
         // An address with an empty queue may always add a job, so that a few addresses cannot lock out all others.
-        let fits = total < WAITING_MAX && has_room(queue.count_of(user), queue.len(), WAITING_OF_ADDRESS_MAX);
+        let fits = total < WAITING_MAX && has_capacity(queue.count_of(user), queue.len(), WAITING_OF_ADDRESS_MAX);
         if !fits && queue.len() > 0 {
             return self.done.push_back((request, Err(OVERLOADED)));
         }

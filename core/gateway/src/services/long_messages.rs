@@ -48,7 +48,7 @@ impl Items {
     }
 }
 
-enum Piece {
+enum Chunk {
     Encoded(Vec<u8>),
     /// A placeholder for a range, which is read again when the message is sent. `length` is its encoded length.
     Unread {
@@ -61,7 +61,7 @@ enum Piece {
 /// An encoded message with placeholders for its ranges. Fields must be added in field number order.
 #[derive(Default)]
 pub(super) struct LongMessage {
-    pieces: Vec<Piece>,
+    chunks: Vec<Chunk>,
     length: usize,
 }
 
@@ -79,7 +79,7 @@ impl LongMessage {
 
     fn add_encoded(&mut self, bytes: Vec<u8>) {
         self.length += bytes.len();
-        self.pieces.push(Piece::Encoded(bytes));
+        self.chunks.push(Chunk::Encoded(bytes));
     }
 
     /// Adds a range, and reads it once to measure its encoded length. Returns the copy of `pages` that did this
@@ -92,7 +92,7 @@ impl LongMessage {
         }
         if length > 0 {
             self.length += length;
-            self.pieces.push(Piece::Unread { pages: Box::new(pages), items, length });
+            self.chunks.push(Chunk::Unread { pages: Box::new(pages), items, length });
         }
         Ok(measured)
     }
@@ -104,7 +104,7 @@ impl LongMessage {
         encoding::encode_varint(message.length as u64, &mut prefix);
         self.add_encoded(prefix);
         self.length += message.length;
-        self.pieces.extend(message.pieces);
+        self.chunks.extend(message.chunks);
         check_length(self.length)
     }
 
@@ -124,10 +124,10 @@ impl LongMessage {
         };
         // Coalesce short pieces into one send.
         let mut unsent = Vec::new();
-        for piece in self.pieces {
+        for piece in self.chunks {
             match piece {
-                Piece::Encoded(bytes) => unsent.extend(bytes),
-                Piece::Unread { mut pages, items, length } => {
+                Chunk::Encoded(bytes) => unsent.extend(bytes),
+                Chunk::Unread { mut pages, items, length } => {
                     send(std::mem::take(&mut unsent)).await;
                     let mut sent_bytes = 0;
                     while let Some(part) = pages.next(call).await?.map(|pairs| items.encode(&pairs)) {

@@ -25,7 +25,7 @@ use iosdb_core::{
     Caller, ConnectionId, Input, Time,
     audit::{self, AuditResult},
     client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
-    fair::{Shares, Tenant, has_room},
+    fair::{Shares, Tenant, has_capacity},
     message::{ClientRequest, ClientResponse, ReadMode, Rejection},
 };
 use iosdb_store::{Transaction, encode_list};
@@ -134,7 +134,7 @@ impl Sessions {
         if bytes > UNCOUNTED_BYTES_MAX {
             // Small requests still pass when large ones have reached the limit.
             let extra = if bytes <= SMALL_REQUEST_BYTES { 2 * self.limits.message_bytes_max } else { 0 };
-            if !self.large_bytes.has_room(tenant, self.limits.request_memory_max + extra) {
+            if !self.large_bytes.has_capacity(tenant, self.limits.request_memory_max + extra) {
                 let why = WhyNotDone::QueueFull { limit: self.large_requests.len() };
                 self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
                 return Submission(None);
@@ -212,7 +212,7 @@ impl Sessions {
             let (tenant_sessions, total) =
                 (candidates.clone().filter(has_same_tenant_and_urgency).count(), candidates.end.saturating_sub(1));
             // With more tenants than sessions, some tenants have to share a session.
-            has_room(tenant_sessions, total, self.limits.sessions_max)
+            has_capacity(tenant_sessions, total, self.limits.sessions_max)
                 .then_some(candidates.end)
                 .or_else(|| candidates.clone().find(accepts_request))
         })

@@ -262,8 +262,8 @@ fn requests_wait_for_the_windows_of_the_gateway() {
         let request = PutRequest { key: bytes("a"), value: vec![0; MIB + MIB / 4].into(), ..Default::default() };
         let mut calls: Vec<_> = (0..count).map(|_| world.open("/etcdserverpb.KV/Put", &[])).collect();
         calls.iter_mut().for_each(|call| call.send(&request));
-        let pieces = std::iter::repeat_with(|| world.client.advance().map(|()| world.client.take_output()).unwrap());
-        let sent = pieces.take_while(|piece| !piece.is_empty()).collect::<Vec<_>>().concat();
+        let chunks = std::iter::repeat_with(|| world.client.advance().map(|()| world.client.take_output()).unwrap());
+        let sent = chunks.take_while(|piece| !piece.is_empty()).collect::<Vec<_>>().concat();
         assert!((window..window + MIB / 100).contains(&sent.len()), "{} bytes with frame headers", sent.len());
         world.gateway.receive(CONNECTION, &sent);
         assert!(calls.iter_mut().all(|call| call.next::<PutResponse>(&mut world).is_some()));

@@ -87,7 +87,7 @@ struct World {
     checks_readiness: bool,
     client: client::Client,
     /// The gateway gets the client's bytes in pieces of at most this size.
-    pub piece_bytes_max: usize,
+    pub chunk_bytes_max: usize,
 }
 
 /// The code and the text of a failed call.
@@ -118,7 +118,7 @@ impl World {
             requests: Vec::new(),
             checks_readiness: false,
             client: client::Client::new("http://h:2379"),
-            piece_bytes_max: usize::MAX,
+            chunk_bytes_max: usize::MAX,
         }
     }
 
@@ -160,9 +160,9 @@ impl World {
         loop {
             let _ = self.client.advance();
             let sent = self.client.take_output();
-            sent.chunks(self.piece_bytes_max).for_each(|piece| {
+            sent.chunks(self.chunk_bytes_max).for_each(|piece| {
                 self.gateway.receive(CONNECTION, piece);
-                if self.piece_bytes_max < usize::MAX {
+                if self.chunk_bytes_max < usize::MAX {
                     self.gateway.run_iteration(self.now, self.member());
                 }
             });

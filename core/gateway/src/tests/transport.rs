@@ -20,7 +20,7 @@ use std::io::{Cursor, Write};
 #[test]
 fn bytes_may_arrive_one_by_one() {
     let mut world = World::new();
-    world.piece_bytes_max = 1;
+    world.chunk_bytes_max = 1;
     assert_eq!(world.put("a", "1"), 2);
     let value = "v".repeat(3000);
     assert_eq!(world.put("a", &value), 3);
@@ -284,9 +284,9 @@ pub(super) fn gzipped(message: &[u8]) -> Vec<u8> {
 
 #[test]
 fn compressed_and_plain_messages_keep_their_order() {
-    for piece_bytes_max in [1, usize::MAX] {
+    for chunk_bytes_max in [1, usize::MAX] {
         let mut world = World::new();
-        world.piece_bytes_max = piece_bytes_max;
+        world.chunk_bytes_max = chunk_bytes_max;
         let create = |watch_id| {
             let create = WatchCreateRequest { key: bytes("a"), watch_id, ..Default::default() };
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }

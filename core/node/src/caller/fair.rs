@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item of a turn may go over this limit.
 const QUANTUM_BYTES: isize = 4 << 10;
-/// Beyond a limit, light users may still draw on a reserve of `limit / RESERVE_DIVISOR`. See [`has_room`].
+/// Beyond a limit, light users may still draw on a reserve of `limit / RESERVE_DIVISOR`. See [`has_capacity`].
 const RESERVE_DIVISOR: usize = 8;
 
 /// The unit of fairness: a user, or the IP address of an unauthenticated caller. See [`crate::CallerRef::tenant`].
@@ -36,7 +36,7 @@ impl Tenant {
 /// reserve of `limit / 8` is open to any tenant whose usage is less than the remaining reserve. So one flooding tenant
 /// gets `limit`, a second gets half of the reserve, and light users are still admitted.
 #[inline]
-pub fn has_room(tenant_usage: usize, total: usize, limit: usize) -> bool {
+pub fn has_capacity(tenant_usage: usize, total: usize, limit: usize) -> bool {
     total < limit || tenant_usage + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
 }
 
@@ -62,9 +62,9 @@ impl Shares {
         self.by_tenant.iter().map(|(tenant, amount)| (*tenant, *amount)).max_by_key(|(_, amount)| *amount)
     }
 
-    /// Whether `tenant` may take more, by the rule of [`has_room`].
-    pub fn has_room(&self, tenant: Tenant, limit: usize) -> bool {
-        self.total < limit || has_room(self.of(tenant), self.total, limit)
+    /// Whether `tenant` may take more, by the rule of [`has_capacity`].
+    pub fn has_capacity(&self, tenant: Tenant, limit: usize) -> bool {
+        self.total < limit || has_capacity(self.of(tenant), self.total, limit)
     }
 
     /// `amount` must not be zero.
@@ -126,7 +126,7 @@ impl TokenBuckets {
 /// once, the first tenant in `turns` has credit, and no lane is empty.
 #[derive(Clone, Debug)]
 pub struct FairQueue<T> {
-    lanes: BTreeMap<Tenant, Lane<T>>,
+    queues: BTreeMap<Tenant, TenantQueue<T>>,
     turns: VecDeque<Tenant>,
     /// Whether a new lane may go ahead of the only existing lane. True if the lane that was served last still had items
     /// afterwards, and no lane has been created since.
@@ -139,7 +139,7 @@ pub struct FairQueue<T> {
 
 /// The items of one tenant, each with its size in bytes.
 #[derive(Clone, Debug)]
-struct Lane<T> {
+struct TenantQueue<T> {
     items: VecDeque<(usize, T)>,
     bytes: usize,
     /// The bytes that the tenant may still take in its turn. A negative credit is a debt that shortens later turns.
@@ -149,7 +149,7 @@ struct Lane<T> {
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
         Self {
-            lanes: BTreeMap::new(),
+            queues: BTreeMap::new(),
             turns: VecDeque::new(),
             may_overtake: false,
             len: 0,
@@ -174,18 +174,18 @@ impl<T> FairQueue<T> {
 
     /// The number of a tenant's items, and their total size in bytes.
     pub fn usage(&self, tenant: Tenant) -> (usize, usize) {
-        self.lanes.get(&tenant).map_or((0, 0), |lane| (lane.items.len(), lane.bytes))
+        self.queues.get(&tenant).map_or((0, 0), |lane| (lane.items.len(), lane.bytes))
     }
 
     /// Suppose that `tenant` adds an item of `item_bytes`, and nothing else arrives. Returns a conservative estimate of
     /// the bytes that will be dequeued up to and including that item.
     pub fn bytes_until_dequeued(&self, tenant: Tenant, item_bytes: usize) -> usize {
-        let tenants = self.lanes.len() + usize::from(!self.lanes.contains_key(&tenant));
+        let tenants = self.queues.len() + usize::from(!self.queues.contains_key(&tenant));
         (self.usage(tenant).1 + item_bytes).saturating_mul(tenants).min(self.bytes + item_bytes)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.lanes.values().flat_map(|lane| lane.items.iter().map(|(_, item)| item))
+        self.queues.values().flat_map(|lane| lane.items.iter().map(|(_, item)| item))
     }
 
     /// The next item to be dequeued.
@@ -196,22 +196,22 @@ impl<T> FairQueue<T> {
 
     #[inline]
     pub fn front_of(&self, tenant: Tenant) -> Option<&T> {
-        self.lanes.get(&tenant)?.items.front().map(|(_, item)| item)
+        self.queues.get(&tenant)?.items.front().map(|(_, item)| item)
     }
 
     /// The first item of each tenant.
     pub fn fronts(&self) -> impl Iterator<Item = &T> {
-        self.lanes.values().map(|lane| &lane.items[0].1)
+        self.queues.values().map(|lane| &lane.items[0].1)
     }
 
     /// The last item of the tenant whose turn comes last.
     pub fn back(&self) -> Option<&T> {
-        self.lanes[self.turns.back()?].items.back().map(|(_, item)| item)
+        self.queues[self.turns.back()?].items.back().map(|(_, item)| item)
     }
 
     /// Finds an item by binary search. Each tenant's items must be sorted by `key_of`.
     pub fn find_mut<K: Ord>(&mut self, key: &K, key_of: impl Fn(&T) -> K) -> Option<&mut T> {
-        self.lanes.values_mut().find_map(|lane| {
+        self.queues.values_mut().find_map(|lane| {
             let position = lane.items.binary_search_by_key(key, |(_, item)| key_of(item)).ok()?;
             Some(&mut lane.items[position].1)
         })
@@ -231,13 +231,13 @@ impl<T> FairQueue<T> {
     /// into which the caller must insert the new item.
     #[inline]
     fn account_for_item(&mut self, tenant: Tenant, bytes: usize) -> &mut VecDeque<(usize, T)> {
-        let lane = self.lanes.entry(tenant).or_insert_with(|| {
+        let lane = self.queues.entry(tenant).or_insert_with(|| {
             if core::mem::take(&mut self.may_overtake) && self.turns.len() == 1 {
                 self.turns.push_front(tenant);
             } else {
                 self.turns.push_back(tenant);
             }
-            Lane { items: core::mem::take(&mut self.spare), bytes: 0, credit: QUANTUM_BYTES }
+            TenantQueue { items: core::mem::take(&mut self.spare), bytes: 0, credit: QUANTUM_BYTES }
         });
         (self.len, self.bytes, lane.bytes) = (self.len + 1, self.bytes + bytes, lane.bytes + bytes);
         &mut lane.items
@@ -250,14 +250,14 @@ impl<T> FairQueue<T> {
     #[inline]
     pub fn pop_front_if(&mut self, predicate: impl FnOnce(&T) -> bool) -> Option<T> {
         let tenant = *self.turns.front()?;
-        let lane = self.lanes.get_mut(&tenant)?;
+        let lane = self.queues.get_mut(&tenant)?;
         let (bytes, item) = lane.items.pop_front_if(|(_, item)| predicate(item))?;
         (self.len, self.bytes, lane.bytes) = (self.len - 1, self.bytes - bytes, lane.bytes - bytes);
         lane.credit -= bytes.cast_signed();
         self.may_overtake = !lane.items.is_empty();
         if lane.items.is_empty() {
             self.spare = core::mem::take(&mut lane.items);
-            self.lanes.remove(&tenant);
+            self.queues.remove(&tenant);
             self.turns.pop_front();
         } else if lane.credit > 0 {
             return Some(item);
@@ -268,7 +268,7 @@ impl<T> FairQueue<T> {
 
     /// Charges a tenant for extra work on a dequeued item, which reduces the tenant's credit for later turns.
     pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
-        if let Some(lane) = self.lanes.get_mut(&tenant) {
+        if let Some(lane) = self.queues.get_mut(&tenant) {
             lane.credit -= bytes.cast_signed();
             self.find_next_turn();
         }
@@ -276,7 +276,7 @@ impl<T> FairQueue<T> {
 
     fn find_next_turn(&mut self) {
         let is_alone = self.turns.len() == 1;
-        while let Some(lane) = self.turns.front().and_then(|first| self.lanes.get_mut(first))
+        while let Some(lane) = self.turns.front().and_then(|first| self.queues.get_mut(first))
             && lane.credit <= 0
         {
             lane.credit = QUANTUM_BYTES + if is_alone { 0 } else { lane.credit };
@@ -285,7 +285,7 @@ impl<T> FairQueue<T> {
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
-        self.lanes.retain(|_, lane| {
+        self.queues.retain(|_, lane| {
             lane.items.retain(|(bytes, item)| {
                 let stays = keep(item);
                 if !stays {
@@ -295,19 +295,19 @@ impl<T> FairQueue<T> {
             });
             !lane.items.is_empty()
         });
-        self.turns.retain(|tenant| self.lanes.contains_key(tenant));
+        self.turns.retain(|tenant| self.queues.contains_key(tenant));
         self.find_next_turn();
     }
 
     /// Checks the cached totals, and that each item's recorded size matches `bytes_of`.
     pub fn audit(&self, bytes_of: impl Fn(&T) -> usize) -> AuditResult {
-        for lane in self.lanes.values() {
+        for lane in self.queues.values() {
             let bytes = lane.items.iter().map(|(_, item)| bytes_of(item)).sum();
             audit::compare("queued bytes of a tenant", lane.bytes, bytes)?;
         }
-        let bytes = self.lanes.values().map(|lane| lane.bytes).sum();
+        let bytes = self.queues.values().map(|lane| lane.bytes).sum();
         audit::compare("sums of a fair queue", (self.len, self.bytes), (self.iter().count(), bytes))?;
-        audit::compare("turns of a fair queue", self.turns.len(), self.lanes.len())
+        audit::compare("turns of a fair queue", self.turns.len(), self.queues.len())
     }
 }
 
@@ -356,7 +356,7 @@ mod tests {
     fn flooding_tenants_leave_room_for_others_within_a_bounded_total() {
         let mut shares = Shares::default();
         let mut fill = |tenant| {
-            while shares.has_room(Tenant(tenant), 1024) {
+            while shares.has_capacity(Tenant(tenant), 1024) {
                 shares.add(Tenant(tenant), 1);
             }
             shares.of(Tenant(tenant))

@@ -262,7 +262,7 @@ impl Client {
     /// the session has no room for other writes. Without this, the client would send nothing until the backoff ends.
     /// Only another write's success ends the backoff early, so these retries cannot become a storm.
     fn expedite_blocking_write(&mut self, now: Time) {
-        let full_session = self.session.as_ref().filter(|session| !session.has_room(self.ordinary_in_flight_max()));
+        let full_session = self.session.as_ref().filter(|session| !session.has_capacity(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
         let operation = self.operations.get_mut(oldest);
         if matches!(operation.phase(), Phase::Waiting(_)) && operation.was_rejected_for_overload() {

@@ -145,7 +145,7 @@ impl Client {
             && let in_flight_max = if is_urgent { IN_FLIGHT_LIMIT } else { self.ordinary_in_flight_max() }
             && let Some(session) = &mut self.session
             && is_session_usable
-            && session.has_room(in_flight_max)
+            && session.has_capacity(in_flight_max)
         {
             let assigned = session.assign(tag, is_urgent);
             if let OperationKind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {

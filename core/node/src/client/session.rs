@@ -59,7 +59,7 @@ impl Session {
     }
 
     /// Whether another sequence number may be assigned: it must be within `in_flight_max` of `acked`.
-    pub fn has_room(&self, in_flight_max: usize) -> bool {
+    pub fn has_capacity(&self, in_flight_max: usize) -> bool {
         self.in_flight.len() < if self.is_tentative { 1 } else { in_flight_max.min(IN_FLIGHT_LIMIT) }
     }
 
@@ -74,7 +74,7 @@ impl Session {
 
     /// Assigns the next sequence number.
     pub fn assign(&mut self, tag: Tag, is_urgent: bool) -> Sequence {
-        assert!(self.has_room(IN_FLIGHT_LIMIT), "the caller has checked `has_room`");
+        assert!(self.has_capacity(IN_FLIGHT_LIMIT), "the caller has checked `has_capacity`");
         self.urgent |= u64::from(is_urgent) << self.in_flight.len();
         self.in_flight.push_back(Some(tag));
         Sequence(self.acked.0 + self.in_flight.len() as u64)
@@ -161,10 +161,10 @@ mod tests {
         for tag in 1..=64 {
             session.assign(Tag(tag), false);
         }
-        assert!(!session.has_room(64));
+        assert!(!session.has_capacity(64));
         for finished in 2..=64 {
             session.finish(Sequence(finished));
-            assert_eq!((session.acked(), session.has_room(64)), (Sequence(0), false));
+            assert_eq!((session.acked(), session.has_capacity(64)), (Sequence(0), false));
         }
         session.finish(Sequence(1));
         assert_eq!((session.acked(), session.is_idle()), (Sequence(64), true));

@@ -7,41 +7,41 @@
 use crate::time::Nanos;
 
 /// The largest depth. An answer to `Fetch` of this size still fits into a frame.
-pub(crate) const PIECES_MAX: usize = 128;
+pub(crate) const CHUNKS_MAX: usize = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pipeline {
-    pieces: usize,
+    chunks: usize,
     /// The shortest delay since a piece last moved alone.
     base_delay: Option<Nanos>,
 }
 
 impl Default for Pipeline {
     fn default() -> Self {
-        Self { pieces: 1, base_delay: None }
+        Self { chunks: 1, base_delay: None }
     }
 }
 
 impl Pipeline {
-    pub fn pieces(&self) -> usize {
-        self.pieces
+    pub fn chunks(&self) -> usize {
+        self.chunks
     }
 
     pub fn base_delay(&self) -> Option<Nanos> {
         self.base_delay
     }
 
-    /// Records that `pieces` have moved within `delay`. The next pieces may take `slack` longer than the rule says.
-    pub fn observe(&mut self, pieces: usize, delay: Nanos, slack: Nanos) {
+    /// Records that `chunks` have moved within `delay`. The next pieces may take `slack` longer than the rule says.
+    pub fn observe(&mut self, chunks: usize, delay: Nanos, slack: Nanos) {
         let delay = delay.max(Nanos::nanos(1));
-        let base_delay = self.base_delay.filter(|_| pieces > 1).map_or(delay, |base| base.min(delay));
-        (self.pieces, self.base_delay) = (next_depth(pieces, delay, base_delay, slack), Some(base_delay));
+        let base_delay = self.base_delay.filter(|_| chunks > 1).map_or(delay, |base| base.min(delay));
+        (self.chunks, self.base_delay) = (next_depth(chunks, delay, base_delay, slack), Some(base_delay));
     }
 }
 
-pub(crate) fn next_depth(pieces: usize, delay: Nanos, base_delay: Nanos, slack: Nanos) -> usize {
-    let fitting = (base_delay.times(2) + slack).times(pieces as u64).0 / delay.0.max(1);
-    (fitting.min(2 * pieces as u64) as usize).clamp(1, PIECES_MAX)
+pub(crate) fn next_depth(chunks: usize, delay: Nanos, base_delay: Nanos, slack: Nanos) -> usize {
+    let fitting = (base_delay.times(2) + slack).times(chunks as u64).0 / delay.0.max(1);
+    (fitting.min(2 * chunks as u64) as usize).clamp(1, CHUNKS_MAX)
 }
 
 #[cfg(test)]
@@ -51,15 +51,15 @@ mod tests {
     #[test]
     fn the_pipeline_hides_latency_and_keeps_the_queue_short() {
         let mut pipeline = Pipeline::default();
-        let mut settle = |latency: u64, per_piece: u64| {
+        let mut settle = |latency: u64, per_chunk: u64| {
             for _ in 0..20 {
-                let pieces = pipeline.pieces();
-                pipeline.observe(pieces, Nanos::millis(latency + per_piece * pieces as u64), Nanos::ZERO);
+                let chunks = pipeline.chunks();
+                pipeline.observe(chunks, Nanos::millis(latency + per_chunk * chunks as u64), Nanos::ZERO);
             }
-            pipeline.pieces()
+            pipeline.chunks()
         };
         assert_eq!(settle(100, 10), 11);
         assert_eq!(settle(0, 1000), 2);
-        assert_eq!(settle(5000, 1), PIECES_MAX);
+        assert_eq!(settle(5000, 1), CHUNKS_MAX);
     }
 }

@@ -114,7 +114,7 @@ fn for_each_run(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
     for run in writes.chunk_by(|(start, bytes), (next, _)| *start + bytes.len() as u64 == *next) {
         match run {
             [(offset, bytes)] => visit(*offset, bytes),
-            pieces => visit(pieces[0].0, &pieces.iter().map(|(_, bytes)| &**bytes).collect::<Vec<_>>().concat()),
+            chunks => visit(chunks[0].0, &chunks.iter().map(|(_, bytes)| &**bytes).collect::<Vec<_>>().concat()),
         }
     }
 }

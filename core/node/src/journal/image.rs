@@ -4,23 +4,23 @@ use crate::interface::{FileId, ReadDisk};
 use alloc::{vec, vec::Vec};
 
 /// Number of bytes read at a time.
-const PIECE_BYTES: u64 = 16 << 10;
+const CHUNK_BYTES: u64 = 16 << 10;
 /// A failed read is split and retried, down to ranges of this many bytes.
 const SECTOR_BYTES: u64 = 512;
 /// Number of pieces kept in memory. Recovery alternates between two parts of a [segment](super::segment), its id table
 /// and its data area, and a record may span two pieces.
-const CACHED_PIECES: usize = 3;
+const CACHED_CHUNKS: usize = 3;
 
 /// A reader for one file of known length. It caches the pieces that it has read last.
 pub(super) struct Image<'a> {
     disk: &'a mut dyn ReadDisk,
     file: FileId,
     length: u64,
-    pieces: Vec<Piece>,
+    chunks: Vec<Chunk>,
     has_read_errors: bool,
 }
 
-struct Piece {
+struct Chunk {
     start: u64,
     bytes: Vec<u8>,
     /// Unreadable ranges, as start and end offsets in the file. They are filled with zeros in `bytes`.
@@ -38,7 +38,7 @@ fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
 
 impl<'a> Image<'a> {
     pub(super) fn new(disk: &'a mut dyn ReadDisk, file: FileId, length: u64) -> Self {
-        Self { disk, file, length, pieces: Vec::with_capacity(CACHED_PIECES), has_read_errors: false }
+        Self { disk, file, length, chunks: Vec::with_capacity(CACHED_CHUNKS), has_read_errors: false }
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -56,7 +56,7 @@ impl<'a> Image<'a> {
         into.reserve(length as usize);
         let mut at = offset;
         while at < end {
-            let piece = self.piece(at);
+            let piece = self.chunk(at);
             let stop = end.min(piece.start + piece.bytes.len() as u64);
             if stop <= at || piece.unreadable_ranges.iter().any(|(from, to)| *from < stop && at < *to) {
                 return false;
@@ -72,39 +72,39 @@ impl<'a> Image<'a> {
     pub(super) fn find(&mut self, magic: [u8; 4], from: u64) -> Option<u64> {
         let mut at = from.next_multiple_of(8);
         while at < self.length {
-            let piece = self.piece(at);
+            let piece = self.chunk(at);
             let bytes = &piece.bytes[((at - piece.start) as usize).min(piece.bytes.len())..];
             match find_in(bytes, magic) {
                 Some(position) => return Some(at + position as u64),
-                None => at = piece.start + PIECE_BYTES,
+                None => at = piece.start + CHUNK_BYTES,
             }
         }
         None
     }
 
     /// The piece that contains offset `at`, from the cache or from the disk.
-    fn piece(&mut self, at: u64) -> &Piece {
-        let start = at - at % PIECE_BYTES;
-        if let Some(position) = self.pieces.iter().position(|piece| piece.start == start) {
+    fn chunk(&mut self, at: u64) -> &Chunk {
+        let start = at - at % CHUNK_BYTES;
+        if let Some(position) = self.chunks.iter().position(|piece| piece.start == start) {
             // The most recently used piece is the last.
-            self.pieces[position..].rotate_left(1);
+            self.chunks[position..].rotate_left(1);
         } else {
-            if self.pieces.len() == CACHED_PIECES {
-                self.pieces.remove(0);
+            if self.chunks.len() == CACHED_CHUNKS {
+                self.chunks.remove(0);
             }
             let piece = self.load(start);
-            self.pieces.push(piece);
+            self.chunks.push(piece);
         }
-        self.pieces.last().expect("just pushed")
+        self.chunks.last().expect("just pushed")
     }
 
-    fn load(&mut self, start: u64) -> Piece {
-        let length = PIECE_BYTES.min(self.length - start);
+    fn load(&mut self, start: u64) -> Chunk {
+        let length = CHUNK_BYTES.min(self.length - start);
         if let Ok(bytes) = self.disk.read(self.file, start, length as usize) {
-            return Piece { start, bytes, unreadable_ranges: Vec::new() };
+            return Chunk { start, bytes, unreadable_ranges: Vec::new() };
         }
         self.has_read_errors = true;
-        let mut piece = Piece { start, bytes: vec![0; length as usize], unreadable_ranges: Vec::new() };
+        let mut piece = Chunk { start, bytes: vec![0; length as usize], unreadable_ranges: Vec::new() };
         let mut pending = vec![(start, start + length)];
         while let Some((from, to)) = pending.pop() {
             match self.disk.read(self.file, from, (to - from) as usize) {

@@ -365,7 +365,7 @@ impl Journal {
         // If blocks are slow only because they wait behind the log, larger writes would take its throughput away.
         let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync <= quick;
         let draft = self.snapshots.draft.as_ref().filter(|_| !is_disk_saturated);
-        draft.is_some_and(|it| it.staged.len() < it.pipeline.pieces() && it.pipeline.base_delay() > Some(quick))
+        draft.is_some_and(|it| it.staged.len() < it.pipeline.chunks() && it.pipeline.base_delay() > Some(quick))
     }
 
     /// Writes a pipeline of the added blocks. [`Journal::wants_block`] must be true.
@@ -374,7 +374,7 @@ impl Journal {
         let op = self.next_op();
         let draft = self.snapshots.draft.as_mut().expect("checked above");
         let (first, count) =
-            (draft.blocks - draft.staged.len() as u64, draft.staged.len().min(draft.pipeline.pieces()));
+            (draft.blocks - draft.staged.len() as u64, draft.staged.len().min(draft.pipeline.chunks()));
         out.push(Output::Disk { op, action: draft.write(count) });
         (draft.op, draft.writing) = (Some(op), Some((first..first + count as u64, now)));
     }
@@ -458,7 +458,7 @@ impl Journal {
     /// How many obsolete files to keep for reuse: enough for a log of twice this snapshot's size. Unlike a new
     /// file, a reused one need not be filled with zeros.
     fn spares_max(&self, meta: &SnapshotMeta) -> usize {
-        self.room_for_spares().min(SPARES_MIN + (2 * meta.length / self.options.segment_bytes) as usize)
+        self.capacity_for_spares().min(SPARES_MIN + (2 * meta.length / self.options.segment_bytes) as usize)
     }
 
     /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was finalized.

@@ -14,14 +14,14 @@ impl Journal {
     }
 
     /// How many more bytes of records surely fit into the log's space, after those that wait.
-    pub(crate) fn log_room(&self) -> u64 {
+    pub(crate) fn free_log_capacity(&self) -> u64 {
         let free = self.options.log_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(self.log_bytes()));
         // Large records can leave half of each segment empty, and a segment has a header and an id table.
         (free / 3).saturating_sub(self.backlog() as u64)
     }
 
     /// How many obsolete segments fit beside those in use.
-    pub(super) fn room_for_spares(&self) -> usize {
+    pub(super) fn capacity_for_spares(&self) -> usize {
         let room = |limit: u64| limit.saturating_sub(self.log_bytes()) / self.options.segment_bytes;
         self.options.log_bytes.map_or(usize::MAX, |limit| room(limit).max(1) as usize)
     }

@@ -89,10 +89,10 @@ pub(super) struct Round {
 struct WriteBuilder {
     buffer: Vec<u8>,
     /// Each piece, with the file offset at which it is written.
-    pieces: Vec<(u64, Piece)>,
+    chunks: Vec<(u64, Chunk)>,
 }
 
-enum Piece {
+enum Chunk {
     Buffered { from: usize, to: usize },
     ZeroCopy(Bytes),
 }
@@ -108,7 +108,7 @@ impl Cursor {
         Self { ordinal: 0, offset: data_offset(segment.capacity) }
     }
 
-    fn has_room(self, segment: &SegmentEntry, record_count: u64, bytes: u64) -> bool {
+    fn has_capacity(self, segment: &SegmentEntry, record_count: u64, bytes: u64) -> bool {
         u64::from(self.ordinal) + record_count <= u64::from(segment.capacity) && self.offset + bytes <= segment.size
     }
 
@@ -128,7 +128,7 @@ impl Tail {
         let mut bodies = WriteBuilder::with_capacity_for(0, &records);
         headers.chunks(1).zip(records.chunks(1)).for_each(|(header, record)| bodies.records(header, record));
         let writes = [(slots, self.unsealed.first()), (bodies, headers.first())];
-        writes.into_iter().filter_map(|(pieces, first)| Some(pieces.write(FileId::Segment(first?.segment)))).collect()
+        writes.into_iter().filter_map(|(chunks, first)| Some(chunks.write(FileId::Segment(first?.segment)))).collect()
     }
 }
 
@@ -268,7 +268,7 @@ impl Journal {
     /// segment is used if it has room for the first staged record (the oldest one that waits for a round).
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, Record::footprint);
-        let next = self.next_segment.filter(|next| Cursor::start_of(next).has_room(next, 1, bytes));
+        let next = self.next_segment.filter(|next| Cursor::start_of(next).has_capacity(next, 1, bytes));
         if next.is_none() {
             self.create_next_segment(now, bytes, out);
         }
@@ -300,7 +300,7 @@ impl Journal {
         let (mut fitting_count, mut bytes) = (0, 0);
         for item in &self.staged {
             bytes += item.footprint();
-            if !self.cursor().has_room(self.segment(), fitting_count as u64 + 1, bytes) {
+            if !self.cursor().has_capacity(self.segment(), fitting_count as u64 + 1, bytes) {
                 break;
             }
             fitting_count += 1;
@@ -321,16 +321,16 @@ impl Journal {
         let headers = self.assign_positions(items);
         let slots = if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
         let sealed_records = if self.unsealed.is_empty() { self.synced } else { self.sealed };
-        let mut pieces = WriteBuilder::with_capacity_for(slots.len(), items);
-        pieces.slots(&slots);
-        pieces.records(&headers, items);
+        let mut chunks = WriteBuilder::with_capacity_for(slots.len(), items);
+        chunks.slots(&slots);
+        chunks.records(&headers, items);
         let bytes = items.iter().map(|item| item.footprint() as usize).sum();
         staged.drain(..count);
         self.staged = staged;
         self.staged_bytes -= bytes;
         self.submitted += count as u64;
         let (op, file) = (self.next_op(), self.segment().file());
-        out.push(Output::Disk { op, action: pieces.write(file) });
+        out.push(Output::Disk { op, action: chunks.write(file) });
         let (records, snapshot_bytes_ahead) = (count as u64, self.snapshots.bytes_in_progress());
         self.round =
             Some(Round { op, since: now, file, records, sealed_records, bytes, snapshot_bytes_ahead, headers, slots });
@@ -418,7 +418,7 @@ impl WriteBuilder {
         let copied_bytes = |length| if length < ZERO_COPY_BYTES_MIN { length } else { 0 };
         let payload = |item: &Record| item.payload().map_or(0, |payload| copied_bytes(payload.len()));
         let records: usize = items.iter().map(|item| HEADER_BYTES + payload(item) + ALIGN as usize).sum();
-        Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + records), pieces: Vec::new() }
+        Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + records), chunks: Vec::new() }
     }
 
     /// Adds the slots of consecutive records.
@@ -429,7 +429,7 @@ impl WriteBuilder {
             header.encode(SLOT_MAGIC, &mut self.buffer);
             self.buffer.resize(self.buffer.len() + SLOT_BYTES - HEADER_BYTES, 0);
         }
-        self.pieces.push((slot_offset(first.ordinal), Piece::Buffered { from, to: self.buffer.len() }));
+        self.chunks.push((slot_offset(first.ordinal), Chunk::Buffered { from, to: self.buffer.len() }));
     }
 
     fn records(&mut self, headers: &[Header], items: &[Record]) {
@@ -442,27 +442,27 @@ impl WriteBuilder {
             if payload.len() < ZERO_COPY_BYTES_MIN {
                 self.buffer.extend_from_slice(payload);
             } else {
-                self.pieces.push((offset, Piece::Buffered { from, to: self.buffer.len() }));
+                self.chunks.push((offset, Chunk::Buffered { from, to: self.buffer.len() }));
                 from = self.buffer.len();
                 offset = header.offset + HEADER_BYTES as u64;
-                self.pieces.push((offset, Piece::ZeroCopy(payload.clone())));
+                self.chunks.push((offset, Chunk::ZeroCopy(payload.clone())));
                 offset += payload.len() as u64;
             }
             let padding = footprint(payload.len() as u64) - (HEADER_BYTES + payload.len()) as u64;
             self.buffer.resize(self.buffer.len() + padding as usize, 0);
         }
         if self.buffer.len() > from {
-            self.pieces.push((offset, Piece::Buffered { from, to: self.buffer.len() }));
+            self.chunks.push((offset, Chunk::Buffered { from, to: self.buffer.len() }));
         }
     }
 
     fn write(self, file: FileId) -> DiskAction {
         let buffer = Bytes::from(self.buffer);
         let bytes = |piece| match piece {
-            Piece::Buffered { from, to } => buffer.slice(from..to),
-            Piece::ZeroCopy(payload) => payload,
+            Chunk::Buffered { from, to } => buffer.slice(from..to),
+            Chunk::ZeroCopy(payload) => payload,
         };
-        let writes = self.pieces.into_iter().map(|(offset, piece)| (offset, bytes(piece))).collect();
+        let writes = self.chunks.into_iter().map(|(offset, piece)| (offset, bytes(piece))).collect();
         DiskAction::Write { file, writes }
     }
 }

@@ -112,7 +112,7 @@ pub enum PeerMessage<P = Batch> {
         to: Index,
         /// The answer may have this many times the entries and bytes that the [`Limits`](crate::Limits) name.
         /// Zero asks for a snapshot instead.
-        pieces: u8,
+        chunks: u8,
         prefix: Prefix,
     },
     /// The answer to `Fetch`: the entries that the sender knows to be committed, in order, possibly with gaps.

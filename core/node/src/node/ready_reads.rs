@@ -9,7 +9,7 @@
 
 use crate::{
     audit::{self, AuditResult},
-    caller::fair::{FairQueue, Shares, Tenant, has_room},
+    caller::fair::{FairQueue, Shares, Tenant, has_capacity},
     ids::ConnectionId,
     limits::{Limit, Limits},
     options::Options,
@@ -60,8 +60,8 @@ impl ReadyReads {
         }
         let tenant = read.tenant();
         let (tenant_reads, tenant_bytes) = self.queue.usage(tenant);
-        let bytes_fit = has_room(tenant_bytes, self.queue.bytes(), options.limits.ready_read_bytes);
-        if !bytes_fit || !has_room(tenant_reads, self.queue.len(), options.reads_max) {
+        let bytes_fit = has_capacity(tenant_bytes, self.queue.bytes(), options.limits.ready_read_bytes);
+        if !bytes_fit || !has_capacity(tenant_reads, self.queue.len(), options.reads_max) {
             return Err(RejectedRead { read, limit: (!bytes_fit).then_some(Limit::ReadyReadBytes) });
         }
         self.queue.push_back(tenant, memory_bytes(&read), read);
@@ -107,7 +107,7 @@ impl ReadyReads {
         if slow.bytes >= limits.slow_client_bytes {
             return Err(RejectedRead { read, limit: Some(Limit::SlowClientBytes) });
         }
-        if !self.deferred_bytes.has_room(read.tenant(), limits.ready_read_bytes) {
+        if !self.deferred_bytes.has_capacity(read.tenant(), limits.ready_read_bytes) {
             return Err(RejectedRead { read, limit: Some(Limit::ReadyReadBytes) });
         }
         slow.bytes += memory_bytes(&read);

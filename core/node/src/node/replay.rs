@@ -80,7 +80,7 @@ impl<S: Service> StateReplay<S> {
         })
     }
 
-    fn has_room(&mut self) -> bool {
+    fn has_capacity(&mut self) -> bool {
         let service = self.restorer.iter().map(Restorer::service).chain([self.machine.service()]);
         self.is_too_large |= service.map(|it| it.size() + it.history_size()).sum::<u64>() > self.bytes_max;
         !self.is_too_large
@@ -97,7 +97,7 @@ impl<S: Service> StateReplay<S> {
 
 impl<S: Service> Replay for StateReplay<S> {
     fn block(&mut self, block: &[u8]) -> bool {
-        self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok()) && self.has_room()
+        self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok()) && self.has_capacity()
     }
 
     fn finish_snapshot(&mut self, meta: &SnapshotMeta) -> bool {
@@ -137,7 +137,7 @@ impl<S: Service> Replay for StateReplay<S> {
         }
         // A damaged snapshot leaves a gap between the state and the log, so the batch cannot be executed. It may
         // still be evicted from memory if peers can resend it.
-        if index != self.machine.applied().next() || !self.has_room() {
+        if index != self.machine.applied().next() || !self.has_capacity() {
             return self.has_peers;
         }
         let mut discarded = Vec::new();

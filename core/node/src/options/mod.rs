@@ -63,7 +63,7 @@ pub struct Options {
     /// Whether this node serves quorum reads, which involve no leader.
     pub participant_read: bool,
     /// Maximum number of requests that wait to be proposed. Further ones are refused as overloaded, except for
-    /// [a reserve](crate::caller::fair::has_room) for other tenants. Urgent commands are counted separately.
+    /// [a reserve](crate::caller::fair::has_capacity) for other tenants. Urgent commands are counted separately.
     pub queue_max: usize,
     /// Requests that take at least this long are reported, with the time spent in each phase. Zero turns the reports
     /// off.

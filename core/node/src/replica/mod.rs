@@ -262,8 +262,8 @@ impl Replica {
                 );
             }
             PeerMessage::Diverged { index, state_hash } => self.divergence_reported(context, from, index, state_hash),
-            PeerMessage::Fetch { nonce, from: first, to, pieces, .. } => {
-                self.fetch_received(context, from, nonce, (first, to), pieces)
+            PeerMessage::Fetch { nonce, from: first, to, chunks, .. } => {
+                self.fetch_received(context, from, nonce, (first, to), chunks)
             }
             PeerMessage::Entries { nonce, leading, entries } => {
                 self.entries_received(context, from, nonce, leading, entries);

@@ -90,10 +90,10 @@ pub enum FrameError {
     /// A payload that must be a batch does not decode as one.
     #[error("a payload is not a batch")]
     Batch,
-    /// A [piece](super::Piece) of a frame with bulk data comes before `Hello`, or the piece's head has an unknown flag
+    /// A [piece](super::Chunk) of a frame with bulk data comes before `Hello`, or the piece's head has an unknown flag
     /// or a length over the limit.
     #[error("a piece of bulk data is damaged, or comes before the Hello")]
-    Piece,
+    Chunk,
     /// The input ends within the frame.
     #[error("the frame is truncated")]
     Truncated,
@@ -102,13 +102,13 @@ pub enum FrameError {
     Trailing { bytes: usize },
 }
 
-/// The frame checksum of the concatenated `pieces`: the low half of the 64-bit XXH3.
-pub fn checksum(pieces: &[&[u8]]) -> u32 {
-    if let [piece] = pieces {
+/// The frame checksum of the concatenated `chunks`: the low half of the 64-bit XXH3.
+pub fn checksum(chunks: &[&[u8]]) -> u32 {
+    if let [piece] = chunks {
         return xxh3_64(piece) as u32;
     }
     let mut hasher = Xxh3Default::new();
-    pieces.iter().for_each(|piece| hasher.update(piece));
+    chunks.iter().for_each(|piece| hasher.update(piece));
     hasher.digest() as u32
 }
 
@@ -168,8 +168,8 @@ impl Head {
     }
 
     /// Verifies the checksum of the body, which is given as one or several slices.
-    fn check_body(&self, pieces: &[&[u8]]) -> Result<(), FrameError> {
-        if checksum(pieces) != self.body_checksum {
+    fn check_body(&self, chunks: &[&[u8]]) -> Result<(), FrameError> {
+        if checksum(chunks) != self.body_checksum {
             return Err(FrameError::BodyChecksum);
         }
         Ok(())

@@ -24,33 +24,33 @@ use crate::{
 use alloc::collections::VecDeque;
 use core::ops::Range;
 
-const PIECE_MAGIC: u8 = 0xb6;
+const CHUNK_MAGIC: u8 = 0xb6;
 const WANTS_ACK: u8 = 1;
 const HAS_BACKLOG: u8 = 2;
 const IS_ACK: u8 = 4;
-const PIECE_HEAD_LEN: usize = 6;
+const CHUNK_HEAD_LEN: usize = 6;
 
 /// The maximum size of a piece. The sender also asks for an ack whenever it has sent this many bytes since its last
 /// ack request.
-const PIECE_MAX: usize = 64 << 10;
+const CHUNK_MAX: usize = 64 << 10;
 /// The largest send window in bytes. If a link suddenly slows down, the next heartbeat may wait behind this many
 /// bytes.
 const WINDOW_MAX: u64 = 4 << 20;
 
 /// The answer to a piece that asks for an ack. It goes to the socket at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PieceAck {
+pub struct ChunkAck {
     micros: u32,
 }
 
-impl PieceAck {
+impl ChunkAck {
     pub fn new(arrived: Time) -> Self {
         Self { micros: (arrived.0 / Nanos::micros(1).0) as u32 }
     }
 
-    pub fn bytes(self) -> [u8; PIECE_HEAD_LEN] {
+    pub fn bytes(self) -> [u8; CHUNK_HEAD_LEN] {
         let [a, b, c, d] = self.micros.to_le_bytes();
-        [PIECE_MAGIC, IS_ACK, a, b, c, d]
+        [CHUNK_MAGIC, IS_ACK, a, b, c, d]
     }
 }
 
@@ -74,7 +74,7 @@ pub struct Outbox<T> {
 
 /// The next bulk bytes to send.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece<T> {
+pub struct Chunk<T> {
     /// `None` if the piece is empty, and only asks for an ack.
     pub frame: Option<T>,
     /// The bytes of the frame in this piece.
@@ -87,12 +87,12 @@ pub struct Piece<T> {
     pub has_backlog: bool,
 }
 
-impl<T> Piece<T> {
+impl<T> Chunk<T> {
     /// The head of the piece, which is sent before the frame's bytes.
-    pub fn head(&self) -> [u8; PIECE_HEAD_LEN] {
+    pub fn head(&self) -> [u8; CHUNK_HEAD_LEN] {
         let flags = if self.wants_ack { WANTS_ACK } else { 0 } | if self.has_backlog { HAS_BACKLOG } else { 0 };
         let [a, b, c, d] = (self.range.len() as u32).to_le_bytes();
-        [PIECE_MAGIC, flags, a, b, c, d]
+        [CHUNK_MAGIC, flags, a, b, c, d]
     }
 }
 
@@ -133,7 +133,7 @@ impl<T: Clone> Outbox<T> {
 
     /// The next piece that the send window permits. After each push and each ack, the driver calls this until it
     /// returns `None`.
-    pub fn next(&mut self, now: Time) -> Option<Piece<T>> {
+    pub fn next(&mut self, now: Time) -> Option<Chunk<T>> {
         let (frame, length) = self.frames.front()?;
         let limit = self.window.limit(now);
         let free_bytes = limit.saturating_sub(self.window.in_flight() + self.bytes_since_ack_request) as usize;
@@ -141,7 +141,7 @@ impl<T: Clone> Outbox<T> {
             return None;
         }
         // Four acks per send window keep data flowing.
-        let ack_interval_bytes = (limit as usize / 4).min(PIECE_MAX);
+        let ack_interval_bytes = (limit as usize / 4).min(CHUNK_MAX);
         let range = self.offset..(self.offset + free_bytes.min(ack_interval_bytes)).min(*length);
         let (frame, is_last) = ((free_bytes > 0).then(|| frame.clone()), range.end == *length);
         self.offset = if is_last { 0 } else { range.end };
@@ -157,12 +157,12 @@ impl<T: Clone> Outbox<T> {
             (self.bytes_since_ack_request, self.ack_requested_at) = (0, now);
         }
         let has_backlog = !is_last || self.queued_bytes > free_bytes - range.len();
-        Some(Piece { frame, range, is_last, wants_ack, has_backlog })
+        Some(Chunk { frame, range, is_last, wants_ack, has_backlog })
     }
 
     /// Handles an ack. Returns whether bulk data is still queued or in flight. If so, the driver reports
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
-    pub fn on_ack(&mut self, now: Time, ack: PieceAck) -> bool {
+    pub fn on_ack(&mut self, now: Time, ack: ChunkAck) -> bool {
         let elapsed = ack.micros.wrapping_sub(self.peer_micros as u32).cast_signed();
         self.peer_micros = self.peer_micros.wrapping_add_signed(elapsed.into());
         if let Some(oldest_flight) = self.window.oldest() {
@@ -176,14 +176,14 @@ impl<T: Clone> Outbox<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
     Message(PeerMessage),
-    /// A piece has fully arrived. Reported only if one of the flags below is set. The driver sends a [`PieceAck`] if
+    /// A piece has fully arrived. Reported only if one of the flags below is set. The driver sends a [`ChunkAck`] if
     /// the piece asks for an ack.
-    Piece {
+    Chunk {
         wants_ack: bool,
         has_backlog: bool,
     },
     /// The peer has acknowledged a piece. The driver calls [`Outbox::on_ack`].
-    Ack(PieceAck),
+    Ack(ChunkAck),
 }
 
 /// Separates control frames from bulk frames in the bytes of one link. It holds at most one unfinished frame of each
@@ -193,29 +193,29 @@ pub struct LinkReader {
     control: FrameReader<PeerMessage>,
     bulk: FrameReader<PeerMessage>,
     /// The head of the current piece. Its first `head_len` bytes have arrived.
-    head: [u8; PIECE_HEAD_LEN],
+    head: [u8; CHUNK_HEAD_LEN],
     head_len: usize,
     /// Remaining bytes of the current piece.
-    piece_bytes_left: usize,
+    chunk_bytes_left: usize,
 }
 
 impl LinkReader {
     /// Like [`FrameReader::read`]: consumes bytes up to the next event. After an error the link must be closed.
     pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<Received>, FrameError> {
         loop {
-            let received = if self.head_len == PIECE_HEAD_LEN && self.piece_bytes_left == 0 {
-                self.end_piece()
+            let received = if self.head_len == CHUNK_HEAD_LEN && self.chunk_bytes_left == 0 {
+                self.end_chunk()
             } else if bytes.is_empty() {
                 return Ok(None);
-            } else if self.head_len == PIECE_HEAD_LEN {
-                let mut part = &bytes[..self.piece_bytes_left.min(bytes.len())];
+            } else if self.head_len == CHUNK_HEAD_LEN {
+                let mut part = &bytes[..self.chunk_bytes_left.min(bytes.len())];
                 let offered_len = part.len();
                 let message = self.bulk.read(&mut part, payloads)?;
-                self.piece_bytes_left -= offered_len - part.len();
+                self.chunk_bytes_left -= offered_len - part.len();
                 *bytes = &bytes[offered_len - part.len()..];
                 message.map(Received::Message)
-            } else if self.head_len > 0 || self.control.buffered_bytes() == 0 && bytes[0] == PIECE_MAGIC {
-                self.read_piece_head(bytes)?;
+            } else if self.head_len > 0 || self.control.buffered_bytes() == 0 && bytes[0] == CHUNK_MAGIC {
+                self.read_chunk_head(bytes)?;
                 None
             } else {
                 self.control.read(bytes, payloads)?.map(Received::Message)
@@ -226,28 +226,28 @@ impl LinkReader {
         }
     }
 
-    fn read_piece_head(&mut self, bytes: &mut &[u8]) -> Result<(), FrameError> {
-        let (part, rest) = bytes.split_at(bytes.len().min(PIECE_HEAD_LEN - self.head_len));
+    fn read_chunk_head(&mut self, bytes: &mut &[u8]) -> Result<(), FrameError> {
+        let (part, rest) = bytes.split_at(bytes.len().min(CHUNK_HEAD_LEN - self.head_len));
         self.head[self.head_len..][..part.len()].copy_from_slice(part);
         self.head_len += part.len();
         *bytes = rest;
-        if self.head_len == PIECE_HEAD_LEN && self.head[1] != IS_ACK {
+        if self.head_len == CHUNK_HEAD_LEN && self.head[1] != IS_ACK {
             let [_, flags, length @ ..] = self.head;
-            self.piece_bytes_left = u32::from_le_bytes(length) as usize;
-            if flags > (WANTS_ACK | HAS_BACKLOG) || self.piece_bytes_left > PIECE_MAX {
-                return Err(FrameError::Piece);
+            self.chunk_bytes_left = u32::from_le_bytes(length) as usize;
+            if flags > (WANTS_ACK | HAS_BACKLOG) || self.chunk_bytes_left > CHUNK_MAX {
+                return Err(FrameError::Chunk);
             }
         }
         Ok(())
     }
 
-    fn end_piece(&mut self) -> Option<Received> {
+    fn end_chunk(&mut self) -> Option<Received> {
         self.head_len = 0;
         let [_, flags, micros @ ..] = self.head;
         match flags {
             0 => None,
-            IS_ACK => Some(Received::Ack(PieceAck { micros: u32::from_le_bytes(micros) })),
-            flags => Some(Received::Piece { wants_ack: flags & WANTS_ACK != 0, has_backlog: flags & HAS_BACKLOG != 0 }),
+            IS_ACK => Some(Received::Ack(ChunkAck { micros: u32::from_le_bytes(micros) })),
+            flags => Some(Received::Chunk { wants_ack: flags & WANTS_ACK != 0, has_backlog: flags & HAS_BACKLOG != 0 }),
         }
     }
 }
@@ -264,7 +264,7 @@ mod tests {
 
     fn entries(payload_len: usize) -> PeerMessage {
         let mut batch = BatchBuilder::default();
-        let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![PIECE_MAGIC; payload_len].into());
+        let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![CHUNK_MAGIC; payload_len].into());
         batch.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
         let entries = vec![(Index(1), batch.finish(Timestamp::without_leader(Time::ZERO)))];
         PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries }
@@ -275,8 +275,8 @@ mod tests {
     }
 
     fn drain(outbox: &mut Outbox<Vec<u8>>, now: Time) -> Vec<u8> {
-        let bytes = |piece: Piece<Vec<u8>>| [&piece.head(), &piece.frame.unwrap_or_default()[piece.range]].concat();
-        let empty = |piece: Piece<Vec<u8>>| Piece { range: 0..0, ..piece };
+        let bytes = |piece: Chunk<Vec<u8>>| [&piece.head(), &piece.frame.unwrap_or_default()[piece.range]].concat();
+        let empty = |piece: Chunk<Vec<u8>>| Chunk { range: 0..0, ..piece };
         core::iter::from_fn(|| outbox.next(now))
             .flat_map(|piece| bytes(if piece.frame.is_some() { piece } else { empty(piece) }))
             .collect()
@@ -301,7 +301,7 @@ mod tests {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
                         match received {
                             Received::Message(message) => messages.push(message),
-                            Received::Piece { wants_ack: true, .. } => _ = outbox.on_ack(now, PieceAck::new(now)),
+                            Received::Chunk { wants_ack: true, .. } => _ = outbox.on_ack(now, ChunkAck::new(now)),
                             _ => {}
                         }
                     }
@@ -320,7 +320,7 @@ mod tests {
         let [changed, adapted, end] = [1, 2, 4].map(|phases| Time::ZERO + phase.times(phases));
         let mut outboxes = [(); 2].map(|()| Outbox::new(&Options::default()));
         // What each end has sent, with its time of arrival: an ack, or else a piece that asks for one.
-        let mut wires = [(); 2].map(|()| VecDeque::<(Time, Option<PieceAck>)>::new());
+        let mut wires = [(); 2].map(|()| VecDeque::<(Time, Option<ChunkAck>)>::new());
         let (mut now, mut idle_at, mut moved, mut longest) = (Time::ZERO, [Time::ZERO; 2], [0; 2], Nanos::ZERO);
         assert!(outboxes.iter_mut().take(senders).all(|outbox| outbox.push((), usize::MAX / 2)));
         while now < end {
@@ -330,10 +330,10 @@ mod tests {
                     Some((_, Some(ack))) => _ = outboxes[side].on_ack(now, ack),
                     // The clock in the acks wraps around during the run.
                     Some((_, None)) => wires[side]
-                        .push_back((idle_at[side].max(now) + one_way, Some(PieceAck::new(now + Nanos::secs(4283))))),
+                        .push_back((idle_at[side].max(now) + one_way, Some(ChunkAck::new(now + Nanos::secs(4283))))),
                     None => {}
                 }
-                while let Some(Piece { range, wants_ack, .. }) = outboxes[side].next(now) {
+                while let Some(Chunk { range, wants_ack, .. }) = outboxes[side].next(now) {
                     idle_at[side] = idle_at[side].max(now) + Nanos(Nanos::secs(range.len() as u64).0 / rate);
                     wires[side].extend(wants_ack.then_some((idle_at[side] + one_way, None)));
                     if now >= adapted {
@@ -364,17 +364,17 @@ mod tests {
     #[test]
     fn outbox_is_bounded_and_ignores_unsolicited_ack() {
         let mut outbox = Outbox::new(&Options::default());
-        assert!(!outbox.on_ack(Time::ZERO, PieceAck::new(Time::ZERO)));
+        assert!(!outbox.on_ack(Time::ZERO, ChunkAck::new(Time::ZERO)));
         assert!(outbox.push((), Options::default().link_bytes) && !outbox.push((), 1));
     }
 
     #[test]
-    fn invalid_piece_is_rejected() {
+    fn invalid_chunk_is_rejected() {
         for head in
-            [[PIECE_MAGIC, 8, 0, 0, 0, 0], [PIECE_MAGIC, IS_ACK | WANTS_ACK, 0, 0, 0, 0], [PIECE_MAGIC, 0, 1, 0, 1, 0]]
+            [[CHUNK_MAGIC, 8, 0, 0, 0, 0], [CHUNK_MAGIC, IS_ACK | WANTS_ACK, 0, 0, 0, 0], [CHUNK_MAGIC, 0, 1, 0, 1, 0]]
         {
             let read = LinkReader::default().read(&mut &head[..], &mut SmallPayloads::default());
-            assert_eq!(read, Err(FrameError::Piece));
+            assert_eq!(read, Err(FrameError::Chunk));
         }
     }
 }

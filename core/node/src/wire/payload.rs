@@ -142,8 +142,8 @@ impl<P> PeerMessage<P> {
                 }
             }
             PeerMessage::Diverged { index, state_hash } => PeerMessage::Diverged { index, state_hash },
-            PeerMessage::Fetch { nonce, from, to, pieces, prefix } => {
-                PeerMessage::Fetch { nonce, from, to, pieces, prefix }
+            PeerMessage::Fetch { nonce, from, to, chunks, prefix } => {
+                PeerMessage::Fetch { nonce, from, to, chunks, prefix }
             }
             PeerMessage::Entries { nonce, ref leading, ref entries } => {
                 PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, convert)? }

@@ -129,7 +129,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
             checkpoint: Some(Box::new((Index(64), 0x5eed))),
             prefix: PREFIX,
         },
-        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), pieces: 2, prefix: PREFIX },
+        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), chunks: 2, prefix: PREFIX },
         PeerMessage::Entries {
             nonce: request_id,
             leading: Some(Box::new((VIEW, Index(4)))),

@@ -212,7 +212,7 @@ fn invent(dice: &mut Dice, cluster: &Cluster, kinds: &[u8], from: NodeId, to: &S
             M::HeartbeatAck { view, number, incomplete_until: Some(low), can_lead: true, checkpoint: None, prefix }
         }
         (8, _) => M::Accepted { view, index, digest, incarnation: Incarnation(1) },
-        (9, _) => M::Fetch { nonce: (to.incarnation, 1), from: index, to: high, pieces: number as u8, prefix },
+        (9, _) => M::Fetch { nonce: (to.incarnation, 1), from: index, to: high, chunks: number as u8, prefix },
         (10, _) => pick(dice, &[M::Released { view }, M::SnapshotAsk { above: index }]),
         (11, _) => pick(dice, &[M::Reject { view, promised }, M::Missing { view, index, attempt: number as u32 }]),
         (12, _) => M::BatchesAsk { view, wanted: vec![(index, digest), (high, digest)] },

@@ -119,8 +119,8 @@ fn message_with_nonce(kind: &str, words: &Tokens) -> Result<PeerMessage, String>
     let (view, index) = (words.view(), words.index("index"));
     Ok(match kind {
         "Fetch" => {
-            let (from, to, pieces) = (words.index("from"), words.index("to"), words.number("pieces").max(1) as u8);
-            PeerMessage::Fetch { nonce, from, to, pieces, prefix: Default::default() }
+            let (from, to, chunks) = (words.index("from"), words.index("to"), words.number("pieces").max(1) as u8);
+            PeerMessage::Fetch { nonce, from, to, chunks, prefix: Default::default() }
         }
         "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
         "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce, prefix: Default::default() },

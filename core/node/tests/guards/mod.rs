@@ -118,7 +118,7 @@ fn a_member_with_a_full_log_and_votes_beyond_a_large_gap_asks_for_a_snapshot() {
         let cluster = &mut with_log_room(segments);
         let last = status(cluster).last;
         votes.into_iter().for_each(|distance| _ = propose(cluster, last.plus(distance), Index::ZERO));
-        let PeerMessage::Fetch { pieces, .. } = provoke_fetch(cluster) else { unreachable!() };
-        assert_eq!(pieces == 0, asks_for_snapshot, "{segments} segments, votes at {votes:?}");
+        let PeerMessage::Fetch { chunks, .. } = provoke_fetch(cluster) else { unreachable!() };
+        assert_eq!(chunks == 0, asks_for_snapshot, "{segments} segments, votes at {votes:?}");
     }
 }

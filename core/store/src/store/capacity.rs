@@ -28,12 +28,12 @@ impl Store {
         self.service_bytes() / Capacity::TABLE_DIVISOR
     }
 
-    fn history_room(&self) -> u64 {
+    fn history_capacity(&self) -> u64 {
         self.service_bytes().saturating_sub(self.bytes()).max(self.service_bytes() / Capacity::HISTORY_DIVISOR)
     }
 
     pub(super) fn history_bytes_max(&self) -> u64 {
-        self.history_bytes.min(self.history_room())
+        self.history_bytes.min(self.history_capacity())
     }
 
     /// How many leases a user without a limit may own: as many as still fit in the quota, or a quarter of the reserve.

@@ -7,20 +7,20 @@ use std::collections::VecDeque;
 /// lane's deadline checked only once for all of them. Lanes do not depend on each other.
 #[derive(Debug)]
 pub(super) struct Inputs {
-    by_lane: Vec<Vec<ClientInput>>,
+    by_slot: Vec<Vec<ClientInput>>,
     /// Lanes with inputs, without duplicates.
-    pending_lanes: VecDeque<usize>,
+    pending_slots: VecDeque<usize>,
 }
 
 impl Inputs {
-    pub fn new(lanes: usize) -> Self {
-        Self { by_lane: (0..lanes).map(|_| Vec::new()).collect(), pending_lanes: VecDeque::new() }
+    pub fn new(slots: usize) -> Self {
+        Self { by_slot: (0..slots).map(|_| Vec::new()).collect(), pending_slots: VecDeque::new() }
     }
 
     pub fn push(&mut self, lane: usize, input: ClientInput) {
-        let inputs = &mut self.by_lane[lane];
+        let inputs = &mut self.by_slot[lane];
         if inputs.is_empty() {
-            self.pending_lanes.push_back(lane);
+            self.pending_slots.push_back(lane);
         }
         inputs.push(input);
     }
@@ -28,12 +28,12 @@ impl Inputs {
     /// Swaps the inputs of the next pending lane into `buffer`, which must be empty, and returns that lane's index.
     pub fn take(&mut self, buffer: &mut Vec<ClientInput>) -> Option<usize> {
         assert!(buffer.is_empty(), "the buffer still holds undelivered inputs");
-        let lane = self.pending_lanes.pop_front()?;
-        std::mem::swap(&mut self.by_lane[lane], buffer);
+        let lane = self.pending_slots.pop_front()?;
+        std::mem::swap(&mut self.by_slot[lane], buffer);
         Some(lane)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.pending_lanes.is_empty()
+        self.pending_slots.is_empty()
     }
 }

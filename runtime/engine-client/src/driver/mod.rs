@@ -83,7 +83,7 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(20);
 /// timeout, and all of them would restart.
 const HANDSHAKES_PER_ITERATION: usize = 4;
 /// Maximum number of lanes: each holds a session in the cluster.
-const LANES_MAX: usize = 4096;
+const SLOTS_MAX: usize = 4096;
 
 /// The number of sessions and connections, and the options of each session's client.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -143,7 +143,7 @@ pub struct Driver {
     events: Events,
     timer: Timer,
     waker: Arc<Waker>,
-    lanes: Vec<Lane>,
+    slots: Vec<SessionSlot>,
     /// The cluster id that all lanes share, once one lane has confirmed it.
     cluster: Option<ClusterId>,
     routes: Routes,
@@ -160,12 +160,12 @@ pub struct Driver {
     /// Number of groups into which the lanes are divided: [`DriverOptions::connections`].
     group_count: usize,
     next_operation: u64,
-    next_lane: usize,
+    next_slot: usize,
     client_options: ClientOptions,
     inputs: Inputs,
     encoder: Encoder,
-    /// `lane_inputs` and `out` are empty between steps. They are kept so that their memory can be reused.
-    lane_inputs: Vec<ClientInput>,
+    /// `slot_inputs` and `out` are empty between steps. They are kept so that their memory can be reused.
+    slot_inputs: Vec<ClientInput>,
     out: Vec<ClientOutput>,
     completions: Vec<Completion>,
     watch_events: VecDeque<WatchEvent>,
@@ -186,7 +186,7 @@ pub struct Driver {
 
 /// One session: a client state machine from `core/`, and the connections that it uses.
 #[derive(Debug)]
-struct Lane {
+struct SessionSlot {
     client: Client,
     /// The `host:port` of each endpoint. Names are resolved again for every connection.
     addresses: Vec<String>,
@@ -204,7 +204,7 @@ impl Driver {
     /// # Panics
     /// If there is no address, or the options are out of range.
     pub fn new(addresses: &[String], options: DriverOptions) -> io::Result<Self> {
-        assert!((1..=LANES_MAX).contains(&options.sessions), "from 1 to {LANES_MAX} sessions");
+        assert!((1..=SLOTS_MAX).contains(&options.sessions), "from 1 to {SLOTS_MAX} sessions");
         assert!(options.connections >= 1, "at least one connection");
         let mut clock = Clock::default();
         let now = clock.now();
@@ -212,8 +212,8 @@ impl Driver {
         if client_options.program.is_empty() {
             client_options.program = program_name();
         }
-        let lane = |_| Lane::new(addresses, &client_options, now);
-        let lanes: Vec<Lane> = (0..options.sessions).map(lane).collect::<io::Result<_>>()?;
+        let lane = |_| SessionSlot::new(addresses, &client_options, now);
+        let slots: Vec<SessionSlot> = (0..options.sessions).map(lane).collect::<io::Result<_>>()?;
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let timer = Timer::new(poll.registry(), TIMER)?;
@@ -222,8 +222,8 @@ impl Driver {
             poll,
             events: Events::with_capacity(POLL_EVENTS_MAX),
             timer,
-            wake_at: lanes.iter().filter_map(|lane| lane.client.deadline()).min().unwrap_or(Time::NEVER),
-            lanes,
+            wake_at: slots.iter().filter_map(|lane| lane.client.deadline()).min().unwrap_or(Time::NEVER),
+            slots,
             cluster: None,
             routes: Routes::new(options.sessions),
             resolver: Resolver::new(waker.clone()),
@@ -233,11 +233,11 @@ impl Driver {
             connections_to_flush: Vec::new(),
             group_count: options.connections,
             next_operation: 0,
-            next_lane: 0,
+            next_slot: 0,
             client_options,
             inputs: Inputs::new(options.sessions),
             encoder: Encoder::default(),
-            lane_inputs: Vec::new(),
+            slot_inputs: Vec::new(),
             out: Vec::new(),
             completions: Vec::new(),
             watch_events: VecDeque::new(),
@@ -278,8 +278,8 @@ impl Driver {
     pub fn submit(&mut self, execution_mode: impl Into<ExecutionMode>, payload: Bytes, deadline: Time) -> OperationId {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
-        let lane = self.pick_lane();
-        self.lanes[lane].pending_operations += 1;
+        let lane = self.pick_slot();
+        self.slots[lane].pending_operations += 1;
         let is_urgent = (self.is_urgent)(&payload);
         self.inputs.push(
             lane,
@@ -321,19 +321,19 @@ impl Driver {
     pub fn watch(&mut self, payload: Bytes, from: Revision) -> WatchId {
         let watch = WatchId(self.watch_count);
         self.watch_count += 1;
-        self.inputs.push(self.lane_of(watch), ClientInput::Watch { watch, payload, from });
+        self.inputs.push(self.slot_of(watch), ClientInput::Watch { watch, payload, from });
         watch
     }
 
     /// Adds `bytes` to the flow-control credit of a watch. Without new credit, a watch pauses after it has received
     /// [`ClientOptions::watch_credit`] bytes.
     pub fn add_watch_credit(&mut self, watch: WatchId, bytes: usize) {
-        self.inputs.push(self.lane_of(watch), ClientInput::Consumed { watch, bytes });
+        self.inputs.push(self.slot_of(watch), ClientInput::Consumed { watch, bytes });
     }
 
     /// Ends a watch. Events that are already queued can still be returned afterwards.
     pub fn unwatch(&mut self, watch: WatchId) {
-        self.inputs.push(self.lane_of(watch), ClientInput::Unwatch { watch });
+        self.inputs.push(self.slot_of(watch), ClientInput::Unwatch { watch });
     }
 
     /// Takes the oldest event of any watch.
@@ -341,8 +341,8 @@ impl Driver {
         self.watch_events.pop_front()
     }
 
-    fn lane_of(&self, watch: WatchId) -> usize {
-        (watch.0 % self.lanes.len() as u64) as usize
+    fn slot_of(&self, watch: WatchId) -> usize {
+        (watch.0 % self.slots.len() as u64) as usize
     }
 
     /// Sends the submitted requests, waits for I/O or a timer until `limit` at the latest, and handles what has
@@ -367,16 +367,16 @@ impl Driver {
             handshakes_left -= usize::from(is_handshake);
             self.poll_connection(key);
         }
-        self.wake_due_lanes();
+        self.wake_due_slots();
         self.step();
         Ok(())
     }
 
     /// Finishes all operations, ends the sessions and closes the connections, by `deadline` at the latest.
     pub fn close(&mut self, deadline: Time) -> io::Result<()> {
-        (0..self.lanes.len()).for_each(|lane| self.inputs.push(lane, ClientInput::Close { deadline }));
+        (0..self.slots.len()).for_each(|lane| self.inputs.push(lane, ClientInput::Close { deadline }));
         self.step();
-        while !self.lanes.iter().all(|lane| lane.is_closed) && self.clock.now() < deadline {
+        while !self.slots.iter().all(|lane| lane.is_closed) && self.clock.now() < deadline {
             self.run_iteration(Some(deadline))?;
         }
         Ok(())
@@ -404,11 +404,11 @@ impl Driver {
     /// Forgets all operations, watches and errors of a [misconfigured](Self::is_misconfigured) driver.
     pub(crate) fn start_over(&mut self) -> io::Result<()> {
         assert!(!self.has_response, "a write may be in progress");
-        for lane in 0..self.lanes.len() {
-            (0..self.lanes[lane].addresses.len()).for_each(|endpoint| self.detach(lane, EndpointId(endpoint)));
-            self.lanes[lane] = Lane::new(&self.initial_addresses, &self.client_options, self.clock.now())?;
+        for lane in 0..self.slots.len() {
+            (0..self.slots[lane].addresses.len()).for_each(|endpoint| self.detach(lane, EndpointId(endpoint)));
+            self.slots[lane] = SessionSlot::new(&self.initial_addresses, &self.client_options, self.clock.now())?;
         }
-        self.inputs = Inputs::new(self.lanes.len());
+        self.inputs = Inputs::new(self.slots.len());
         self.attempt_counts.clear();
         self.connection_errors.clear();
         Ok(())
@@ -421,12 +421,12 @@ impl Driver {
 
     /// Picks, in round-robin order, the next lane that has room for an operation. If all lanes are full, picks the next
     /// one anyway.
-    fn pick_lane(&mut self) -> usize {
-        let count = self.lanes.len();
-        let mut lanes = (self.next_lane..count).chain(0..self.next_lane);
-        let with_room = lanes.find(|lane| self.lanes[*lane].pending_operations < self.client_options.in_flight_max);
-        let lane = with_room.unwrap_or(self.next_lane);
-        self.next_lane = if lane + 1 < count { lane + 1 } else { 0 };
+    fn pick_slot(&mut self) -> usize {
+        let count = self.slots.len();
+        let mut slots = (self.next_slot..count).chain(0..self.next_slot);
+        let with_room = slots.find(|lane| self.slots[*lane].pending_operations < self.client_options.in_flight_max);
+        let lane = with_room.unwrap_or(self.next_slot);
+        self.next_slot = if lane + 1 < count { lane + 1 } else { 0 };
         lane
     }
 
@@ -462,13 +462,13 @@ impl Driver {
 
     /// Wakes the lanes whose deadline has passed. Checking all lanes in every turn would cost too much. So
     /// [`Driver::step`] only moves `wake_at` earlier, and this function recomputes it once that time has come.
-    fn wake_due_lanes(&mut self) {
+    fn wake_due_slots(&mut self) {
         let now = self.clock.now();
         if now < self.wake_at {
             return;
         }
         self.wake_at = Time::NEVER;
-        for (lane, Lane { client, .. }) in self.lanes.iter().enumerate() {
+        for (lane, SessionSlot { client, .. }) in self.slots.iter().enumerate() {
             match client.deadline() {
                 Some(at) if at <= now => self.inputs.push(lane, ClientInput::Wake),
                 Some(at) => self.wake_at = at.min(self.wake_at),
@@ -479,9 +479,9 @@ impl Driver {
 
     /// Passes the collected inputs to the lanes and performs their outputs, until there are no more inputs.
     fn step(&mut self) {
-        let (mut inputs, mut out) = (std::mem::take(&mut self.lane_inputs), std::mem::take(&mut self.out));
+        let (mut inputs, mut out) = (std::mem::take(&mut self.slot_inputs), std::mem::take(&mut self.out));
         while let Some(lane) = self.inputs.take(&mut inputs) {
-            let client = &mut self.lanes[lane].client;
+            let client = &mut self.slots[lane].client;
             if let Some(cluster) = self.cluster {
                 client.join(cluster);
             }
@@ -496,7 +496,7 @@ impl Driver {
                 self.perform(now, lane, output);
             }
         }
-        (self.lane_inputs, self.out) = (inputs, out);
+        (self.slot_inputs, self.out) = (inputs, out);
     }
 
     fn perform(&mut self, now: Time, lane: usize, output: ClientOutput) {
@@ -504,7 +504,7 @@ impl Driver {
             ClientOutput::Connect { endpoint } => self.attach(lane, endpoint),
             ClientOutput::Disconnect { endpoint } => self.detach(lane, endpoint),
             ClientOutput::Send { endpoint, mut request } => {
-                let Some(key) = self.lanes[lane].connection_keys[endpoint.0] else { return };
+                let Some(key) = self.slots[lane].connection_keys[endpoint.0] else { return };
                 let Some(connection) = self.connections.get_mut(key) else { return };
                 self.routes.route_request(lane, &mut request);
                 match self.encoder.encode_for_one(&request) {
@@ -515,11 +515,11 @@ impl Driver {
                 }
                 enqueue_once(&mut self.connections_to_flush, &mut connection.has_unsent, key);
             }
-            ClientOutput::Learned { endpoint, address } => self.lanes[lane].learn_address(endpoint, address),
+            ClientOutput::Learned { endpoint, address } => self.slots[lane].learn_address(endpoint, address),
             ClientOutput::Complete { operation, outcome } => {
                 let attempts =
                     if self.attempt_counts.is_empty() { None } else { self.attempt_counts.remove(&operation) };
-                self.lanes[lane].pending_operations -= 1;
+                self.slots[lane].pending_operations -= 1;
                 self.completions.push(Completion { operation, outcome, attempts: attempts.unwrap_or(1), at: now });
             }
             ClientOutput::Events { watch, next, payload } => {
@@ -530,7 +530,7 @@ impl Driver {
                 self.attempt_counts.insert(operation, attempt);
             }
             ClientOutput::Event(ClientEvent::OtherCluster { endpoint, cluster }) => {
-                let address = self.lanes[lane].addresses[endpoint.0].clone();
+                let address = self.slots[lane].addresses[endpoint.0].clone();
                 tracing::debug!(lane, address, %cluster, "a member of another cluster answers");
                 self.connection_errors.insert(address, MemberError::OtherCluster(cluster));
             }
@@ -538,7 +538,7 @@ impl Driver {
                 tracing::debug!(lane, ?note);
             }
             ClientOutput::Event(note) => tracing::trace!(lane, ?note),
-            ClientOutput::Closed => self.lanes[lane].is_closed = true,
+            ClientOutput::Closed => self.slots[lane].is_closed = true,
         }
     }
 
@@ -547,7 +547,7 @@ impl Driver {
         if self.try_attach_existing(lane, endpoint) {
             return;
         }
-        match Address::from(self.lanes[lane].addresses[endpoint.0].as_str()) {
+        match Address::from(self.slots[lane].addresses[endpoint.0].as_str()) {
             Address::Fixed(address) => self.open_connection(lane, endpoint, vec![address]),
             Address::Named(name) => self.resolver.start((lane, endpoint), &name),
         }
@@ -566,7 +566,7 @@ impl Driver {
             for (lane, endpoint) in waiting {
                 match &found {
                     // The member's address has changed during the lookup.
-                    _ if self.lanes[lane].addresses[endpoint.0] != name => self.attach(lane, endpoint),
+                    _ if self.slots[lane].addresses[endpoint.0] != name => self.attach(lane, endpoint),
                     Ok(_) if self.try_attach_existing(lane, endpoint) => {}
                     Ok(addresses) => self.open_connection(lane, endpoint, addresses.clone()),
                     Err(error) => self.fail_to_attach(lane, endpoint, error.clone()),
@@ -577,24 +577,24 @@ impl Driver {
 
     /// Attaches a lane to an existing connection that accepts it. Returns false if there is none.
     fn try_attach_existing(&mut self, lane: usize, endpoint: EndpointId) -> bool {
-        let (group, address) = (lane % self.group_count, &self.lanes[lane].addresses[endpoint.0]);
-        let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_lane(lane, group, address);
+        let (group, address) = (lane % self.group_count, &self.slots[lane].addresses[endpoint.0]);
+        let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_slot(lane, group, address);
         let Some((key, connection)) = self.connections.iter_mut().find(fits) else { return false };
-        connection.lanes.insert(lane, endpoint);
+        connection.slots.insert(lane, endpoint);
         if connection.is_established {
             self.inputs.push(lane, ClientInput::Connected { endpoint });
         }
-        self.lanes[lane].connection_keys[endpoint.0] = Some(key);
+        self.slots[lane].connection_keys[endpoint.0] = Some(key);
         true
     }
 
     fn open_connection(&mut self, lane: usize, endpoint: EndpointId, addresses: Vec<SocketAddr>) {
         let (mut untried, key) = (addresses.into_iter(), self.connections.next_key());
-        let stream = match self.connect(key, &self.lanes[lane].addresses[endpoint.0], &mut untried) {
+        let stream = match self.connect(key, &self.slots[lane].addresses[endpoint.0], &mut untried) {
             Ok(stream) => stream,
             Err(error) => return self.fail_to_attach(lane, endpoint, error.into()),
         };
-        let Lane { addresses, connection_keys, .. } = &mut self.lanes[lane];
+        let SessionSlot { addresses, connection_keys, .. } = &mut self.slots[lane];
         connection_keys[endpoint.0] = Some(key);
         let (address, group) = (addresses[endpoint.0].clone(), lane % self.group_count);
         self.connections.insert(SharedConnection::new(stream, address, untried, group, (lane, endpoint)));
@@ -629,18 +629,18 @@ impl Driver {
     }
 
     fn fail_to_attach(&mut self, lane: usize, endpoint: EndpointId, error: MemberError) {
-        self.connection_errors.insert(self.lanes[lane].addresses[endpoint.0].clone(), error);
+        self.connection_errors.insert(self.slots[lane].addresses[endpoint.0].clone(), error);
         self.inputs.push(lane, ClientInput::Disconnected { endpoint });
     }
 
     fn detach(&mut self, lane: usize, endpoint: EndpointId) {
-        let Some(key) = self.lanes[lane].connection_keys[endpoint.0].take() else {
+        let Some(key) = self.slots[lane].connection_keys[endpoint.0].take() else {
             return self.resolver.cancel(&(lane, endpoint));
         };
         let Some(connection) = self.connections.get_mut(key) else { return };
-        connection.lanes.remove(&lane);
-        connection.detached_lanes.insert(lane);
-        if connection.lanes.is_empty() {
+        connection.slots.remove(&lane);
+        connection.detached_slots.insert(lane);
+        if connection.slots.is_empty() {
             self.connections.remove(key);
         }
     }
@@ -668,7 +668,7 @@ impl Driver {
                     }
                     connection.is_established = true;
                     self.connection_errors.remove(&connection.address);
-                    for (lane, endpoint) in &connection.lanes {
+                    for (lane, endpoint) in &connection.slots {
                         self.inputs.push(*lane, ClientInput::Connected { endpoint: *endpoint });
                     }
                 }
@@ -676,7 +676,7 @@ impl Driver {
                 Err(error) => return self.try_next_address(key, error),
             }
         }
-        let SharedConnection { stream, lanes, is_ready, has_unsent, last_notified_at, .. } = connection;
+        let SharedConnection { stream, slots, is_ready, has_unsent, last_notified_at, .. } = connection;
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
         let mut is_login_rejected = false;
         let read = stream.read(&mut self.read_buffer, |mut response| {
@@ -684,13 +684,13 @@ impl Driver {
             is_login_rejected |=
                 matches!(response, ClientResponse::Rejected { rejection: Rejection::Denied(Denial::Credentials), .. });
             if response.is_announcement() {
-                for (&lane, &endpoint) in &*lanes {
+                for (&lane, &endpoint) in &*slots {
                     inputs.push(lane, ClientInput::Received { endpoint, response: response.clone() });
                 }
                 return;
             }
             let lane = routes.route_response(&mut response);
-            if let Some((lane, endpoint)) = lane.and_then(|lane| Some((lane, *lanes.get(&lane)?))) {
+            if let Some((lane, endpoint)) = lane.and_then(|lane| Some((lane, *slots.get(&lane)?))) {
                 inputs.push(lane, ClientInput::Received { endpoint, response });
             }
         });
@@ -699,7 +699,7 @@ impl Driver {
         let now = self.clock.now();
         if was_readable && now.since(*last_notified_at) >= PROGRESS_INTERVAL {
             *last_notified_at = now;
-            lanes.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
+            slots.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
         }
         // During a TLS handshake a read can queue output, so schedule a flush.
         if stream.queued() > 0 {
@@ -748,8 +748,8 @@ impl Driver {
     /// Closes a connection for all its lanes.
     fn drop_connection(&mut self, key: u64) -> Option<SharedConnection> {
         let connection = self.connections.remove(key)?;
-        for (&lane, &endpoint) in &connection.lanes {
-            self.lanes[lane].connection_keys[endpoint.0] = None;
+        for (&lane, &endpoint) in &connection.slots {
+            self.slots[lane].connection_keys[endpoint.0] = None;
             self.inputs.push(lane, ClientInput::Disconnected { endpoint });
         }
         Some(connection)
@@ -762,7 +762,7 @@ impl Driver {
     }
 }
 
-impl Lane {
+impl SessionSlot {
     fn new(addresses: &[String], options: &ClientOptions, now: Time) -> io::Result<Self> {
         let client = Client::new(addresses.to_owned(), options.clone(), random()? as u64, now);
         let (addresses, connection_keys) = (addresses.to_owned(), vec![None; addresses.len()]);

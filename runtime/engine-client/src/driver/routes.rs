@@ -1,7 +1,7 @@
 //! Routes each response to the right lane. A *lane* is one of several client state machines that share a connection.
 //! Each lane has its own session, and chooses the tags of its requests independently of the other lanes.
 //!
-//! A request with tag `t` is sent with tag `t * lane_count + lane`, and the response gets its original tag back. The
+//! A request with tag `t` is sent with tag `t * slot_count + lane`, and the response gets its original tag back. The
 //! response to a write has no tag, but names a session. Such a response goes to the lane that last sent a write in that
 //! session. An invalid response from a node may reach any lane or none. That is harmless, because a lane ignores
 //! unexpected responses.
@@ -14,32 +14,32 @@ use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub(super) struct Routes {
-    lane_count: u64,
-    /// The inverse of `session_by_lane`.
-    lane_by_session: BTreeMap<SessionId, usize>,
-    session_by_lane: Vec<Option<SessionId>>,
+    slot_count: u64,
+    /// The inverse of `session_by_slot`.
+    slot_by_session: BTreeMap<SessionId, usize>,
+    session_by_slot: Vec<Option<SessionId>>,
 }
 
 impl Routes {
-    pub fn new(lane_count: usize) -> Self {
+    pub fn new(slot_count: usize) -> Self {
         Self {
-            lane_count: lane_count as u64,
-            lane_by_session: BTreeMap::new(),
-            session_by_lane: vec![None; lane_count],
+            slot_count: slot_count as u64,
+            slot_by_session: BTreeMap::new(),
+            session_by_slot: vec![None; slot_count],
         }
     }
 
     /// Prepares a request so that its response is routed back to `lane`.
     pub fn route_request(&mut self, lane: usize, request: &mut ClientRequest) {
         let tag = match &mut request.body {
-            Body::Write { session, .. } if self.session_by_lane[lane] != Some(*session) => {
+            Body::Write { session, .. } if self.session_by_slot[lane] != Some(*session) => {
                 return self.assign_session(lane, *session);
             }
             Body::Write { .. } | Body::Inquire { request: RequestKey::Write(..) } => return,
             Body::Inquire { request: RequestKey::Tag(tag) } => tag,
             _ => &mut request.tag,
         };
-        *tag = *tag * self.lane_count + lane as u64;
+        *tag = *tag * self.slot_count + lane as u64;
     }
 
     /// Returns the lane that a response belongs to, and restores the lane's own tag in it.
@@ -48,7 +48,7 @@ impl Routes {
             ClientResponse::Written { session, .. }
             | ClientResponse::Progress { request: RequestKey::Write(session, _), .. }
             | ClientResponse::Rejected { request: RequestKey::Write(session, _), .. } => {
-                self.lane_by_session.get(session).copied()
+                self.slot_by_session.get(session).copied()
             }
             ClientResponse::Welcome { tag, .. }
             | ClientResponse::Registered { tag, .. }
@@ -64,20 +64,20 @@ impl Routes {
             | ClientResponse::SnapshotBlock { tag, .. }
             | ClientResponse::ClusterQuery { tag, .. }
             | ClientResponse::Membership { tag, .. } => {
-                let lane = *tag % self.lane_count;
-                *tag /= self.lane_count;
+                let lane = *tag % self.slot_count;
+                *tag /= self.slot_count;
                 Some(lane as usize)
             }
         }
     }
 
     fn assign_session(&mut self, lane: usize, session: SessionId) {
-        if let Some(old) = self.session_by_lane[lane].replace(session) {
-            self.lane_by_session.remove(&old);
+        if let Some(old) = self.session_by_slot[lane].replace(session) {
+            self.slot_by_session.remove(&old);
         }
-        if let Some(other) = self.lane_by_session.insert(session, lane) {
+        if let Some(other) = self.slot_by_session.insert(session, lane) {
             // Two lanes have the same session. Only a faulty node causes that.
-            self.session_by_lane[other] = None;
+            self.session_by_slot[other] = None;
         }
     }
 }
@@ -103,25 +103,25 @@ mod tests {
     }
 
     #[test]
-    fn every_lane_gets_its_own_tags_back() {
+    fn every_slot_gets_its_own_tags_back() {
         let mut routes = Routes::new(3);
         let mut wire_tags = Vec::new();
         for lane in 0..3 {
-            for lane_tag in [0, 1, 77] {
-                let mut request = ClientRequest::new(lane_tag, Body::Register);
+            for slot_tag in [0, 1, 77] {
+                let mut request = ClientRequest::new(slot_tag, Body::Register);
                 routes.route_request(lane, &mut request);
                 let ClientRequest { tag, body: Body::Register, .. } = request else { unreachable!() };
                 assert!(!wire_tags.contains(&tag), "{tag} is used twice");
                 wire_tags.push(tag);
                 let mut response = ClientResponse::Done { tag };
                 assert_eq!(routes.route_response(&mut response), Some(lane));
-                assert_eq!(response, ClientResponse::Done { tag: lane_tag });
+                assert_eq!(response, ClientResponse::Done { tag: slot_tag });
             }
         }
     }
 
     #[test]
-    fn write_response_goes_to_the_lane_that_last_used_its_session() {
+    fn write_response_goes_to_the_slot_that_last_used_its_session() {
         let mut routes = Routes::new(2);
         routes.route_request(1, &mut write(5));
         assert_eq!(routes.route_response(&mut written(5)), Some(1));

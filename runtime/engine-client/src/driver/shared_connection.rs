@@ -25,9 +25,9 @@ pub(super) struct SharedConnection {
     /// When the lanes were last notified that data is arriving.
     pub(super) last_notified_at: Time,
     /// The attached lanes, each with the endpoint id by which it knows this connection.
-    pub(super) lanes: BTreeMap<usize, EndpointId>,
+    pub(super) slots: BTreeMap<usize, EndpointId>,
     /// Lanes that have detached from this connection and must not be attached again.
-    pub(super) detached_lanes: BTreeSet<usize>,
+    pub(super) detached_slots: BTreeSet<usize>,
 }
 
 impl SharedConnection {
@@ -39,7 +39,7 @@ impl SharedConnection {
         group: usize,
         lane: (usize, EndpointId),
     ) -> Self {
-        let (lanes, detached_lanes) = (BTreeMap::from([lane]), BTreeSet::new());
+        let (slots, detached_slots) = (BTreeMap::from([lane]), BTreeSet::new());
         Self {
             stream,
             address,
@@ -49,16 +49,16 @@ impl SharedConnection {
             is_ready: false,
             has_unsent: false,
             last_notified_at: Time::ZERO,
-            lanes,
-            detached_lanes,
+            slots,
+            detached_slots,
         }
     }
 
     /// Whether `lane` may be attached, given its group and the address it wants to connect to.
-    pub(super) fn accepts_lane(&self, lane: usize, group: usize, address: &str) -> bool {
+    pub(super) fn accepts_slot(&self, lane: usize, group: usize, address: &str) -> bool {
         self.group == group
             && self.address == address
-            && !self.detached_lanes.contains(&lane)
-            && !self.lanes.contains_key(&lane)
+            && !self.detached_slots.contains(&lane)
+            && !self.slots.contains_key(&lane)
     }
 }

@@ -86,7 +86,7 @@ impl Clients {
 
     /// Starts to serve a connection.
     pub(super) fn adopt(&mut self, now: Time, accepted: Accepted, poll: &Registry, inputs: &mut VecDeque<Input>) {
-        if let Some((id, why)) = self.table.make_room(now, &accepted, &*self.gateway) {
+        if let Some((id, why)) = self.table.free_capacity(now, &accepted, &*self.gateway) {
             self.close(now, id, why, inputs);
         }
         let Accepted { mut pipe, address, scope } = accepted;
@@ -122,7 +122,7 @@ impl Clients {
     /// Makes a surplus connection (one that was accepted beyond the connection limit) an ordinary one, if the table has
     /// room or can close another connection to make room. Returns whether the connection was promoted.
     fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
-        if let Some((other, why)) = self.table.make_room_to_promote(now, id, &*self.gateway) {
+        if let Some((other, why)) = self.table.free_capacity_to_promote(now, id, &*self.gateway) {
             self.close(now, other, why, inputs);
         }
         let is_promoted = self.table.promote(id);
@@ -233,7 +233,7 @@ impl Clients {
         &mut self,
         now: Time,
         id: ConnectionId,
-        (budget, piece_max): (&mut usize, usize),
+        (budget, chunk_max): (&mut usize, usize),
         inputs: &mut VecDeque<Input>,
     ) -> Result<usize, StreamError> {
         let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
@@ -262,7 +262,7 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let (mut length, piece) = (0, piece_max.min(scratch.len()));
+        let (mut length, piece) = (0, chunk_max.min(scratch.len()));
         let result = pipe.read_with_budget(budget, &mut scratch[..piece], |bytes| {
             length += bytes.len();
             *active_at = if is_progress { now } else { *active_at };

@@ -233,14 +233,14 @@ impl Table {
     // ---- The number of connections.
 
     /// Returns the connection, if any, that must be closed before a new one is inserted.
-    pub(super) fn make_room(
+    pub(super) fn free_capacity(
         &mut self,
         now: Time,
         new: &Accepted,
         gateway: &dyn Gateway,
     ) -> Option<(ConnectionId, Reason)> {
         let scope = new.scope;
-        if self.has_room() && self.is_below_share(scope) {
+        if self.has_capacity() && self.is_below_share(scope) {
             return None;
         }
         self.pick_idle_to_evict(now, scope, gateway)
@@ -253,7 +253,7 @@ impl Table {
 
     /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
     fn pick_idle_to_evict(&mut self, now: Time, scope: Scope, gateway: &dyn Gateway) -> Option<(ConnectionId, Reason)> {
-        if self.has_room() || !self.is_below_share(scope) {
+        if self.has_capacity() || !self.is_below_share(scope) {
             return None;
         }
         let id = self.find_longest_idle(now, gateway)?;
@@ -278,7 +278,7 @@ impl Table {
         Some((id, "its address had the most connections when the connection limit was reached"))
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.connections.len() - self.surplus.len() < self.limits.connections
     }
 
@@ -312,12 +312,12 @@ impl Table {
         ConnectionId(self.connections.next_key())
     }
 
-    /// Adds a new connection, after [`Table::make_room`].
+    /// Adds a new connection, after [`Table::free_capacity`].
     pub(super) fn insert(&mut self, now: Time, mut connection: Connection) {
         let id = self.next_id();
         connection.identify_deadline =
             now + IDENTIFY_TIMEOUT.times(if connection.pipe.tls().is_some() { 2 } else { 1 });
-        let is_full = !self.has_room();
+        let is_full = !self.has_capacity();
         connection.is_surplus = is_full || !self.is_below_share(connection.listener_scope);
         if connection.is_surplus {
             self.surplus.push_back(id);
@@ -337,7 +337,7 @@ impl Table {
     }
 
     /// Returns the connection, if any, that must be closed so that [`Table::promote`] succeeds for `id`.
-    pub(super) fn make_room_to_promote(
+    pub(super) fn free_capacity_to_promote(
         &mut self,
         now: Time,
         id: ConnectionId,
@@ -347,7 +347,7 @@ impl Table {
             .get(id)
             .filter(|connection| connection.is_surplus && !matches!(connection.protocol, Protocol::Closing { .. }))?;
         self.pick_idle_to_evict(now, surplus.listener_scope, gateway).or_else(|| {
-            let surplus = self.get(id).filter(|it| !self.has_room() && !it.pipe.is_handshaking())?;
+            let surplus = self.get(id).filter(|it| !self.has_capacity() && !it.pipe.is_handshaking())?;
             self.pick_from_busiest_host(&surplus.pipe, surplus.address, surplus.listener_scope)
         })
     }
@@ -355,7 +355,7 @@ impl Table {
     /// Makes a surplus connection an ordinary one if there is room now. Returns whether it was promoted.
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
         let may_promote = !self.surplus.is_empty()
-            && self.has_room()
+            && self.has_capacity()
             && self.get(id).is_some_and(|connection| self.is_below_share(connection.listener_scope));
         let Some(connection) = self.get_mut(id).filter(|connection| may_promote && connection.is_surplus) else {
             return false;

@@ -40,7 +40,7 @@ pub(super) struct HealthState {
     /// When an operation last failed for lack of space.
     pub(super) full_at: Option<Time>,
     /// When a part of a new file was last synced. That is progress, although no operation has completed.
-    pub(super) piece_synced_at: Time,
+    pub(super) chunk_synced_at: Time,
     /// When the watcher thread last checked the directory.
     checked_at: Time,
     /// Limits how often failed reads are logged.

@@ -140,7 +140,7 @@ impl Disk {
         let workers = [&self.journal, &self.identity, &self.layout];
         let busy_since = workers.iter().filter_map(|worker| worker.busy_since).min();
         let is_stalled =
-            busy_since.is_some_and(|since| has_stalled(now, since.max(self.health.state().piece_synced_at)));
+            busy_since.is_some_and(|since| has_stalled(now, since.max(self.health.state().chunk_synced_at)));
         match self.health.storage(now) {
             Storage::Writable if is_stalled => Storage::Silent,
             storage => storage,

@@ -419,10 +419,10 @@ impl<S: Service> EventLoop<S> {
             counted_outputs = out.len();
             response_bytes >= RESPONSE_BYTES_PER_ITERATION
         };
-        let (deadline, mut has_room) = (self.state.step_started_at + REQUEST_TIME_PER_ITERATION, true);
+        let (deadline, mut has_capacity) = (self.state.step_started_at + REQUEST_TIME_PER_ITERATION, true);
         for number in 1..=self.state.inputs.len() {
             let input = self.state.inputs.pop_front().expect("the inputs were counted");
-            if !has_room && matches!(input, Input::Client { .. } | Input::ClientClosed { .. }) {
+            if !has_capacity && matches!(input, Input::Client { .. } | Input::ClientClosed { .. }) {
                 self.state.inputs.push_back(input);
                 continue;
             }
@@ -430,7 +430,7 @@ impl<S: Service> EventLoop<S> {
                 self.meter.count_request(*connection, request);
             }
             self.feed(input);
-            has_room &= !is_over_budget(&self.state.out)
+            has_capacity &= !is_over_budget(&self.state.out)
                 && (!number.is_multiple_of(INPUTS_PER_READING) || self.clock.now() < deadline);
         }
         self.state.has_backlog = !self.state.inputs.is_empty();

@@ -40,8 +40,8 @@ impl Greeter for Exchange {
     }
 
     fn admits(&mut self, other: &Handshake, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
-        let has_room = dialed.is_some() || self.heard.len() < CALLERS_MAX;
-        if has_room
+        let has_capacity = dialed.is_some() || self.heard.len() < CALLERS_MAX;
+        if has_capacity
             && other.is_valid()
             && (dialed.is_some() || certifies(other.address()))
             && !self.heard.contains(other)

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Options, Time, View,
     message::{PeerMessage, ClusterQueryMessage},
-    wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, PieceAck, Received},
+    wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, ChunkAck, Received},
 };
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
@@ -53,11 +53,11 @@ impl PeerStream {
 
     /// Queues a control frame for the socket. Returns false if there is no room for it.
     pub(super) fn push_control(&mut self, chunks: &[Bytes]) -> bool {
-        let has_room = self.pipe.queued() < self.unsent_bytes_max;
-        if has_room {
+        let has_capacity = self.pipe.queued() < self.unsent_bytes_max;
+        if has_capacity {
             self.pipe.push_chunks(chunks);
         }
-        has_room
+        has_capacity
     }
 
     /// Queues a short message for the driver at the other end, if there is room.
@@ -82,9 +82,9 @@ impl PeerStream {
     /// Queues a bulk frame. Returns false if there is no room for it.
     pub(super) fn push_bulk(&mut self, now: Time, chunks: &Arc<[Bytes]>) -> bool {
         let length = chunks.iter().map(Bytes::len).sum();
-        let has_room = self.pipe.queued() < self.unsent_bytes_max && self.outbox.push(chunks.clone(), length);
+        let has_capacity = self.pipe.queued() < self.unsent_bytes_max && self.outbox.push(chunks.clone(), length);
         self.release_bulk(now);
-        has_room
+        has_capacity
     }
 
     /// Queues as much bulk data for the socket as the send window permits.
@@ -126,8 +126,8 @@ impl PeerStream {
                         events.push(LinkEvent::Message(message));
                         false
                     }
-                    _ if !is_identified => return Err(StreamError::Frame(FrameError::Piece)),
-                    Received::Piece { wants_ack, has_backlog } => {
+                    _ if !is_identified => return Err(StreamError::Frame(FrameError::Chunk)),
+                    Received::Chunk { wants_ack, has_backlog } => {
                         acks_owed += usize::from(wants_ack);
                         has_backlog
                     }
@@ -148,7 +148,7 @@ impl PeerStream {
         // A correct peer waits for the acknowledgements of its pieces, so the send queue can exceed this limit only if
         // the peer reads nothing.
         if self.pipe.queued() < 4 * self.unsent_bytes_max {
-            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&PieceAck::new(now).bytes())));
+            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&ChunkAck::new(now).bytes())));
             self.release_bulk(now);
         }
         read

@@ -109,7 +109,7 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, model_check: &ModelCheck
     let Some(store) = node.service().store() else { return Ok(()) };
     let history_bytes = ghost.epochs().range_at_index(status.applied.next()).draft.history_bytes;
     let state = model_check.states_during((status.applied, status.applied)).next().expect("a member has a state");
-    audit::compare("limit of the history", usage.history.limit, history_bytes.min(state.history_room()))?;
+    audit::compare("limit of the history", usage.history.limit, history_bytes.min(state.history_capacity()))?;
     audit::compare("reported sizes", (usage.state.used, usage.history.used), (store.size(), store.history_size()))?;
     audit::compare("reported keys", usage.keys, store.iter().count() as u64)?;
     audit::compare("reported revision", status.revision, store.revision())

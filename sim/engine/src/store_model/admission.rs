@@ -30,7 +30,7 @@ impl Entry {
 
 impl State {
     /// The bytes that the smallest voter has left for the history.
-    pub fn history_room(&self) -> u64 {
+    pub fn history_capacity(&self) -> u64 {
         let smallest = self.capacities.values().map(|capacity| capacity.service_bytes).min();
         smallest.map_or(u64::MAX, |bytes| bytes.saturating_sub(self.bytes()).max(bytes / 16))
     }

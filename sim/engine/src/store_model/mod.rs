@@ -350,7 +350,7 @@ impl StoreModel {
             self.timestamps.insert(self.state.revision, self.state.timestamp);
             self.copies.insert(self.state.revision, self.state.entries.clone());
         }
-        let history_bytes_max = self.history_bytes_max.min(self.state.history_room());
+        let history_bytes_max = self.history_bytes_max.min(self.state.history_capacity());
         while let Some(&(revision, bytes)) = self.history.front() {
             let is_history_full = has_changes && self.history_bytes > history_bytes_max;
             if revision >= self.state.oldest && !(is_history_full && revision < self.state.revision) {

@@ -87,10 +87,10 @@ impl Execution<'_> {
             if position == keys_max {
                 self.model.reach(limit_name);
             }
-            let has_room = position < keys_max
+            let has_capacity = position < keys_max
                 && self.visit().is_ok()
                 && entry.as_ref().is_none_or(|entry| self.push_part(entry, part, &mut pairs).is_ok());
-            match (has_room, self.is_read()) {
+            match (has_capacity, self.is_read()) {
                 (true, _) => count += usize::from(entry.is_some()),
                 (false, true) => return Ok(found_outcome(1, count, &pairs, Some(key))),
                 (false, false) => return Err(ExecutionError::TooLarge),

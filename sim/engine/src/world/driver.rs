@@ -56,7 +56,7 @@ impl World {
                 self.network.arrived(from.0, to.0);
                 self.enqueue_for_processor(from.0, to, item);
             }
-            Scheduled::LaneSignal(signal) => self.on_lane_signal(signal),
+            Scheduled::BulkQueueSignal(signal) => self.on_bulk_queue_signal(signal),
             Scheduled::Processed { node } => self.finish_processing(node.0),
             Scheduled::Link { node, .. } => self.deliver_to_member(node.0, item),
             Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => {
@@ -215,7 +215,7 @@ impl World {
             return;
         }
         *current = up.then_some(incarnation);
-        self.reset_lane(node, peer);
+        self.reset_bulk_queue(node, peer);
         if self.is_traced() {
             self.trace(TraceEvent::Link { node, peer, up });
         }

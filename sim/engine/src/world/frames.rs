@@ -19,7 +19,7 @@ impl World {
         let bits = mix(self.outcome.events);
         let Some(encoder) = &mut self.transit.encoder else { return Some(message) };
         self.outcome.checks.count(Oracle::Encoding);
-        let decoded = encoder.encode(&message).and_then(|chunks| read_in_pieces::<M>(&chunks.concat(), bits));
+        let decoded = encoder.encode(&message).and_then(|chunks| read_in_chunks::<M>(&chunks.concat(), bits));
         match decoded {
             Ok(decoded) if decoded == message => Some(decoded),
             Ok(decoded) => {
@@ -75,7 +75,7 @@ impl World {
 }
 
 /// Decodes a frame. One in four arrives as from a socket, in pieces of a length that the random `bits` select.
-fn read_in_pieces<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
+fn read_in_chunks<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
     if !bits.is_multiple_of(4) {
         return wire::decode_frame(&frame.to_vec().into());
     }

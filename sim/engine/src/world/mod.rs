@@ -18,7 +18,7 @@
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
 //! | `events` | what the [oracles](crate::oracles) get to see |
 //! | `resources` | finite bandwidth, throughput and CPU time |
-//! | `bulk_lane` | batches in transit on a link of finite bandwidth, behind control messages |
+//! | `bulk_queue` | batches in transit on a link of finite bandwidth, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around their steps |
@@ -47,7 +47,7 @@
 mod audit;
 mod bit_flips;
 mod bit_rot;
-mod bulk_lane;
+mod bulk_queue;
 pub(crate) mod calm;
 mod change_log;
 pub mod client;

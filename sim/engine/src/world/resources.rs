@@ -6,7 +6,7 @@
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
-use super::{World, bulk_lane::Lane, event_queue::Class, scheduled::Scheduled};
+use super::{World, bulk_queue::BulkQueue, event_queue::Class, scheduled::Scheduled};
 use crate::{
     oracles::Kind,
     outcome::Counter,
@@ -35,7 +35,7 @@ pub(super) struct Resources {
     /// For each member: the messages that wait for its processor.
     processors: Vec<Inbox>,
     /// For each ordered pair of members: the bulk lane, in which large messages wait behind control messages.
-    pub lanes: Vec<Lane>,
+    pub bulk_queues: Vec<BulkQueue>,
 }
 
 /// The messages that wait for a processor, ordered by self-clocked fair queueing (Golestani 1994).
@@ -65,7 +65,7 @@ impl Resources {
             links: vec![Time::ZERO; endpoints * endpoints],
             disks: vec![Time::ZERO; nodes],
             processors: (0..nodes).map(|_| Inbox::default()).collect(),
-            lanes: (0..nodes * nodes).map(|_| Lane::new(&cluster.options)).collect(),
+            bulk_queues: (0..nodes * nodes).map(|_| BulkQueue::new(&cluster.options)).collect(),
         }
     }
 }
@@ -193,7 +193,7 @@ impl World {
         if self.resources.has_limits {
             self.resources.processors[usize::from(id.0)] = Inbox::default();
             self.resources.disks[usize::from(id.0)] = Time::ZERO;
-            (0..self.scenario.cluster.nodes).for_each(|peer| self.reset_lane(id, NodeId(peer)));
+            (0..self.scenario.cluster.nodes).for_each(|peer| self.reset_bulk_queue(id, NodeId(peer)));
         }
     }
 }

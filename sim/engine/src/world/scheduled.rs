@@ -1,7 +1,7 @@
 //! Items of the event queue. Each takes effect at its scheduled time, unless it is cancelled or its target has
 //! restarted.
 
-use super::{bulk_lane::LaneSignal, faults::Occurrence, fleet::FleetStep, trace_event::MessageId, workload::Step};
+use super::{bulk_queue::BulkQueueSignal, faults::Occurrence, fleet::FleetStep, trace_event::MessageId, workload::Step};
 use crate::{choice::mix, scenario::event::Subject};
 use iosdb_core::{
     ConnectionId, DiskResult, Input, NodeId, OpId,
@@ -18,7 +18,7 @@ pub enum Scheduled {
     /// A message between members arrives, at whichever incarnation of the receiver is running.
     Deliver { from: NodeId, to: NodeId, message_id: MessageId, message: PeerMessage },
     /// A piece of bulk data, or the acknowledgement of a piece, arrives at a member.
-    LaneSignal(LaneSignal),
+    BulkQueueSignal(BulkQueueSignal),
     /// A client's request arrives at a member.
     Request { connection: ConnectionId, message_id: MessageId, request: ClientRequest },
     /// A member's response arrives at a client.
@@ -155,7 +155,7 @@ impl Scheduled {
             Scheduled::Workload(step) => step.fingerprint(),
             Scheduled::Fleet { node, .. } => (48, u64::from(node.0.0), 0),
             Scheduled::CloneHello { node } => (49, u64::from(node.0), 0),
-            Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
+            Scheduled::BulkQueueSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
             Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),
             Scheduled::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),

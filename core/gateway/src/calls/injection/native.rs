@@ -63,7 +63,7 @@ impl Calls {
             Body::Inquire { .. } if injector.0.borrow().stalled.contains_key(&id) => {
                 return Some(Traffic::Response(ClientResponse::Progress { request: id.1, is_pending: true }));
             }
-            Body::Write { payload, timeout, .. } if self.has_room(&caller) => (payload.clone(), Some(*timeout)),
+            Body::Write { payload, timeout, .. } if self.has_capacity(&caller) => (payload.clone(), Some(*timeout)),
             Body::Read { payload, mode: ReadMode::Leader | ReadMode::Participant } => (payload.clone(), None),
             _ => return Some(Traffic::Request(request)),
         };

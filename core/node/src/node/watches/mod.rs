@@ -32,7 +32,7 @@ use crate::{
     audit::{self, AuditResult},
     caller::{
         Caller,
-        fair::{FairQueue, Shares, Tenant, has_room},
+        fair::{FairQueue, Shares, Tenant, has_capacity},
         permissions::{Action, AuthStatus},
     },
     ids::{ConnectionId, Index, Revision},
@@ -186,7 +186,7 @@ struct Step<'l> {
 }
 
 impl Step<'_> {
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.work < self.limits.work_per_step as Work
     }
 }
@@ -328,9 +328,9 @@ impl Watches {
             credit: credit.into(),
             reported: from,
         };
-        // `has_room` asks whether one more byte fits, so count all but one byte of the new watch as already used.
+        // `has_capacity` asks whether one more byte fits, so count all but one byte of the new watch as already used.
         let all_but_one_byte = watch.memory_bytes() - 1;
-        if !has_room(self.bytes.of(tenant) + all_but_one_byte, self.bytes.total() + all_but_one_byte, self.bytes_max) {
+        if !has_capacity(self.bytes.of(tenant) + all_but_one_byte, self.bytes.total() + all_but_one_byte, self.bytes_max) {
             return Err(Rejection::OVERLOADED);
         }
         if self.watches.is_empty() {
@@ -510,7 +510,7 @@ impl Watches {
     /// Sends events, a bounded amount in each step.
     pub fn serve<S: Service>(&mut self, service: &mut S, limits: &Limits, out: &mut Vec<Output>) {
         let mut step = Step { limits, work: 0, cached: None };
-        while step.has_room()
+        while step.has_capacity()
             && let Some(id) = self.queue.pop_front()
         {
             self.serve_one(service, id, &mut step, out);
@@ -518,7 +518,7 @@ impl Watches {
         // Serve at least one catching-up watch per step, so that the watches in `queue` cannot starve `backlog`.
         while let Some(id) = self.backlog.pop_front() {
             self.serve_one(service, id, &mut step, out);
-            if !step.has_room() {
+            if !step.has_capacity() {
                 break;
             }
         }

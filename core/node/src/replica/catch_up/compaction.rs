@@ -208,8 +208,8 @@ pub(crate) fn is_gap_too_large(member: &Member, index: Index) -> bool {
 
 /// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
 /// closed. If no room is left, only a peer's snapshot can free the disk.
-pub(super) fn room_for_gap(context: &StepContext, member: &Member) -> usize {
-    let room = if is_gap_too_large(member, member.log().last()) { context.journal.log_room() } else { u64::MAX };
+pub(super) fn capacity_for_gap(context: &StepContext, member: &Member) -> usize {
+    let room = if is_gap_too_large(member, member.log().last()) { context.journal.free_log_capacity() } else { u64::MAX };
     let can_make_room = context.journal.can_shorten_log(member.commit_index());
     usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
 }

@@ -110,7 +110,7 @@ impl CatchUp {
         let excess = member.log().memory_bytes().saturating_sub(2 * member.options.limits.log_memory_bytes as u64);
         let is_full = member.log().spilled_bytes() + excess >= spare_bytes(member);
         is_full && index > member.commit_index().plus(2 * member.paxos.configuration().window())
-            || is_gap_too_large(member, index) && (!self.is_catching_up_by_snapshot() || context.journal.log_room() == 0)
+            || is_gap_too_large(member, index) && (!self.is_catching_up_by_snapshot() || context.journal.free_log_capacity() == 0)
     }
 
     pub(super) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
@@ -133,7 +133,7 @@ impl CatchUp {
             return context.ignore(Ignored::Duplicate);
         }
         let (entries_max, bytes_max) = match request {
-            BatchRequest::Fetch(_, pieces) => response_limits(member, pieces),
+            BatchRequest::Fetch(_, chunks) => response_limits(member, chunks),
             BatchRequest::Omitted => (member.options.limits.promise_entries, member.options.limits.omitted_bytes),
             BatchRequest::Reload => response_limits(member, u8::MAX),
         };

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
-    flow_control::pipeline::{PIECES_MAX, next_depth},
+    flow_control::pipeline::{CHUNKS_MAX, next_depth},
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, StepDown},
     limits::Limit,
@@ -33,7 +33,7 @@ use crate::{
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
-use compaction::{Compaction, room_for_gap};
+use compaction::{Compaction, capacity_for_gap};
 use eviction::{BatchRequest, PendingRead, is_committed_on_disk};
 use omitted::Omitted;
 use probes::BulkTransfers;
@@ -68,7 +68,7 @@ pub(crate) struct Fetches {
     /// The peer whose answer is not overdue yet.
     awaited: Option<NodeId>,
     /// The pieces of the next request; `None` unless the last answer had at least one full piece.
-    pieces: Option<usize>,
+    chunks: Option<usize>,
     /// Whether a spilled batch was unreadable since the last retry.
     has_reload_failed: bool,
     /// The sequence number of the last `Fetch` sent.
@@ -92,7 +92,7 @@ struct Fetch {
     at: Time,
     /// The last requested index.
     to: Index,
-    pieces: u8,
+    chunks: u8,
     /// Set if the request is a [sample](sources): how long the current source takes for as many pieces.
     source_time: Option<Nanos>,
     /// The round trip of a probe that left just before the request.
@@ -169,11 +169,11 @@ impl CatchUp {
             }
             None => member.log().committed(Index(*at)).is_some_and(Batch::is_large),
         };
-        let pieces_max =
-            transfer_bytes_max(member).min(room_for_gap(context, member)).div_ceil(member.options.limits.fetch_bytes);
-        let pieces = self.fetches.pieces.unwrap_or(1).min(pieces_max) as u8;
+        let chunks_max =
+            transfer_bytes_max(member).min(capacity_for_gap(context, member)).div_ceil(member.options.limits.fetch_bytes);
+        let chunks = self.fetches.chunks.unwrap_or(1).min(chunks_max) as u8;
         let to =
-            (from.0..=to.0).take(response_limits(member, pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
+            (from.0..=to.0).take(response_limits(member, chunks).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
         let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
@@ -185,14 +185,14 @@ impl CatchUp {
         if peer == member.id || self.fetches.unanswered.contains_key(&peer) {
             return;
         }
-        if self.fetches.pieces.is_some() {
+        if self.fetches.chunks.is_some() {
             // Shows how much of the answer's delay is distance. Only that part calls for more pieces.
             self.send_probe(context, member, peer);
         }
         self.fetches.awaited = Some(peer);
         self.fetches.search.record_goal(member, context.now, last);
         context.emit_event(NodeEvent::Fetching { from, to });
-        self.send_fetch(context, member, peer, to, pieces, None);
+        self.send_fetch(context, member, peer, to, chunks, None);
     }
 
     /// Requests the batches from the commit index up to `to`. `source_time` is set for a sample.
@@ -202,19 +202,19 @@ impl CatchUp {
         member: &Member,
         peer: NodeId,
         to: Index,
-        pieces: u8,
+        chunks: u8,
         source_time: Option<Nanos>,
     ) {
-        let message = self.new_fetch(member, to, pieces);
-        let fetch = Fetch { counter: self.fetches.counter, at: context.now, to, pieces, source_time, latency: None };
+        let message = self.new_fetch(member, to, chunks);
+        let fetch = Fetch { counter: self.fetches.counter, at: context.now, to, chunks, source_time, latency: None };
         self.fetches.unanswered.insert(peer, fetch);
         context.send_to(peer, message);
     }
 
-    fn new_fetch(&mut self, member: &Member, to: Index, pieces: u8) -> PeerMessage {
+    fn new_fetch(&mut self, member: &Member, to: Index, chunks: u8) -> PeerMessage {
         self.fetches.counter += 1;
         let nonce = (member.incarnation, self.fetches.counter);
-        PeerMessage::Fetch { nonce, from: member.commit_index().next(), to, pieces, prefix: member.log().prefix() }
+        PeerMessage::Fetch { nonce, from: member.commit_index().next(), to, chunks, prefix: member.log().prefix() }
     }
 
     /// The peers to ask that owe no answer.
@@ -266,7 +266,7 @@ impl CatchUp {
             && context.now.since(at) >= self.fetches.fetch_timeout.max(member.retry_interval())
             && !self.may_be_in_flight(context, member, peer, at)
         {
-            (self.fetches.awaited, self.fetches.pieces) = (None, None);
+            (self.fetches.awaited, self.fetches.chunks) = (None, None);
             self.advance_ring(member, peer);
         }
         for peer in member.links.known().iter() {
@@ -290,10 +290,10 @@ impl CatchUp {
 
     fn adapt_fetch_size(&mut self, member: &Member, entries: &[(Index, Batch)], round_trip: Nanos, latency: Nanos) {
         let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
-        let pieces =
+        let chunks =
             (entries.len() / member.options.limits.fetch_entries).max(bytes / member.options.limits.fetch_bytes);
-        self.fetches.pieces =
-            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Nanos(member.options.heartbeat.0 / 2)));
+        self.fetches.chunks =
+            (chunks > 0).then(|| next_depth(chunks, round_trip, latency, Nanos(member.options.heartbeat.0 / 2)));
     }
 }
 
@@ -304,7 +304,7 @@ impl Replica {
         from: NodeId,
         nonce: (Incarnation, u64),
         (first, last): (Index, Index),
-        pieces: u8,
+        chunks: u8,
     ) {
         if first == Index::ZERO || last < first {
             return context.ignore(Ignored::OutOfRange);
@@ -317,7 +317,7 @@ impl Replica {
             // This replica has compacted the first requested index away, so it can only offer a snapshot.
             return offer_snapshot(context, &self.member, from);
         }
-        if pieces == 0
+        if chunks == 0
             && first <= self.member.commit_index()
             && !context.journal.lacks_storage()
             && !self.member.paxos.has_lost_state()
@@ -331,13 +331,13 @@ impl Replica {
                 &self.member,
                 from,
                 (first, last),
-                BatchRequest::Fetch(nonce, pieces),
+                BatchRequest::Fetch(nonce, chunks),
             );
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
         let (end, (entries_max, bytes_max)) =
-            (last.0.min(self.member.log().last().0), response_limits(&self.member, pieces));
+            (last.0.min(self.member.log().last().0), response_limits(&self.member, chunks));
         for (position, at) in (first.0..=end).enumerate() {
             if context.at_limit(Limit::FetchEntries, position >= entries_max)
                 || context.at_limit(Limit::FetchBytes, bytes >= bytes_max)
@@ -441,9 +441,9 @@ fn transfer_bytes_max(member: &Member) -> usize {
 }
 
 /// The entries and the bytes at which an answer ends.
-fn response_limits(member: &Member, pieces: u8) -> (usize, usize) {
-    let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &member.options.limits);
-    (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(transfer_bytes_max(member)))
+fn response_limits(member: &Member, chunks: u8) -> (usize, usize) {
+    let (chunks, limits) = (usize::from(chunks).clamp(1, CHUNKS_MAX), &member.options.limits);
+    (chunks * limits.fetch_entries, (chunks * limits.fetch_bytes).min(transfer_bytes_max(member)))
 }
 
 fn send_entries(context: &mut StepContext, member: &Member, to: NodeId, nonce: (Incarnation, u64), entries: Vec<(Index, Batch)>) {

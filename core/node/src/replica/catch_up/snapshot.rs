@@ -46,7 +46,7 @@ use super::{
     transfer_bytes_max,
 };
 use crate::{
-    flow_control::pipeline::{PIECES_MAX, Pipeline},
+    flow_control::pipeline::{CHUNKS_MAX, Pipeline},
     history::ConfigurationHistory,
     ids::{Index, NodeId},
     interface::{Ignored, NodeEvent, StepDown},
@@ -255,7 +255,7 @@ impl CatchUp {
             *waiting_since = context.now;
         }
         let room = (2 * blocks_max).saturating_sub(context.journal.pending_blocks()).min(blocks_max);
-        for number in *next + requested.len() as u64..meta.blocks().min(*next + pipeline.pieces().min(room) as u64) {
+        for number in *next + requested.len() as u64..meta.blocks().min(*next + pipeline.chunks().min(room) as u64) {
             requested.push_back(Block::InFlight(context.now, requested.len() + 1));
             context.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
         }
@@ -460,7 +460,7 @@ impl Replica {
             return offer_snapshot(context, &self.member, from);
         }
         let requests = self.catch_up.snapshots.block_requests.entry(from).or_default();
-        if requests.len() >= PIECES_MAX || requests.contains(&(meta, next)) {
+        if requests.len() >= CHUNKS_MAX || requests.contains(&(meta, next)) {
             return context.ignore(Ignored::Duplicate);
         }
         requests.push_back((meta, next));

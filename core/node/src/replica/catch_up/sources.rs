@@ -38,7 +38,7 @@ const PAUSE_TIMEOUTS: u64 = 8;
 /// Times below the heartbeat interval divided by this number say more about scheduling than about a link.
 const RESOLUTION_DIVISOR: u64 = 10;
 /// The largest sample of batches, in pieces. With default settings, that is the size of a snapshot's block.
-const SAMPLE_PIECES_MAX: u8 = 8;
+const SAMPLE_CHUNKS_MAX: u8 = 8;
 
 /// The time that a sample is assumed to have taken, if it was measured as `measured`.
 fn sample_time(member: &Member, measured: Nanos) -> Nanos {
@@ -250,17 +250,17 @@ impl CatchUp {
     /// Repeats the awaited fetch at another peer, if catching up takes long.
     pub(super) fn sample_batches(&mut self, context: &mut StepContext, member: &Member) {
         let Some(source) = self.fetches.awaited else { return };
-        let Fetch { at, to, pieces, .. } = self.fetches.unanswered[&source];
+        let Fetch { at, to, chunks, .. } = self.fetches.unanswered[&source];
         let search = &self.fetches.search;
         let is_behind = member.commit_index() < search.goal.min(to) && context.now >= search.next_sample_at;
         let in_flight = self.fetches.unanswered.values().filter(|fetch| fetch.source_time.is_some()).count();
-        if !is_behind || pieces == 0 || in_flight >= SAMPLES_MAX || self.is_snapshot_arriving() {
+        if !is_behind || chunks == 0 || in_flight >= SAMPLES_MAX || self.is_snapshot_arriving() {
             return;
         }
         // The timeout is twice the time of the last response.
         let response_time = context.now.since(at).max(Nanos(self.fetches.fetch_timeout.0 / 2));
-        let sample_pieces = pieces.min(SAMPLE_PIECES_MAX);
-        let source_time = Nanos(response_time.0 / u64::from(pieces)).times(sample_pieces.into());
+        let sample_chunks = chunks.min(SAMPLE_CHUNKS_MAX);
+        let source_time = Nanos(response_time.0 / u64::from(chunks)).times(sample_chunks.into());
         if source_time <= sample_time(member, Nanos::ZERO).times(SPEEDUP_MIN) {
             return;
         }
@@ -269,7 +269,7 @@ impl CatchUp {
         let Some(peer) = candidates.iter().filter(is_due).min_by_key(|peer| fetch_step(member, *peer)) else { return };
         self.fetches.search.next_sample_at = context.now + member.timeout();
         self.fetches.search.paused_until.insert(peer, context.now + pause_after(member, Nanos::ZERO));
-        self.send_fetch(context, member, peer, to, sample_pieces, Some(source_time));
+        self.send_fetch(context, member, peer, to, sample_chunks, Some(source_time));
     }
 
     /// Whether the fetch that `peer` has not responded to is a sample, and the source still works.

@@ -115,8 +115,8 @@ impl Replica {
             must_fill_index() || leader.has_stepped || self.tick_at(leader, expiries).is_some_and(|tick| now >= tick)
         };
         if !self.member.paxos.has_recovered() {
-            (leader.start_batch.is_some() && window_has_room(&self.member)).then_some(Next::Start)
-        } else if !window_has_room(&self.member) {
+            (leader.start_batch.is_some() && window_has_capacity(&self.member)).then_some(Next::Start)
+        } else if !window_has_capacity(&self.member) {
             None
         } else if leader.pending_capacities.is_some() {
             Some(Next::Capacities)
@@ -154,7 +154,7 @@ impl Replica {
     /// full, for example, the proposal waits for an acceptance.
     pub(super) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let Role::Leader(leader) = &self.member.role else { return None };
-        if !self.member.paxos.has_recovered() || !window_has_room(&self.member) {
+        if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member) {
             return None;
         }
         Time::earlier(self.tick_at(leader, expiries), self.batch_ready_at(now))
@@ -269,6 +269,6 @@ impl Replica {
 }
 
 /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
-fn window_has_room(member: &Member) -> bool {
+fn window_has_capacity(member: &Member) -> bool {
     member.paxos.may_propose() && member.role.leader().successor.is_none()
 }

@@ -117,8 +117,8 @@ impl Users {
         let (true, Ok(Some((_, user)))) = (self.status.is_enabled, self.user_of(caller)) else { return Ok(()) };
         let share = if user.roles.contains(ROOT) { u64::MAX } else { share };
         let limit = self.limits_of(caller).leases.map_or(share, |limit| limit.get().into());
-        let has_room = (self.lease_counts.of(Tenant(user.id.get())) as u64) < limit;
-        if has_room { Ok(()) } else { Err(ExecutionError::TooManyLeases(limit)) }
+        let has_capacity = (self.lease_counts.of(Tenant(user.id.get())) as u64) < limit;
+        if has_capacity { Ok(()) } else { Err(ExecutionError::TooManyLeases(limit)) }
     }
 }
 

@@ -23,16 +23,16 @@ use std::{
 
 /// Minimum and maximum size of the pieces in which a new file is zeroed. The file is synced after each piece, so that
 /// the sync of another file waits for one piece at most. The size doubles as long as a piece takes less than
-/// [`FAST_PIECE_TIME`].
-const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
-const FAST_PIECE_TIME: Nanos = Nanos::millis(25);
+/// [`FAST_CHUNK_TIME`].
+const ZERO_CHUNK_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
+const FAST_CHUNK_TIME: Nanos = Nanos::millis(25);
 /// The time limit for filling a file with zeros. After this time the rest of the file is only allocated. Writing zeros
 /// makes later syncs faster, because those syncs need not change the file's extents. But if a disk is too slow to
 /// finish in time, the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Nanos = Nanos::secs(1);
 /// If the file system cannot allocate zeros, they have to be written even after [`ZEROING_TIMEOUT`]. That takes at most
 /// this many more pieces, because on a network file system a sync costs much the same for any small piece.
-const LATE_PIECES_MAX: u64 = 16;
+const LATE_CHUNKS_MAX: u64 = 16;
 /// If the average group commit is larger than this, the data area of a new segment is allocated but not zeroed. Zeroing
 /// doubles the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an
 /// update writes about 4 KiB.
@@ -202,12 +202,12 @@ impl Files {
             _ => {}
         }
         let mut clock = Clock::default();
-        self.write_in_pieces(&mut file, head, size, allocate_zeros, || clock.now())?;
+        self.write_in_chunks(&mut file, head, size, allocate_zeros, || clock.now())?;
         self.sync_directory(id)
     }
 
     /// Writes `head` and then zeros, up to `size`, into a file that was just opened. Syncs the file.
-    fn write_in_pieces(
+    fn write_in_chunks(
         &self,
         file: &mut File,
         head: &[u8],
@@ -216,38 +216,38 @@ impl Files {
         mut clock: impl FnMut() -> Time,
     ) -> io::Result<()> {
         let (mut head, mut zero_range) = (head, head.len() as u64..size);
-        let (start, mut piece_max) = (clock(), *ZERO_PIECE_SIZES.start());
+        let (start, mut chunk_max) = (clock(), *ZERO_CHUNK_SIZES.start());
         let has_large_commits = self.health.state().average_commit_bytes > ZEROING_COMMIT_BYTES_MAX;
         loop {
-            let piece_start = clock();
-            let is_late = piece_start.since(start) > ZEROING_TIMEOUT;
+            let chunk_start = clock();
+            let is_late = chunk_start.since(start) > ZEROING_TIMEOUT;
             let piece;
-            (piece, head) = head.split_at(if is_late { head.len() } else { head.len().min(piece_max) });
+            (piece, head) = head.split_at(if is_late { head.len() } else { head.len().min(chunk_max) });
             // The identity is replaced by one write, so that the end of a process cannot tear it.
-            let chunk_bytes = if size <= piece_max as u64 { piece_max } else { FOLIO_BYTES };
+            let chunk_bytes = if size <= chunk_max as u64 { chunk_max } else { FOLIO_BYTES };
             piece.chunks(chunk_bytes).try_for_each(|chunk| file.write_all(chunk))?;
             if head.is_empty() && !zero_range.is_empty() {
                 if (is_late || has_large_commits) && allocate_zeros(file, &zero_range)? {
-                    return self.sync_piece(file);
+                    return self.sync_chunk(file);
                 }
-                let length_min = if is_late { size.div_ceil(LATE_PIECES_MAX) } else { 0 };
-                let length = length_min.max(piece_max as u64).min(zero_range.end - zero_range.start);
+                let length_min = if is_late { size.div_ceil(LATE_CHUNKS_MAX) } else { 0 };
+                let length = length_min.max(chunk_max as u64).min(zero_range.end - zero_range.start);
                 write_zeros(file, length as usize)?;
                 zero_range.start += length;
             }
-            self.sync_piece(file)?;
+            self.sync_chunk(file)?;
             if head.is_empty() && zero_range.is_empty() {
                 return Ok(());
             }
-            if clock().since(piece_start) < FAST_PIECE_TIME {
-                piece_max = (2 * piece_max).min(*ZERO_PIECE_SIZES.end());
+            if clock().since(chunk_start) < FAST_CHUNK_TIME {
+                chunk_max = (2 * chunk_max).min(*ZERO_CHUNK_SIZES.end());
             }
         }
     }
 
-    fn sync_piece(&self, file: &File) -> io::Result<()> {
+    fn sync_chunk(&self, file: &File) -> io::Result<()> {
         self.persistence.sync_with_length(file)?;
-        self.health.state().piece_synced_at = Clock::default().now();
+        self.health.state().chunk_synced_at = Clock::default().now();
         Ok(())
     }
 
@@ -272,7 +272,7 @@ impl Files {
         self.folder.rename(old, id)?;
         let write_head = || {
             let (mut file, mut clock) = (self.folder.file(id, OFlags::WRONLY)?, Clock::default());
-            self.write_in_pieces(&mut file, head, head.len() as u64, allocate_zeros, || clock.now())?;
+            self.write_in_chunks(&mut file, head, head.len() as u64, allocate_zeros, || clock.now())?;
             self.sync_directory(id)
         };
         if let Err(error) = write_head() {

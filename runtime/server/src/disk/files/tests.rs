@@ -24,7 +24,7 @@ fn content(root: &tempfile::TempDir) -> Vec<u8> {
 #[test]
 fn a_created_file_starts_with_its_head_and_is_padded_with_zeros() {
     let (root, files) = fixture();
-    let size = (ZERO_PIECE_SIZES.end() + 10) as u64;
+    let size = (ZERO_CHUNK_SIZES.end() + 10) as u64;
     let create = |head: &'static [u8]| DiskAction::Create { file: SEGMENT, size, head: Bytes::from_static(head) };
     assert_eq!(files.perform(&create(b"first head")), DiskResult::Done);
     assert_eq!(files.perform(&create(b"head")), DiskResult::Done);
@@ -218,7 +218,7 @@ fn writing_to_a_missing_file_fails_and_removing_twice_succeeds() {
 }
 
 #[test]
-fn old_content_is_zeroed_in_few_pieces_on_a_slow_disk() {
+fn old_content_is_zeroed_in_few_chunks_on_a_slow_disk() {
     let (root, files) = fixture();
     let path = path_of(&root, SEGMENT);
     for allocate in [allocate_zeros, |_: &File, _: &Range<u64>| Ok(false)] {
@@ -230,7 +230,7 @@ fn old_content_is_zeroed_in_few_pieces_on_a_slow_disk() {
             clock_reads += 1;
             Time::ZERO + Nanos::millis(200 * clock_reads)
         };
-        files.write_in_pieces(&mut file, &vec![0; 1 << 20], 16 << 20, allocate, slow_clock).unwrap();
+        files.write_in_chunks(&mut file, &vec![0; 1 << 20], 16 << 20, allocate, slow_clock).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 16 << 20]);
         // The clock is read once at the start, and twice for each piece. The time is up after 3 pieces. If the file
         // system cannot allocate zeros, the 15 MiB after the head follow in pieces of a sixteenth of the file.
@@ -291,7 +291,7 @@ fn only_the_id_table_is_zeroed_while_group_commits_are_large() {
         fs::write(&path, vec![7; 1 << 20]).unwrap();
         let mut file = File::options().write(true).open(&path).unwrap();
         let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
-        files.write_in_pieces(&mut file, &vec![0; TABLE_END as usize], 2 << 20, allocate_zeros, || Time::ZERO).unwrap();
+        files.write_in_chunks(&mut file, &vec![0; TABLE_END as usize], 2 << 20, allocate_zeros, || Time::ZERO).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 2 << 20]);
         assert_eq!(file.stream_position().unwrap(), if is_large && can_allocate { TABLE_END } else { 2 << 20 });
     }

@@ -761,7 +761,7 @@ impl Peers {
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
             (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
             (LinkState::Dialing { .. }, _) => return Err("it sent a message before this member's Hello".to_owned()),
-            (_, Some(node)) if !self.has_room_for(node) => {
+            (_, Some(node)) if !self.has_capacity_for(node) => {
                 return Err(format!("it claims to be {node}, and {NON_MEMBERS_MAX} other learners are connected"));
             }
             (_, Some(node)) if node != self.me => {
@@ -856,7 +856,7 @@ impl Peers {
 
     /// Whether a link to `peer` would stay within [`NON_MEMBERS_MAX`]. Every peer that this member dials counts as a
     /// member.
-    fn has_room_for(&self, peer: NodeId) -> bool {
+    fn has_capacity_for(&self, peer: NodeId) -> bool {
         let is_non_member = |peer: &NodeId| !self.dials.contains_key(peer);
         !is_non_member(&peer)
             || self.links.keys().filter(|up| **up != peer && is_non_member(up)).count() < NON_MEMBERS_MAX

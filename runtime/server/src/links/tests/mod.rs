@@ -8,7 +8,7 @@ use bytes::Bytes;
 use iosdb_core::{
     DiskNonce, Incarnation, Input, NodeId, NodeSet, Options, Nanos, Time, View,
     message::{Body, ClientRequest, Hello, Handshake, PeerMessage},
-    wire::{Encoder, Framed, Piece},
+    wire::{Encoder, Framed, Chunk},
 };
 use iosdb_net::{Listener, PipeError, ReadBuffer};
 use mio::{Events, Poll, Waker};
@@ -356,7 +356,7 @@ fn links_to_non_members_are_limited() {
 fn unidentified_peer_gets_no_ack() {
     let (mut low, _) = pair();
     let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
-    let piece = Piece::<()> { frame: None, range: 0..0, is_last: false, wants_ack: true, has_backlog: false };
+    let piece = Chunk::<()> { frame: None, range: 0..0, is_last: false, wants_ack: true, has_backlog: false };
     socket.write_all(&piece.head()).unwrap();
     socket.set_nonblocking(true).unwrap();
     run(&mut [&mut low], &mut Time(1), |_| socket.peek(&mut [0]).is_ok());

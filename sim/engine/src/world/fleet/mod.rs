@@ -187,7 +187,7 @@ impl World {
             Action::Crash(crash) => return Some(self.kill(at, crash.power.0, crash.restart_after)),
             Action::Restart(_) => return Some(self.launch(at)),
             Action::Resume(_) => return Some(self.lift_quarantine(at)),
-            Action::AddMember(_) => return Some(self.resolve_leader().is_some_and(|by| self.make_room(by, at))),
+            Action::AddMember(_) => return Some(self.resolve_leader().is_some_and(|by| self.free_capacity(by, at))),
             Action::StartMember(start) => self.start_with(at, start.command),
             Action::TakeOver(_) => self.command_takeover(at),
             Action::WipeDisk(_) => self.wipe_directory(at),

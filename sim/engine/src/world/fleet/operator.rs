@@ -143,7 +143,7 @@ impl World {
                 }
                 continue;
             } else if !replaces && !is_reserved {
-                self.make_room(leader, at);
+                self.free_capacity(leader, at);
                 continue;
             }
             operator.done.insert(task);
@@ -164,7 +164,7 @@ impl World {
     }
 
     /// Asks for the removal of the voter at an address, or else for a reservation. Returns whether that is a change.
-    pub(super) fn make_room(&mut self, leader: NodeId, at: NodeId) -> bool {
+    pub(super) fn free_capacity(&mut self, leader: NodeId, at: NodeId) -> bool {
         let membership = self.node_at(leader).expect("a leader runs").membership();
         let is_free = |id: &NodeId| !membership.voters.contains_key(id) && !membership.reservations.contains_key(id);
         let free = (at.0..).map(NodeId).find(is_free).expect("there are more ids than machines");

@@ -29,7 +29,7 @@ use crate::{
     batch::{Command, LARGE_PAYLOAD_BYTES},
     caller::{
         Caller, CallerRef,
-        fair::{FairQueue, Tenant, has_room},
+        fair::{FairQueue, Tenant, has_capacity},
     },
     flow_control::send_window::{Path, SEND_WINDOW_MIN, SendWindow},
     ids::{ConnectionId, Incarnation, NodeId},
@@ -425,7 +425,7 @@ impl Backlog {
         tenant: Tenant,
         request: &Request,
     ) -> Option<Nanos> {
-        let is_full = !self.has_room(options, other_commands, tenant, request.is_urgent);
+        let is_full = !self.has_capacity(options, other_commands, tenant, request.is_urgent);
         if request.is_urgent || !self.is_congested(now) {
             return is_full.then_some(Nanos::ZERO);
         }
@@ -442,23 +442,23 @@ impl Backlog {
     /// Whether the queue has room for another command of `tenant`. Urgent and ordinary commands are counted separately,
     /// so that neither kind can crowd out the other.
     #[inline]
-    fn has_room(&self, options: &Options, other_commands: usize, tenant: Tenant, is_urgent: bool) -> bool {
+    fn has_capacity(&self, options: &Options, other_commands: usize, tenant: Tenant, is_urgent: bool) -> bool {
         let (queue_max, bytes_max) = (options.queue_max, options.limits.queue_bytes);
         if self.len() + other_commands < queue_max && self.bytes() < bytes_max {
             return true;
         }
         let (tenant_urgent, tenant_urgent_bytes) = self.urgent.usage(tenant);
         if is_urgent {
-            return has_room(tenant_urgent, self.urgent.len(), queue_max)
+            return has_capacity(tenant_urgent, self.urgent.len(), queue_max)
                 && (self.bytes() < bytes_max
-                    || has_room(tenant_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
+                    || has_capacity(tenant_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
         }
         let (tenant_commands, tenant_bytes) = self.ordinary.usage(tenant);
         // `other_commands` is not tracked per tenant. Charge those commands to this tenant only if no other tenant has
         // queued ordinary commands.
         let tenant_commands = tenant_commands + if tenant_commands == self.ordinary.len() { other_commands } else { 0 };
-        has_room(tenant_commands, self.ordinary.len() + other_commands, queue_max)
-            && has_room(tenant_bytes + tenant_urgent_bytes, self.bytes(), bytes_max)
+        has_capacity(tenant_commands, self.ordinary.len() + other_commands, queue_max)
+            && has_capacity(tenant_bytes + tenant_urgent_bytes, self.bytes(), bytes_max)
     }
 
     // ---- Departure.

@@ -10,19 +10,19 @@ use crate::oracles::Kind;
 use iosdb_core::{
     Input, NodeId, Options, Time,
     message::PeerMessage,
-    wire::{Outbox, PieceAck},
+    wire::{Outbox, ChunkAck},
 };
 use std::rc::Rc;
 
 /// One direction of a connection between members.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct BulkQueue {
     outbox: Outbox<Rc<(MessageKey, PeerMessage)>>,
     /// Counts the resets of the lane, so that signals from an earlier connection are ignored.
     connection: u32,
 }
 
-impl Lane {
+impl BulkQueue {
     pub(super) fn new(options: &Options) -> Self {
         Self { outbox: Outbox::new(options), connection: 0 }
     }
@@ -31,7 +31,7 @@ impl Lane {
 /// A piece or an ack in transit. The arrival of a piece is simulated only if the piece asks for an ack, or announces
 /// that more bulk data waits at the sender (a backlog).
 #[derive(Clone, Copy, Debug)]
-pub struct LaneSignal {
+pub struct BulkQueueSignal {
     /// The sender and the receiver of the lane.
     pub lane: (NodeId, NodeId),
     connection: u32,
@@ -40,31 +40,31 @@ pub struct LaneSignal {
 
 #[derive(Clone, Copy, Debug)]
 enum SignalKind {
-    Piece { wants_ack: bool, has_backlog: bool },
-    Ack(PieceAck),
+    Chunk { wants_ack: bool, has_backlog: bool },
+    Ack(ChunkAck),
 }
 
-impl LaneSignal {
+impl BulkQueueSignal {
     /// The sender and the receiver of the signal. An ack travels against the direction of its lane.
     fn link(self) -> (NodeId, NodeId) {
         match self.kind {
-            SignalKind::Piece { .. } => self.lane,
+            SignalKind::Chunk { .. } => self.lane,
             SignalKind::Ack(_) => (self.lane.1, self.lane.0),
         }
     }
 }
 
 impl World {
-    fn lane(&mut self, (from, to): (NodeId, NodeId)) -> &mut Lane {
-        &mut self.resources.lanes[usize::from(from.0) * self.processes.len() + usize::from(to.0)]
+    fn lane(&mut self, (from, to): (NodeId, NodeId)) -> &mut BulkQueue {
+        &mut self.resources.bulk_queues[usize::from(from.0) * self.processes.len() + usize::from(to.0)]
     }
 
     /// Empties the lane when a member's connection to a peer ends or a new one begins.
-    pub(super) fn reset_lane(&mut self, from: NodeId, to: NodeId) {
+    pub(super) fn reset_bulk_queue(&mut self, from: NodeId, to: NodeId) {
         if self.resources.has_limits {
             let outbox = Outbox::new(&self.scenario.cluster.options);
             let lane = self.lane((from, to));
-            *lane = Lane { outbox, connection: lane.connection + 1 };
+            *lane = BulkQueue { outbox, connection: lane.connection + 1 };
         }
     }
 
@@ -75,7 +75,7 @@ impl World {
         let outbox = &mut self.lane((from, to)).outbox;
         let queued = outbox.queued_bytes() as u64;
         if is_connected && queued <= buffer_bytes && outbox.push(Rc::new((key, message)), bytes) {
-            return self.release_pieces((from, to));
+            return self.release_chunks((from, to));
         }
         if is_connected {
             self.overflow((from.0, to.0), queued, buffer_bytes);
@@ -84,7 +84,7 @@ impl World {
     }
 
     /// Sends all pieces that the lane's outbox allows to be sent now.
-    fn release_pieces(&mut self, lane: (NodeId, NodeId)) {
+    fn release_chunks(&mut self, lane: (NodeId, NodeId)) {
         let (now, connection) = (self.now(), self.lane(lane).connection);
         while let Some(piece) = self.lane(lane).outbox.next(now) {
             let (wants_ack, has_backlog) = (piece.wants_ack, piece.has_backlog);
@@ -97,20 +97,20 @@ impl World {
             if wants_ack || has_backlog {
                 self.send_signal(
                     departs_at,
-                    LaneSignal { lane, connection, kind: SignalKind::Piece { wants_ack, has_backlog } },
+                    BulkQueueSignal { lane, connection, kind: SignalKind::Chunk { wants_ack, has_backlog } },
                 );
             }
         }
     }
 
-    fn send_signal(&mut self, departs_at: Time, signal: LaneSignal) {
+    fn send_signal(&mut self, departs_at: Time, signal: BulkQueueSignal) {
         let (from, to) = signal.link();
         let at = departs_at + self.network.notification_delay(from.0, to.0, departs_at.0);
-        self.queue.put(at, Class::Ready, Scheduled::LaneSignal(signal));
+        self.queue.put(at, Class::Ready, Scheduled::BulkQueueSignal(signal));
     }
 
     /// Handles the arrival of a piece or an ack.
-    pub(super) fn on_lane_signal(&mut self, signal: LaneSignal) {
+    pub(super) fn on_bulk_queue_signal(&mut self, signal: BulkQueueSignal) {
         if self.lane(signal.lane).connection != signal.connection {
             return;
         }
@@ -120,21 +120,21 @@ impl World {
         if is_cut || process.paused || !process.is_running() {
             let retry_at = now + self.scenario.cluster.options.heartbeat;
             self.emit(Kind::LinkDisturbed { from: signal.lane.0, to: signal.lane.1, until: retry_at });
-            self.queue.put(retry_at, Class::Ready, Scheduled::LaneSignal(signal));
+            self.queue.put(retry_at, Class::Ready, Scheduled::BulkQueueSignal(signal));
             return;
         }
         let is_transferring = match signal.kind {
-            SignalKind::Piece { wants_ack, has_backlog } => {
+            SignalKind::Chunk { wants_ack, has_backlog } => {
                 if wants_ack {
-                    let ack = PieceAck::new(now);
+                    let ack = ChunkAck::new(now);
                     let departs_at = self.reserve_link_time((id.0, peer.0), ack.bytes().len() as u64);
-                    self.send_signal(departs_at, LaneSignal { kind: SignalKind::Ack(ack), ..signal });
+                    self.send_signal(departs_at, BulkQueueSignal { kind: SignalKind::Ack(ack), ..signal });
                 }
                 has_backlog
             }
             SignalKind::Ack(ack) => {
                 let is_transferring = self.lane(signal.lane).outbox.on_ack(now, ack);
-                self.release_pieces(signal.lane);
+                self.release_chunks(signal.lane);
                 is_transferring
             }
         };
