@@ -1,13 +1,13 @@
 //! Describes what an edit of the configuration has done to the members.
 
-use iosdb_core::{DiskNonce, Edit, NodeId, Place, MembershipEntry};
+use iosdb_core::{DiskNonce, Edit, NodeId, Placement, MembershipEntry};
 use iosdb_engine_client::EditOutcome;
 
 /// One line of output for each member that `edit` affects.
 pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {
     let with_values = edit.moves.keys().chain(edit.reserve.keys()).chain(edit.roles.keys()).copied().collect();
     let affected = edit.add.union(edit.remove).union(edit.replace).union(with_values);
-    let place = |id| Some(after.place(id)).filter(|it| *it != Place::default()).map(|it| format!(" and {it}"));
+    let place = |id| Some(after.placement(id)).filter(|it| *it != Placement::default()).map(|it| format!(" and {it}"));
     let place = |id| place(id).unwrap_or_default();
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
         (None, None) if after.reservations.contains_key(&id) => format!("{id} is reserved, and may join"),
@@ -26,10 +26,10 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
             )
         }
         (Some(_), Some(_)) if edit.add.contains(id) || edit.reserve.contains_key(&id) => {
-            format!("{id} is a member already, with {}", after.place(id))
+            format!("{id} is a member already, with {}", after.placement(id))
         }
         (Some(_), Some(_)) if edit.moves.get(&id).is_none_or(|new| new.iter().next().is_none()) => {
-            format!("{id} has {}", after.place(id))
+            format!("{id} has {}", after.placement(id))
         }
         (Some(_), Some(MembershipEntry { addresses, .. })) => {
             format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))

@@ -11,7 +11,7 @@ use iosdb_config::{
     shell_commands::{as_user, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, NodeId, NodeSet, Place, Nanos, Time, UnixTime,
+    ClusterId, Epoch, NodeId, NodeSet, Placement, Nanos, Time, UnixTime,
     journal::UnsealedDisk,
     message::{
         Admin, Body, ClientRequest, ClientResponse, StartupOptions, Quarantine, Rejection, Report, Role, Status, is_address,
@@ -425,15 +425,15 @@ pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
 }
 
 /// The role and the zone of a member, even a silent one, according to the leader or else the newest report.
-pub fn place(members: &[PolledMember], node: NodeId) -> Option<Place> {
+pub fn placement(members: &[PolledMember], node: NodeId) -> Option<Placement> {
     let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
     let newest = reports.max_by_key(|report| (report.status.view.epoch(), report.status.commit_index));
     let of_leader = leader(members).and_then(|leader| leader.response.as_ref().ok());
-    of_leader.or(newest)?.place(node)
+    of_leader.or(newest)?.placement(node)
 }
 
 pub fn is_reader(members: &[PolledMember], node: NodeId) -> bool {
-    place(members, node).is_some_and(|place| place.role == iosdb_core::Role::Reader)
+    placement(members, node).is_some_and(|place| place.role == iosdb_core::Role::Reader)
 }
 
 /// Member names separated by commas, for use in a sentence or an option.

@@ -20,7 +20,7 @@ use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_server::{
     Directory, End, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
     health::{self, Check},
-    lifecycle::{self, Place, Program},
+    lifecycle::{self, JoinTarget, Program},
 };
 use iosdb_typed::{Request, StateMachine, Typed, decode_reply};
 use std::{
@@ -312,12 +312,12 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
         Ok(self.settings.clone())
     }
 
-    fn find_place(&mut self) -> Result<Place, Error> {
+    fn find_join_target(&mut self) -> Result<JoinTarget, Error> {
         if self.others.endpoints.is_empty() {
             return Err(Error::Join("the configuration lists no other member".into()));
         }
         let advice = if *self.start == Start::Auto { ". Only a new cluster needs a file `bootstrap` here" } else { "" };
-        let place = new_disk::find_place(&mut self.others, self.settings.node, advice)?;
+        let place = new_disk::find_join_target(&mut self.others, self.settings.node, advice)?;
         let application = &self.settings.configuration.spec().application;
         if let Ok((id, membership)) = &place
             && *self.start == Start::Join

@@ -3,7 +3,7 @@
 use crate::{
     cluster::{
         address_checks::check_change,
-        places::{NewPlace, Set},
+        placement::{NewPlacement, Set},
         print_epoch,
     },
     exit::{CommandError, Exit},
@@ -17,7 +17,7 @@ use iosdb_admin::{
     survival::{check_survival, shortfall},
 };
 use iosdb_core::{
-    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Membership, MembershipEntry, Setting, Nanos,
+    Addresses, Change, Edit, Index, NodeId, NodeSet, Placement, QuorumSpec, Reservation, Membership, MembershipEntry, Setting, Nanos,
     message::{Role, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ pub enum MemberCommand {
         #[command(flatten)]
         members: Members,
         #[command(flatten)]
-        place: NewPlace,
+        placement: NewPlacement,
         /// Add the members even if the failure of one of them would stop the cluster, as in a cluster of two, or if
         /// their addresses do not work from this machine
         #[arg(long)]
@@ -95,7 +95,7 @@ pub struct Reserve {
     #[arg(long)]
     promote: bool,
     #[command(flatten)]
-    place: NewPlace,
+    placement: NewPlacement,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -124,7 +124,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     let (edit, force) = match command.clone() {
         MemberCommand::Ls => return list(global, &operator.membership()?),
         MemberCommand::Reserve(reserve) => (reserve.edit(global, &operator.membership()?)?, false),
-        MemberCommand::Add { members, place, force } => {
+        MemberCommand::Add { members, placement: place, force } => {
             let edit = Edit { add: members.ids(), ..members.edit() };
             (place.apply(global, &operator.membership_for(&edit)?, edit)?, force)
         }
@@ -180,7 +180,7 @@ impl Reserve {
             if is_wildcard(&peer) {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
             }
-            let (role, zone) = (self.place.role(global, membership, *id)?, self.place.zone.clone().unwrap_or_default());
+            let (role, zone) = (self.placement.role(global, membership, *id)?, self.placement.zone.clone().unwrap_or_default());
             let addresses = Addresses { peer: Some(peer), zone, ..Addresses::default() };
             edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote, role });
         }
@@ -207,7 +207,7 @@ struct Row<'a> {
     addresses: &'a Addresses,
     /// What the disk does now. For a member that does not lead, that is its configured role.
     role: &'static str,
-    place: Place,
+    placement: Placement,
     /// How many committed entries the disk is missing, if that is known.
     lag: Option<u64>,
 }
@@ -222,7 +222,7 @@ fn list(global: &Global, membership: &Membership) -> Result<Exit, CommandError> 
     } else {
         let rows: Vec<Row<'_>> = rows.collect();
         let heading = ["ID", "DISK", "ROLE", "PEER", "CLIENT", "LAG", "LAST HEARD", "ZONE"];
-        let count = heading.len() - usize::from(rows.iter().all(|row| row.place.zone.is_empty()));
+        let count = heading.len() - usize::from(rows.iter().all(|row| row.placement.zone.is_empty()));
         let rows: Vec<Vec<String>> = rows.iter().map(|row| row.cells()[..count].to_vec()).collect();
         data(columns(&heading[..count], &rows).as_bytes())?;
     }
@@ -237,10 +237,10 @@ fn rows<'a>(membership: &'a Membership, commit_indexes: &BTreeMap<NodeId, Index>
         disk: Some(disk),
         addresses: &disk.addresses,
         role,
-        place: membership.place(*id),
+        placement: membership.placement(*id),
         lag: commit_index.map(|index| membership.commit_index.0.saturating_sub(index.0)),
     };
-    let role = |id: &NodeId| if membership.leader == Some(*id) { "leader" } else { membership.place(*id).role.name() };
+    let role = |id: &NodeId| if membership.leader == Some(*id) { "leader" } else { membership.placement(*id).role.name() };
     let voters = membership.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
     let learners = membership.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
     let reserved = membership.reservations.iter().filter(|(id, _)| !membership.learners.contains_key(id));
@@ -249,7 +249,7 @@ fn rows<'a>(membership: &'a Membership, commit_indexes: &BTreeMap<NodeId, Index>
         disk: None,
         addresses: &it.addresses,
         role: "reserved",
-        place: membership.place(*id),
+        placement: membership.placement(*id),
         lag: None,
     });
     let mut all: Vec<Row<'a>> = voters.chain(learners).chain(reserved).collect();
@@ -272,10 +272,10 @@ impl Row<'_> {
             addresses.client.clone(),
             self.lag.map(|lag| lag.to_string()),
             last_contact,
-            self.place.zone().map(str::to_owned),
+            self.placement.zone().map(str::to_owned),
         ];
         let optional = optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-        [self.id.to_string(), disk, self.place.qualify(self.role)].into_iter().chain(optional).collect()
+        [self.id.to_string(), disk, self.placement.qualify(self.role)].into_iter().chain(optional).collect()
     }
 
     fn json(&self) -> serde_json::Value {
@@ -283,7 +283,7 @@ impl Row<'_> {
         let (disk, silent) = (self.disk.map(|disk| disk.nonce.to_string()), self.disk.and_then(|disk| disk.silent));
         serde_json::json!({
             "id": self.id.0, "disk": disk, "role": self.role, "peer": peer, "client": client, "etcd": etcd,
-            "member_role": self.place.role.name(), "zone": self.place.zone(),
+            "member_role": self.placement.role.name(), "zone": self.placement.zone(),
             "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Nanos::millis(1).0),
         })
     }

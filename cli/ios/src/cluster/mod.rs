@@ -2,7 +2,7 @@
 
 pub mod address_checks;
 pub mod member;
-mod places;
+mod placement;
 pub mod quorum;
 pub mod transfer;
 

@@ -8,9 +8,9 @@ use crate::{
 use iosdb_admin::{
     diagnosis::{Finding, diagnose, last_resorts_section, merge_shared},
     doctor::last_resorts_to_json,
-    members::{PolledMember, query_all, is_embedded, place, statuses},
+    members::{PolledMember, query_all, is_embedded, placement, statuses},
 };
-use iosdb_core::{Index, Place, message::Report};
+use iosdb_core::{Index, Placement, message::Report};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
@@ -70,8 +70,8 @@ impl StatusReport<'_> {
         self.findings.iter().find(|finding| finding.member == Some(position))
     }
 
-    fn place(&self, member: &PolledMember) -> Option<Place> {
-        place(self.members, member.node?)
+    fn placement(&self, member: &PolledMember) -> Option<Placement> {
+        placement(self.members, member.node?)
     }
 
     fn problems(&self) -> impl Iterator<Item = Finding> {
@@ -82,12 +82,12 @@ impl StatusReport<'_> {
     fn table(&self, column_count: usize) -> String {
         let mut rows = self.rows();
         let mut heading = HEADING[..column_count].to_vec();
-        let has_zones = self.members.iter().any(|member| self.place(member).is_some_and(|it| it.zone().is_some()));
+        let has_zones = self.members.iter().any(|member| self.placement(member).is_some_and(|it| it.zone().is_some()));
         heading.extend(has_zones.then_some("ZONE"));
         let has_programs = is_embedded(self.members);
         heading.extend(has_programs.then_some("PROGRAM"));
         for (row, member) in rows.iter_mut().zip(self.members) {
-            let place = self.place(member).unwrap_or_default();
+            let place = self.placement(member).unwrap_or_default();
             row.truncate(column_count);
             row[ROLE_COLUMN] = place.qualify(&row[ROLE_COLUMN]);
             row.extend(has_zones.then(|| place.zone().unwrap_or("-").to_owned()));
@@ -146,7 +146,7 @@ impl StatusReport<'_> {
                 .zip(self.row(member))
                 .map(|(heading, cell)| format!("{}={cell}", name(heading)))
                 .collect();
-            named.extend(self.place(member).map(|it| format!("member_role={} zone={}", it.role, it.zone)));
+            named.extend(self.placement(member).map(|it| format!("member_role={} zone={}", it.role, it.zone)));
             named.extend(program_versions(member).map(|it| format!("program={} cluster_program={}", it.0, it.1)));
             named.join(" ")
         };
@@ -161,8 +161,8 @@ impl StatusReport<'_> {
                 Err(error) => json!({ "error": error.to_string() }),
             };
             value["address"] = member.endpoint.clone().into();
-            value["member_role"] = self.place(member).map(|place| place.role.name()).into();
-            value["zone"] = self.place(member).as_ref().and_then(Place::zone).into();
+            value["member_role"] = self.placement(member).map(|place| place.role.name()).into();
+            value["zone"] = self.placement(member).as_ref().and_then(Placement::zone).into();
             let problem = self.problem(position);
             value["problem"] = problem.map(|finding| finding.description.as_str()).into();
             value["next_step"] = problem.map(|finding| finding.next_step.as_str()).into();

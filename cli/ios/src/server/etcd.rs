@@ -14,14 +14,14 @@ use iosdb_config::{ClusterFile, shell_commands::find_listener};
 use iosdb_core::{
     Addresses, ClusterId, Fault, NodeId, Nanos,
     journal::Identity,
-    lifecycle::{Contents, Joiner, Metadata, NoPlace, StartRejection, WhenEmpty},
+    lifecycle::{Contents, Joiner, Metadata, JoinBlocker, StartRejection, WhenEmpty},
     service::Machine,
 };
 use iosdb_gateway::faults::Plan;
 use iosdb_net::ListenError;
 use iosdb_server::{
     Directory, End, Found, ServerConfig, ServerError,
-    lifecycle::{self, Place, Program},
+    lifecycle::{self, JoinTarget, Program},
 };
 use iosdb_store::Store;
 use iosdb_store_server::{
@@ -151,7 +151,7 @@ impl Program for EtcdProgram<'_> {
         Member::new(self.0, contents)?.config(self.0, None)
     }
 
-    fn find_place(&mut self) -> Result<Place, CommandError> {
+    fn find_join_target(&mut self) -> Result<JoinTarget, CommandError> {
         let Member { id, file, ports } = Member::new(self.0, &Contents::Empty)?;
         let peers: Vec<_> =
             file.options.addresses.iter().filter(|(other, _)| **other != id).map(|(_, it)| it.clone()).collect();
@@ -165,14 +165,14 @@ impl Program for EtcdProgram<'_> {
         let ((memberships, failures), own) =
             (asked.map_err(|error| self.failed(ServerError::Tls(error)))?, &file.options.addresses[&id]);
         let add = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));
-        Ok(match Joiner::Address(own.clone()).find_place(&memberships) {
+        Ok(match Joiner::Address(own.clone()).find_join_target(&memberships) {
             Ok((id, membership)) => Ok((id, membership.clone())),
-            Err(why @ NoPlace::AlreadyMember(id)) => Err(format!(
+            Err(why @ JoinBlocker::AlreadyMember(id)) => Err(format!(
                 "{why}. Start this member with its old data directory. Only if that is lost, run \
                  `etcdctl member remove {:x}`, and then `{add}`",
                 iosdb_server::member_id(id)
             )),
-            Err(why @ NoPlace::NotReserved) => Err(format!("{why}. Announce it first: {add}")),
+            Err(why @ JoinBlocker::NotReserved) => Err(format!("{why}. Announce it first: {add}")),
             Err(why) => Err(format!("{why}: {}. A new member must be announced: {add}", failures.join("; "))),
         })
     }

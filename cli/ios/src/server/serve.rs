@@ -27,7 +27,7 @@ use iosdb_core::{
 use iosdb_net::{ListenError, tls::TlsMode};
 use iosdb_server::{
     Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper,
-    lifecycle::{self, Place, Program},
+    lifecycle::{self, JoinTarget, Program},
 };
 use iosdb_store::Store;
 use iosdb_store_server::Protocols;
@@ -236,7 +236,7 @@ impl Program for ServeProgram<'_> {
         ))
     }
 
-    fn find_place(&mut self) -> Result<Place, CommandError> {
+    fn find_join_target(&mut self) -> Result<JoinTarget, CommandError> {
         let advice = || {
             format!(
                 ". If the disks of a quorum are lost, `ios doctor` prints what to do. Only to bootstrap a new cluster, \
@@ -244,7 +244,7 @@ impl Program for ServeProgram<'_> {
                 self.command.init_text()
             )
         };
-        Ok(new_disk::find_place(
+        Ok(new_disk::find_join_target(
             &mut self.cluster,
             self.command.id,
             &self.is_automatic.then(advice).unwrap_or_default(),

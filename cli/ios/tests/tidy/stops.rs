@@ -10,7 +10,7 @@ const EFFECTS: [&str; 3] = ["exit", "wait", "quarantine"];
 const ENUMS: [(&str, &str, &[&str]); 10] = [
     ("Quarantine", "core/node/src/message/handshake.rs", &[]),
     ("LinkRejection", "core/node/src/message/peer.rs", &[]),
-    ("NoPlace", "core/node/src/lifecycle/startup.rs", &[]),
+    ("JoinBlocker", "core/node/src/lifecycle/startup.rs", &[]),
     ("Fault", "core/node/src/interface/fault.rs", &[]),
     ("End", "runtime/server/src/event_loop/mod.rs", &["Stopped", "Fenced"]),
     ("StartRejection", "core/node/src/lifecycle/startup.rs", &[]),

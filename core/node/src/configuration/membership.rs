@@ -9,7 +9,7 @@ use crate::{
     configuration::{
         Change, Configuration, ConfigurationSpec, ConfigurationError, Lease, Reservation,
         program::Versions,
-        role::{Place, Role},
+        role::{Placement, Role},
     },
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
@@ -239,12 +239,12 @@ impl Membership {
     }
 
     /// The role and the zone of a member, a reservation or a learner.
-    pub fn place(&self, id: NodeId) -> Place {
+    pub fn placement(&self, id: NodeId) -> Placement {
         let reserved = self.reservations.get(&id);
         let disk = self.voters.get(&id).or(self.learners.get(&id)).map(|disk| &disk.addresses);
         let zone = reserved.map(|it| &it.addresses).into_iter().chain(disk).find(|it| !it.zone.is_empty());
         let role = reserved.map_or(self.in_force.draft.role(id), |it| it.role);
-        Place { role, zone: zone.map(|it| it.zone.clone()).unwrap_or_default() }
+        Placement { role, zone: zone.map(|it| it.zone.clone()).unwrap_or_default() }
     }
 
     /// Whether a single member forms the quorums. It can only get a second voter by force, since both are then needed.

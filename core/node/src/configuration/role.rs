@@ -49,13 +49,13 @@ impl FromStr for Role {
 
 /// The role and the zone of a member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Place {
+pub struct Placement {
     pub role: Role,
     /// Empty if the member has none.
     pub zone: String,
 }
 
-impl Place {
+impl Placement {
     pub fn zone(&self) -> Option<&str> {
         Some(self.zone.as_str()).filter(|zone| !zone.is_empty())
     }
@@ -67,7 +67,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Placement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the role {}", self.role)?;
         self.zone().map_or(Ok(()), |zone| write!(f, " in the zone {zone}"))

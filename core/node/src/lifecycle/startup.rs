@@ -186,7 +186,7 @@ pub enum Joiner {
 
 /// Why a joiner waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NoPlace {
+pub enum JoinBlocker {
     #[error("no member of a running cluster answers")]
     NoCluster,
     #[error("{0} still runs, with another data directory")]
@@ -199,19 +199,19 @@ pub enum NoPlace {
 
 impl Joiner {
     /// An outdated membership does no harm: the new disk is a learner, and only a change in the log gives it a vote.
-    pub fn find_place<'r>(&self, memberships: &'r [Membership]) -> Result<(NodeId, &'r Membership), NoPlace> {
+    pub fn find_join_target<'r>(&self, memberships: &'r [Membership]) -> Result<(NodeId, &'r Membership), JoinBlocker> {
         let running = memberships.iter().filter(|membership| membership.bootstrapped.is_some());
-        let membership = running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(NoPlace::NoCluster)?;
+        let membership = running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(JoinBlocker::NoCluster)?;
         match self {
             Self::Id { id, is_linked } if *is_linked || membership.learners.contains_key(id) => {
-                Err(NoPlace::StillRuns(*id))
+                Err(JoinBlocker::StillRuns(*id))
             }
             Self::Id { id, .. } => Ok((*id, membership)),
             Self::Address(own) => {
                 let reserved = membership.reservations.iter().find(|(_, it)| it.addresses.shares_peer_with(own));
                 let voter = membership.voters.iter().find(|(_, disk)| disk.addresses.shares_peer_with(own));
                 let place = reserved.filter(|(id, _)| id.0 < NodeId::LIMIT).map(|(id, _)| (*id, membership));
-                place.ok_or(voter.map_or(NoPlace::NotReserved, |(id, _)| NoPlace::AlreadyMember(*id)))
+                place.ok_or(voter.map_or(JoinBlocker::NotReserved, |(id, _)| JoinBlocker::AlreadyMember(*id)))
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{Handshake, LinkRejection, Quarantine, Relation, tagged::tagged};
 use crate::{
-    configuration::{Configuration, ConfigurationSpec, address::Addresses, layout::Layout, role::Place},
+    configuration::{Configuration, ConfigurationSpec, address::Addresses, layout::Layout, role::Placement},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Nanos, Time, unix_time::UnixTime},
 };
@@ -171,10 +171,10 @@ impl Report {
     }
 
     /// `None` unless `node` is a member.
-    pub fn place(&self, node: NodeId) -> Option<Place> {
+    pub fn placement(&self, node: NodeId) -> Option<Placement> {
         let draft = self.draft.as_ref().filter(|draft| draft.members.contains(&node))?;
         let zone = self.zones.get(&node).filter(|zone| crate::check_zone(zone).is_ok());
-        Some(Place { role: draft.role(node), zone: zone.cloned().unwrap_or_default() })
+        Some(Placement { role: draft.role(node), zone: zone.cloned().unwrap_or_default() })
     }
 }
 

@@ -25,7 +25,7 @@ use std::{path::Path, time::Duration};
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The id and the cluster of a joiner, or why it has to wait, in the words of its program.
-pub type Place = Result<(NodeId, Membership), String>;
+pub type JoinTarget = Result<(NodeId, Membership), String>;
 
 /// What differs between the programs: their settings, whom they ask, and their words.
 pub trait Program: Send {
@@ -36,7 +36,7 @@ pub trait Program: Send {
     fn config(&mut self, contents: &Contents) -> Result<ServerConfig, Self::Error>;
 
     /// Asks the cluster once.
-    fn find_place(&mut self) -> Result<Place, Self::Error>;
+    fn find_join_target(&mut self) -> Result<JoinTarget, Self::Error>;
 
     /// Called before each pause. An error ends the wait.
     fn keep_waiting(&mut self, _why: &str) -> Result<(), Self::Error> {
@@ -104,8 +104,8 @@ impl<P: Program> Driver<'_, P> {
     }
 
     /// A member with a disk starts even if its flags name nobody to ask.
-    fn find_place(&mut self, contents: &Contents) -> Result<Place, P::Error> {
-        match self.program.find_place() {
+    fn find_join_target(&mut self, contents: &Contents) -> Result<JoinTarget, P::Error> {
+        match self.program.find_join_target() {
             Err(_) if *contents != Contents::Empty => Ok(Err("it cannot ask the cluster".to_owned())),
             place => place,
         }
@@ -134,7 +134,7 @@ impl<P: Program> Driver<'_, P> {
                 install::restoration(*node, configuration, self.program.backup(&config)?, RestoredLeases::Keep)
                     .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
             }
-            Step::Join(metadata) => match self.find_place(&contents)? {
+            Step::Join(metadata) => match self.find_join_target(&contents)? {
                 Ok((id, membership)) => install::join(&config, self.found, id, &membership, metadata),
                 Err(why) => {
                     if std::mem::replace(&mut self.waits_for, why) != self.waits_for {

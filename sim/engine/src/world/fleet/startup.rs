@@ -205,7 +205,7 @@ impl World {
             }
             None => Joiner::Address(own.clone()),
         };
-        let Ok((id, membership)) = joiner.find_place(&memberships) else { return };
+        let Ok((id, membership)) = joiner.find_join_target(&memberships) else { return };
         let source = nodes[memberships.iter().position(|it| it == membership).expect("it is one of them")].0;
         let genesis = Configuration::new(membership.genesis.clone()).expect("a member reports a valid configuration");
         let bootstrap = membership.bootstrapped.clone().expect("a cluster with a place is bootstrapped");

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 /// The role and the zone of new members.
 #[derive(Args, Clone, Debug)]
-pub struct NewPlace {
+pub struct NewPlacement {
     /// preferred, voter, tiebreaker or reader. By default the role in their reservations or configuration files
     #[arg(long)]
     role: Option<Role>,
@@ -50,7 +50,7 @@ fn in_zone(zone: &str) -> Addresses {
     Addresses { zone: zone.to_owned(), ..Addresses::default() }
 }
 
-impl NewPlace {
+impl NewPlacement {
     pub fn role(&self, global: &Global, membership: &Membership, id: NodeId) -> Result<Role, CommandError> {
         let reserved = membership.reservations.get(&id).map(|reservation| reservation.role);
         let configured = || {
