@@ -7,7 +7,7 @@
 
 use crate::{
     outcome::{FaultOutcome, RunError, ensure, system_error},
-    procedures::{await_no_findings, findings},
+    procedures::{await_no_diagnostics, diagnostics},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb_client::driver::send_request;
@@ -85,14 +85,14 @@ pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     set_offset(&file, error)?;
     cluster.retry(|cluster| {
         let is_reported = cluster.members.get(id).log().contains("certificate-invalid")
-            || findings(cluster)?.iter().any(|finding| finding["name"] == "clock-off" && finding["node"] == id);
+            || diagnostics(cluster)?.iter().any(|diagnostic| diagnostic["name"] == "clock-off" && diagnostic["node"] == id);
         ensure(is_reported, format!("nothing reports that the clock of n{id} is wrong by {error} s"))
     })?;
     cluster.wait_between(Nanos::secs(1), Nanos::secs(4))?;
     cluster.await_responses()?;
     set_offset(&file, 0)?;
     cluster.await_recovery()?;
-    await_no_findings(cluster)?;
+    await_no_diagnostics(cluster)?;
     cluster.stop(id)?;
     cluster.start(id)?;
     took_effect(format!("{victim}: an error of {error:+} s was reported"))

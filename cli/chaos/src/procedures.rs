@@ -13,7 +13,7 @@ use rand::Rng;
 use serde_json::Value;
 
 /// Findings about the machine of the run, or about the last minutes. They are right even after a recovery.
-const LASTING_FINDINGS: [&str; 6] =
+const LASTING_DIAGNOSTICS: [&str; 6] =
     ["disk-slow", "disk-nearly-full", "memory-nearly-full", "file-limit-low", "many-elections", "overloaded"];
 /// How long members may take to read changed certificates.
 const RELOAD_TIME: Nanos = Nanos::secs(3);
@@ -151,26 +151,26 @@ pub fn doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.retry(|cluster| cluster.ios("doctor --security"))?;
     let id = cluster.pick_member();
     kill_member(cluster, id)?;
-    let finding = cluster.retry(|cluster| match &findings(cluster)?[..] {
-        [finding] if finding["name"] == "member-down" && finding["node"] == id => Ok(finding["what"].to_string()),
-        findings => Err(violation(format!("n{id} is dead, but `ios doctor` reports {}", Value::from(findings)))),
+    let diagnostic = cluster.retry(|cluster| match &diagnostics(cluster)?[..] {
+        [diagnostic] if diagnostic["name"] == "member-down" && diagnostic["node"] == id => Ok(diagnostic["what"].to_string()),
+        diagnostics => Err(violation(format!("n{id} is dead, but `ios doctor` reports {}", Value::from(diagnostics)))),
     })?;
     cluster.start(id)?;
-    took_effect(format!("n{id} was killed, and is the only finding: {finding}"))
+    took_effect(format!("n{id} was killed, and is the only finding: {diagnostic}"))
 }
 
-pub fn await_no_findings(cluster: &mut TestCluster) -> Result<(), RunError> {
+pub fn await_no_diagnostics(cluster: &mut TestCluster) -> Result<(), RunError> {
     cluster.retry(|cluster| {
-        let findings = findings(cluster)?;
-        ensure(findings.is_empty(), format!("after a recovery, `ios doctor` reports {}", Value::from(findings)))
+        let diagnostics = diagnostics(cluster)?;
+        ensure(diagnostics.is_empty(), format!("after a recovery, `ios doctor` reports {}", Value::from(diagnostics)))
     })
 }
 
-/// What `ios doctor` reports, without [`LASTING_FINDINGS`].
-pub fn findings(cluster: &mut TestCluster) -> Result<Vec<Value>, RunError> {
+/// What `ios doctor` reports, without [`LASTING_DIAGNOSTICS`].
+pub fn diagnostics(cluster: &mut TestCluster) -> Result<Vec<Value>, RunError> {
     let output = cluster.deployment().run("doctor -o json --timeout 5s", "")?;
-    let mut findings: Vec<Value> = serde_json::from_slice(&output.stdout)
+    let mut diagnostics: Vec<Value> = serde_json::from_slice(&output.stdout)
         .map_err(|_| violation(format!("`ios doctor` has failed: {}", String::from_utf8_lossy(&output.stderr))))?;
-    findings.retain(|finding| LASTING_FINDINGS.iter().all(|name| finding["name"] != *name));
-    Ok(findings)
+    diagnostics.retain(|diagnostic| LASTING_DIAGNOSTICS.iter().all(|name| diagnostic["name"] != *name));
+    Ok(diagnostics)
 }

@@ -126,7 +126,7 @@ fn inject_faults(
         cluster.await_recovery()?;
         if chaos.deployed {
             cluster.deployment().check_archiver()?;
-            procedures::await_no_findings(cluster)?;
+            procedures::await_no_diagnostics(cluster)?;
         }
         let recovered_at = cluster.now();
         let outcome_text = match &outcome {

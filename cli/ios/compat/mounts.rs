@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, TIMEOUT, advice::AdvisedCluster, assert_success, clean, doctor::doctor, eventually,
+        Cluster, IOS, Process, TIMEOUT, hints::AdvisedCluster, assert_success, clean, doctor::doctor, eventually,
         unique_loopback_address,
     },
     tools::{require_root, tool},
@@ -71,7 +71,7 @@ impl SmallDisk {
 }
 
 #[test]
-fn following_the_doctors_advice_fixes_a_full_disk() {
+fn following_the_doctors_hint_fixes_a_full_disk() {
     // The folder and the disk are declared first, so that they outlive the member that uses them.
     let folder = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
@@ -84,11 +84,11 @@ fn following_the_doctors_advice_fixes_a_full_disk() {
     advised.wait_until_healthy("a member is on a disk of its own");
     let filler = disk.fill();
     advised.cluster.kill(0);
-    let finding = advised.finding(0, "it does not answer (connection refused)");
-    advised.follow(&finding);
+    let diagnostic = advised.diagnostic(0, "it does not answer (connection refused)");
+    advised.follow(&diagnostic);
     fill_half_a_segment(&advised.cluster);
-    let finding = advised.finding(0, "its disk is full");
-    assert!(finding.contains("delete other files on the disk"), "{finding}");
+    let diagnostic = advised.diagnostic(0, "its disk is full");
+    assert!(diagnostic.contains("delete other files on the disk"), "{diagnostic}");
     fs::remove_file(filler).unwrap();
     advised.wait_until_healthy("the disk has free space again");
 }

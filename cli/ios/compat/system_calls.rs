@@ -3,7 +3,7 @@
 use crate::{
     fixture::{
         Cluster, Process, clean,
-        doctor::{SLOW_ELECTIONS, send_request, findings, slowest_phase},
+        doctor::{SLOW_ELECTIONS, send_request, diagnostics, slowest_phase},
         eventually,
         http::get,
     },
@@ -109,7 +109,7 @@ fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
         slowest_phase(&cluster, 0).as_deref() == Some("sync")
     });
     let reports_slow_disk =
-        |finding: &Value| finding["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes");
+        |diagnostic: &Value| diagnostic["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes");
     eventually("the doctor finds the disk slow", || {
         let (found, code) = send_request(&cluster, &["doctor"]);
         code == 8 && found.iter().any(reports_slow_disk)
@@ -131,7 +131,7 @@ fn doctor_finds_a_wrong_clock() {
             (0..3).all(|id| cluster.status(id).and_then(|status| status.leader).is_some_and(|leader| leader.0 == 0))
         });
     }
-    let found = findings(&cluster);
+    let found = diagnostics(&cluster);
     assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
     // The other two clocks outvote that of the leader.
     cluster.ios(&["transfer", "--to", "1"]);

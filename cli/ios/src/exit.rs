@@ -1,7 +1,7 @@
 //! Exit codes and user-facing errors. Each error has an exit code for scripts and a message for stderr.
 
-use iosdb_admin::access::access_advice;
-use iosdb_client::{BriefReply, ExecutionError, MemberError, MemberErrors, StoreError, Unreachable};
+use iosdb_admin::access::access_hint;
+use iosdb_client::{ReplySummary, ExecutionError, MemberError, MemberErrors, StoreError, Unreachable};
 use iosdb_core::{
     Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
@@ -76,7 +76,7 @@ impl Cause {
     pub fn of(error: &MemberError) -> Option<Self> {
         match error {
             MemberError::Refused(rejection) => Self::of_rejection(rejection),
-            _ => access_advice(error).map(Self::Tls),
+            _ => access_hint(error).map(Self::Tls),
         }
     }
 
@@ -208,7 +208,7 @@ impl From<StoreError> for CommandError {
             StoreError::Unreachable(errors) => with_exit(Exit::Unreachable).caused_by(errors.errors()),
             StoreError::Misconfigured(errors) => Self::misconfigured(errors),
             StoreError::Invalid(_) => with_exit(Exit::Usage),
-            StoreError::Refused(_) | StoreError::ReplyLost(BriefReply::Refused) => with_exit(Exit::NotDone),
+            StoreError::Refused(_) | StoreError::ReplyLost(ReplySummary::Refused) => with_exit(Exit::NotDone),
             _ => with_exit(Exit::Error),
         }
     }

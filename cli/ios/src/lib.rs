@@ -51,7 +51,7 @@ pub fn main() -> ExitCode {
     output::detect_terminals();
     let result = match etcd::arguments() {
         Some(flags) => etcd::run(flags),
-        None => run(Arguments::read()).map_err(connection::with_advice),
+        None => run(Arguments::read()).map_err(connection::with_hint),
     };
     let exit = result.unwrap_or_else(|error| {
         if !error.message.is_empty() {

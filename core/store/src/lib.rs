@@ -63,7 +63,7 @@ pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};
 pub use reply::{
-    BriefReply, ChangePage, DecodeReplyError, Event, ExecutionError, Found, Metadata, OperationReply, Pair, Reply,
+    ReplySummary, ChangePage, DecodeReplyError, Event, ExecutionError, Found, Metadata, OperationReply, Pair, Reply,
     ReplyError, TimestampedEvent,
 };
 pub use request::{

@@ -23,7 +23,7 @@ use core::{fmt, mem};
 use iosdb_core::{
     CallerRef, Capacity, Program, Programs, Revision, Nanos, Time,
     service::{
-        Access, ApplyContext, BRIEF_REPLY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
+        Access, ApplyContext, REPLY_SUMMARY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
         RequestError, Permissions, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
     },
 };
@@ -203,8 +203,8 @@ impl<M: StateMachine> Service for Typed<M> {
         }
     }
 
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        brief.extend(if reply.len() <= BRIEF_REPLY_MAX { reply } else { &[LOST] });
+    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        brief.extend(if reply.len() <= REPLY_SUMMARY_MAX { reply } else { &[LOST] });
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {

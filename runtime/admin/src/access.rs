@@ -3,33 +3,33 @@
 use iosdb_engine_client::{MemberError, TlsError};
 
 /// The hint for a client without TLS at a member that requires it.
-pub const TLS_ADVICE: &str = "for a member with TLS, pass its CA with --cacert, and a certificate with --cert and \
+pub const TLS_HINT: &str = "for a member with TLS, pass its CA with --cacert, and a certificate with --cert and \
     --cert-key. The corresponding environment variables are IOS_CACERT, IOS_CERT and IOS_CERT_KEY";
 
 /// The hint for certificates that have expired, or will soon.
-pub const RENEWAL_ADVICE: &str = "run `ios tls renew` on the machine that has tls/authority, and copy the files that \
+pub const RENEWAL_HINT: &str = "run `ios tls renew` on the machine that has tls/authority, and copy the files that \
     it lists; with another CA, get new files from there. That needs no running cluster, and no restart of a member";
 
 /// The hint for the error that a password would be sent in plaintext.
-pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
+pub const PLAINTEXT_HINT: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
     network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
 
 /// The hint for a denied status or report request.
-const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor. To log in, set IOS_USER and \
+const DENIAL_HINT: &str = "log in as a user with the role ios:monitor. To log in, set IOS_USER and \
     IOS_PASSWORD, or name a certificate in IOS_CERT and IOS_CERT_KEY";
 
 /// A hint for the user, if `error` is a TLS or authorization failure. Such an error does not mean that the member is
 /// down.
-pub fn access_advice(error: &MemberError) -> Option<&'static str> {
+pub fn access_hint(error: &MemberError) -> Option<&'static str> {
     match error {
-        MemberError::Tls(error) => Some(tls_advice(error)),
-        MemberError::TlsRequired => Some(TLS_ADVICE),
-        MemberError::PasswordNeedsTls => Some(PLAINTEXT_ADVICE),
-        _ => error.is_denial().then_some(DENIAL_ADVICE),
+        MemberError::Tls(error) => Some(tls_hint(error)),
+        MemberError::TlsRequired => Some(TLS_HINT),
+        MemberError::PasswordNeedsTls => Some(PLAINTEXT_HINT),
+        _ => error.is_denial().then_some(DENIAL_HINT),
     }
 }
 
-fn tls_advice(error: &TlsError) -> &'static str {
+fn tls_hint(error: &TlsError) -> &'static str {
     match error {
         TlsError::CertificateRequired => {
             "pass a certificate with --cert and --cert-key, or IOS_CERT and IOS_CERT_KEY. See `ios tls issue --help`"
@@ -41,7 +41,7 @@ fn tls_advice(error: &TlsError) -> &'static str {
         TlsError::ServerIssuer => {
             "set --cacert or IOS_CACERT to the current CA of this cluster, such as tls/trust/ca.crt"
         }
-        TlsError::ServerExpired(_) => RENEWAL_ADVICE,
+        TlsError::ServerExpired(_) => RENEWAL_HINT,
         TlsError::ServerNotValidYet(_) => {
             "check the clocks of this machine and of the one that has made the certificate"
         }

@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Finding, LastResort, MEMBER_DOWN, advice::Advice, diagnose, format_duration, merge_shared},
+    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, advice::Hint, diagnose, format_duration, merge_shared},
     health::{ClusterHealth, NoCommit, why_no_leader},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
@@ -17,11 +17,11 @@ use iosdb_server::{
 use serde_json::{Value, json};
 
 /// Polls the members, makes a test commit, and returns the results with their findings.
-pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Finding>), ConfigError> {
+pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Diagnostic>), ConfigError> {
     let health = ClusterHealth::check(cluster)?;
     let quorum_loss = if health.commit.is_err() { lost_quorum(cluster, &health.members) } else { None };
-    let findings = all_findings(&health.members, &health.commit, quorum_loss);
-    Ok((health, findings))
+    let diagnostics = all_diagnostics(&health.members, &health.commit, quorum_loss);
+    Ok((health, diagnostics))
 }
 
 /// The findings that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
@@ -30,37 +30,37 @@ pub fn examine(overview: &Overview) -> Vec<Value> {
     let members = from_overview(overview);
     let has_leader = statuses(&members).any(|status| status.leader.is_some_and(|it| status.reachable.contains(&it)));
     let commit = if has_leader { Ok(Nanos::ZERO) } else { Err(why_no_leader(&members)) };
-    all_findings(&members, &commit, None).iter().map(|finding| to_json(finding, &members)).collect()
+    all_diagnostics(&members, &commit, None).iter().map(|diagnostic| to_json(diagnostic, &members)).collect()
 }
 
 /// All findings in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the finding
 /// about a permanently lost quorum, if there is one.
-fn all_findings(
+fn all_diagnostics(
     members: &[PolledMember],
     commit: &Result<Nanos, NoCommit>,
-    quorum_loss: Option<Finding>,
-) -> Vec<Finding> {
+    quorum_loss: Option<Diagnostic>,
+) -> Vec<Diagnostic> {
     let is_taken_over =
         leader(members).is_none() && members.iter().any(|it| matches!(it.quarantine(), Some(Quarantine::TakenOver(_))));
     // If the quorum is lost for good, it does not help to start members or to replace disks.
-    let is_redundant = |finding: &Finding| {
-        is_taken_over && finding.name == MEMBER_DOWN
-            || quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&finding.name)
+    let is_redundant = |diagnostic: &Diagnostic| {
+        is_taken_over && diagnostic.name == MEMBER_DOWN
+            || quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&diagnostic.name)
     };
-    let mut member_findings = merge_shared(diagnose(members).into_iter().filter(|finding| !is_redundant(finding)));
-    for finding in member_findings.iter_mut().filter(|it| quorum_loss.is_some() && it.name == QUARANTINED.name) {
+    let mut member_diagnostics = merge_shared(diagnose(members).into_iter().filter(|diagnostic| !is_redundant(diagnostic)));
+    for diagnostic in member_diagnostics.iter_mut().filter(|it| quorum_loss.is_some() && it.name == QUARANTINED.name) {
         let advice = "it can join once the cluster has a leader".into();
-        *finding = Finding::new(finding.name, finding.member, finding.description.clone(), advice);
+        *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), advice);
     }
     let commit_error = commit.as_ref().err().filter(|_| !is_taken_over);
-    let no_commit = quorum_loss.or_else(|| commit_error.map(|why| no_commit_finding(members, why)));
-    let fragility = Situation::of(members).filter(|_| commit.is_ok()).and_then(|situation| situation.finding());
-    let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).chain(fragility).collect();
-    findings.sort_by_key(|finding| !finding.is_current);
-    findings
+    let no_commit = quorum_loss.or_else(|| commit_error.map(|why| no_commit_diagnostic(members, why)));
+    let fragility = Situation::of(members).filter(|_| commit.is_ok()).and_then(|situation| situation.diagnostic());
+    let mut diagnostics: Vec<Diagnostic> = no_commit.into_iter().chain(member_diagnostics).chain(fragility).collect();
+    diagnostics.sort_by_key(|diagnostic| !diagnostic.is_current);
+    diagnostics
 }
 
-fn no_commit_finding(members: &[PolledMember], why: &NoCommit) -> Finding {
+fn no_commit_diagnostic(members: &[PolledMember], why: &NoCommit) -> Diagnostic {
     let name = match leader(members) {
         Some(_) => COMMITS_STALLED.name,
         None if statuses(members).next().is_none() => MEMBER_DOWN,
@@ -74,23 +74,23 @@ fn no_commit_finding(members: &[PolledMember], why: &NoCommit) -> Finding {
     };
     if !members.iter().any(may_be_stopped) {
         let advice = "solve the problems below; if there are none, see the logs of the members";
-        return Finding::new(name, None, why.to_string(), advice.into());
+        return Diagnostic::new(name, None, why.to_string(), advice.into());
     }
-    let mut advice = Advice::from("start the stopped members below until a quorum runs");
+    let mut advice = Hint::from("start the stopped members below until a quorum runs");
     if leader(members).is_none() {
         let recovery = takeover(members).unwrap_or_else(|| "see `ios recover --help`".into());
         advice = advice.with_last_resort(recovery.handshake_of("only if too many members are lost for good,"));
     }
-    Finding::new(name, None, why.to_string(), advice)
+    Diagnostic::new(name, None, why.to_string(), advice)
 }
 
-pub fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Nanos, NoCommit>) -> String {
+pub fn summary(diagnostics: &[Diagnostic], members: &[PolledMember], commit: &Result<Nanos, NoCommit>) -> String {
     let cluster_state = match (leader(members), commit) {
         (Some(leader), Ok(latency)) => format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency)),
         _ if statuses(members).next().is_none() => "no member answers".to_owned(),
         _ => "new writes cannot be committed".to_owned(),
     };
-    let problem_summary = match findings.len() {
+    let problem_summary = match diagnostics.len() {
         0 => "no problems found".to_owned(),
         1 => "1 problem found".to_owned(),
         count => format!("{count} problems found"),
@@ -98,17 +98,17 @@ pub fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<N
     format!("{problem_summary}; members asked: {}; {cluster_state}", members.len())
 }
 
-pub fn to_json(finding: &Finding, members: &[PolledMember]) -> Value {
-    let member = finding.member.map(|position| &members[position]);
+pub fn to_json(diagnostic: &Diagnostic, members: &[PolledMember]) -> Value {
+    let member = diagnostic.member.map(|position| &members[position]);
     json!({
-        "name": finding.name,
+        "name": diagnostic.name,
         "node": member.and_then(|member| member.node).map(|node| node.0),
         "address": member.map(|member| member.endpoint.clone()),
-        "now": finding.is_current,
-        "what": finding.description,
-        "next_step": finding.next_step,
-        "commands": finding.commands,
-        "last_resorts": last_resorts_to_json(finding.last_resorts()),
+        "now": diagnostic.is_current,
+        "what": diagnostic.description,
+        "next_step": diagnostic.next_step,
+        "commands": diagnostic.commands,
+        "last_resorts": last_resorts_to_json(diagnostic.last_resorts()),
     })
 }
 
@@ -131,9 +131,9 @@ mod tests {
         let members = [member(0, |report| report.host.durable = false), silent(1)];
         let commit =
             Err(NoCommit::Leader { leader: "n0".to_owned(), error: iosdb_engine_client::MemberError::TimedOut });
-        let findings = all_findings(&members, &commit, None);
-        let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
-        text.push_str(&(summary(&findings, &members, &commit) + "\n"));
+        let diagnostics = all_diagnostics(&members, &commit, None);
+        let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.paragraph(&members) + "\n").collect();
+        text.push_str(&(summary(&diagnostics, &members, &commit) + "\n"));
         expect![[r#"
             error    cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
                      start the stopped members below until a quorum runs
@@ -158,9 +158,9 @@ mod tests {
         for member in &mut members {
             member.start.as_mut().unwrap().is_local = false;
         }
-        let findings = all_findings(&members, &Err(why_no_leader(&members)), None);
-        let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
-        text += &last_resorts_section(&findings, &members).unwrap();
+        let diagnostics = all_diagnostics(&members, &Err(why_no_leader(&members)), None);
+        let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.paragraph(&members) + "\n").collect();
+        text += &last_resorts_section(&diagnostics, &members).unwrap();
         expect![[r#"
             error    cluster: new writes cannot be committed: there is no leader, and 1 of 2 members answer
                      start the stopped members below until a quorum runs
@@ -181,16 +181,16 @@ mod tests {
     #[test]
     fn unreachable_cluster_reports_only_member_down() {
         let (members, commit) = ([silent(0)], Err(NoCommit::NoResponse));
-        let findings = all_findings(&members, &commit, None);
-        assert!(findings.iter().all(|finding| finding.name == MEMBER_DOWN), "{findings:?}");
-        assert_eq!(summary(&findings, &members, &commit), "2 problems found; members asked: 1; no member answers");
+        let diagnostics = all_diagnostics(&members, &commit, None);
+        assert!(diagnostics.iter().all(|diagnostic| diagnostic.name == MEMBER_DOWN), "{diagnostics:?}");
+        assert_eq!(summary(&diagnostics, &members, &commit), "2 problems found; members asked: 1; no member answers");
     }
 
     #[test]
     fn a_healthy_cluster_is_summarized_in_one_sentence() {
         let members = [member(0, |_| ()), member(1, |_| ())];
         let commit = Ok(Nanos::millis(1));
-        let text = summary(&all_findings(&members, &commit, None), &members, &commit);
+        let text = summary(&all_diagnostics(&members, &commit, None), &members, &commit);
         assert_eq!(text, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
     }
 }

@@ -173,10 +173,10 @@ impl ClusterHealth {
     }
 
     fn lines(&self) -> Vec<HealthLine> {
-        let findings = diagnose(&self.members);
+        let diagnostics = diagnose(&self.members);
         let problem = |position| {
-            let mut current = findings.iter().filter(|finding| finding.is_current && finding.member == Some(position));
-            current.next().map(|finding| format!("{}; {}", finding.description, finding.advice()))
+            let mut current = diagnostics.iter().filter(|diagnostic| diagnostic.is_current && diagnostic.member == Some(position));
+            current.next().map(|diagnostic| format!("{}; {}", diagnostic.description, diagnostic.hint()))
         };
         let members = self.members.iter().enumerate().map(|(position, member)| HealthLine {
             name: member.name(),

@@ -3,8 +3,8 @@
 use crate::{
     Cluster,
     diagnosis::{
-        Finding, LastResort,
-        advice::{Advice, is_new_cluster, recover},
+        Diagnostic, LastResort,
+        advice::{Hint, is_new_cluster, recover},
     },
     members::{PolledMember, StartInfo, is_embedded, is_reader, leader, member_names, statuses},
     serve_command::{Manager, pod_of},
@@ -24,12 +24,12 @@ const FIND_DISKS: &str = "keep every directory, and look for the lost disks. If 
 
 /// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone,
 /// or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
-pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Finding> {
+pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagnostic> {
     if members.iter().all(PolledMember::lacks_data) {
         let mount = "if the disks are not mounted, mount them and restart the members";
         let restore = "if the disks are lost, run `ios restore BACKUP` for each member on its machine, with the same \
             backup or archive. Only for a new cluster, run `ios init` there instead";
-        return Some(finding("no member has any data", mount, restore.into()));
+        return Some(diagnostic("no member has any data", mount, restore.into()));
     }
     let has_lost_disk = |member: &&PolledMember| {
         member.lacks_data() || member.status().is_some_and(|it| matches!(it.role, Role::Learner | Role::Quarantined))
@@ -66,7 +66,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     if !forked.is_empty() && members.iter().all(is_stuck) {
         let cause = "the log has forked, and no side is a quorum";
         let keep = "keep all directories, because each side has writes of its own";
-        return Some(finding(cause, keep, takeover(members)?));
+        return Some(diagnostic(cause, keep, takeover(members)?));
     }
     if quorums.has_both_quorums(remaining_members) || lost_members.is_empty() {
         return None;
@@ -79,10 +79,10 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
     let combines = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
     match takeover(members).filter(|_| !combines) {
         Some(takeover) => {
-            Some(finding(&cause, FIND_DISKS, takeover.handshake_of("if no newer disk can be brought back,")))
+            Some(diagnostic(&cause, FIND_DISKS, takeover.handshake_of("if no newer disk can be brought back,")))
         }
         None if members.iter().all(|it| it.lacks_data() || it.response.is_ok()) && freshest(members).is_none() => None,
-        None => Some(recovery_finding(&cause, lost_members, members)),
+        None => Some(recovery_diagnostic(&cause, lost_members, members)),
     }
 }
 
@@ -136,15 +136,15 @@ pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
     })
 }
 
-fn finding(cause: &str, safe_step: &str, last_resort: LastResort) -> Finding {
+fn diagnostic(cause: &str, safe_step: &str, last_resort: LastResort) -> Diagnostic {
     let description = format!("new writes cannot be committed: {cause}");
-    let advice = Advice::from(safe_step).with_last_resort(last_resort);
-    Finding::new(iosdb_server::conditions::NO_LEADER.name, None, description, advice)
+    let advice = Hint::from(safe_step).with_last_resort(last_resort);
+    Diagnostic::new(iosdb_server::conditions::NO_LEADER.name, None, description, advice)
 }
 
 /// A finding with the commands that make a new cluster from the disks that are left. The commands first *seal* each
 /// disk, which prevents its member from ever voting again.
-fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]) -> Finding {
+fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMember]) -> Diagnostic {
     let mut text = "if that data cannot be brought back, combine the disks that are left into a new cluster. \
                     That saves more than `ios recover takeover` on one of them."
         .to_owned();
@@ -152,7 +152,7 @@ fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]
     let survivors: Vec<_> = survivors.filter_map(|member| Some((member, member.start.as_ref()?))).collect();
     if survivors.is_empty() || survivors.iter().any(|(_, start)| start.startup_options.stop.is_empty()) {
         text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
-        return finding(cause, FIND_DISKS, text.into());
+        return diagnostic(cause, FIND_DISKS, text.into());
     }
     let place = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
         place if place.is_empty() => place,
@@ -197,7 +197,7 @@ fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]
         disks.push(disk);
     }
     commands.push(recover(&survivors[0], format!("build {} --to recovered.ios", disks.join(" "))));
-    finding(cause, FIND_DISKS, LastResort { text: text + " Each command says what comes next", commands })
+    diagnostic(cause, FIND_DISKS, LastResort { text: text + " Each command says what comes next", commands })
 }
 
 /// The host in a member's `endpoint`, unless that is loopback. Other machines may not know the name of its `machine`.
@@ -220,11 +220,11 @@ mod tests {
         members[2].endpoint = "127.0.0.1:7200".to_owned();
         let remote = members[2].start.as_mut().unwrap();
         (remote.is_local, remote.startup_options.machine) = (false, "there".to_owned());
-        let finding = recovery_finding("", NodeSet::only(NodeId(0)), &members);
+        let diagnostic = recovery_diagnostic("", NodeSet::only(NodeId(0)), &members);
 
-        let [LastResort { text, commands }] = finding.last_resorts() else { panic!("{finding:?}") };
-        assert!(text.contains("copy there:/d/n2 to here:/d/n1.n2 "), "{finding:?}");
-        let [_, _, stop, seal, copy, build] = &commands[..] else { panic!("{finding:?}") };
+        let [LastResort { text, commands }] = diagnostic.last_resorts() else { panic!("{diagnostic:?}") };
+        assert!(text.contains("copy there:/d/n2 to here:/d/n1.n2 "), "{diagnostic:?}");
+        let [_, _, stop, seal, copy, build] = &commands[..] else { panic!("{diagnostic:?}") };
         assert_eq!(stop, "kill 102  # on there");
         assert_eq!(seal, "ios recover seal /d/n2 --config /c/ios.toml  # on there");
         assert!(copy.contains("ssh -- there 'cd /d/n2 && tar ") && copy.ends_with(" /d/n1.n2"), "{copy}");

@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    access::access_advice,
+    access::access_hint,
     package,
     serve_command::{Manager, pod_of},
 };
@@ -350,7 +350,7 @@ impl PolledMember {
     /// be reported as stopped.
     pub fn access_error(&self) -> Option<String> {
         let error = self.error()?;
-        Some(format!("{}: {error}; {}", self.endpoint, access_advice(error)?))
+        Some(format!("{}: {error}; {}", self.endpoint, access_hint(error)?))
     }
 
     /// Asks this member for a fresh report.

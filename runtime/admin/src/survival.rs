@@ -1,7 +1,7 @@
 //! What a running cluster survives now, and whether a change makes that less. [`Layout`] has the rules.
 
 use crate::{
-    diagnosis::Finding,
+    diagnosis::Diagnostic,
     members::{PolledMember, leader, member_names},
 };
 use iosdb_core::{
@@ -62,7 +62,7 @@ impl Situation {
 
     /// The finding about a layout that survives no failure even if all its members work. Of one member, nobody expects
     /// that.
-    pub fn finding(&self) -> Option<Finding> {
+    pub fn diagnostic(&self) -> Option<Diagnostic> {
         let (survival, draft) = (self.layout.survival(NodeSet::EMPTY), self.layout.configuration.spec());
         (survival.failures() == 0 && draft.members.len() > 1).then(|| {
             let description = format!("it survives no failure: the loss of {} would stop it", survival.stopping);
@@ -71,7 +71,7 @@ impl Situation {
                 member_names(draft.voters()),
                 draft.quorum
             );
-            Finding::new(NO_FAILURE_SURVIVED, None, description, next_step.into()).into_warning()
+            Diagnostic::new(NO_FAILURE_SURVIVED, None, description, next_step.into()).into_warning()
         })
     }
 

@@ -16,7 +16,7 @@ use std::{
 
 const NO_EXTRAS: &str =
     "this build has neither S3 nor encryption. For both, run: cargo build --release --features backup-extras";
-const ROLE_ADVICE: &str = ". A backup needs the role ios:backup";
+const ROLE_HINT: &str = ". A backup needs the role ios:backup";
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -26,7 +26,7 @@ pub enum BackupError {
     Defective { name: String, defect: Defect },
     #[error("{name} {error}")]
     Database { name: String, error: DatabaseError },
-    #[error("{folder} lacks {}: {why}. {}", state(*at), coverage_advice(folder, why))]
+    #[error("{folder} lacks {}: {why}. {}", state(*at), coverage_hint(folder, why))]
     Uncovered { folder: String, at: Option<Until>, why: Uncovered },
     #[error(
         "{folder} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Give one of these \
@@ -44,7 +44,7 @@ pub enum BackupError {
     NoRevision(RequestError),
     #[error("no backup was taken: {0}")]
     Unreachable(#[from] Unreachable),
-    #[error("no backup was taken: {0}{ROLE_ADVICE}")]
+    #[error("no backup was taken: {0}{ROLE_HINT}")]
     Denied(MemberError),
     #[error("another cluster answers at these addresses")]
     OtherCluster,
@@ -189,7 +189,7 @@ pub enum Defect {
 #[error(
     "{error}{}{}",
     connections.lines().map(|line| format!("; {line}")).collect::<String>(),
-    if self.is_denial() { ROLE_ADVICE } else { "" }
+    if self.is_denial() { ROLE_HINT } else { "" }
 )]
 pub struct RequestError {
     pub error: StoreError,
@@ -236,7 +236,7 @@ fn state(at: Option<Until>) -> String {
     }
 }
 
-fn coverage_advice(folder: &str, why: &Uncovered) -> String {
+fn coverage_hint(folder: &str, why: &Uncovered) -> String {
     match why {
         Uncovered::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
         _ => format!("`ios backup inspect {folder}` shows what it covers"),

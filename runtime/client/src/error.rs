@@ -2,7 +2,7 @@
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
 use iosdb_engine_client::{CallError, Effect, MemberErrors};
-use iosdb_store::{BriefReply, ExecutionError};
+use iosdb_store::{ReplySummary, ExecutionError};
 use std::io;
 
 /// The reason why a call has failed. [`StoreError::effect`] says whether it is safe to retry.
@@ -46,7 +46,7 @@ pub enum StoreError {
     /// The original reply did not arrive, and it was too long for the cluster to cache. So when the client sent the
     /// request again, it got only this summary.
     #[error("{0}")]
-    ReplyLost(BriefReply),
+    ReplyLost(ReplySummary),
 }
 
 /// Why a lock, a permit, a leadership or a lease was not obtained.
@@ -79,8 +79,8 @@ impl StoreError {
             | Self::Invalid(_)
             | Self::NotObtained(_)
             | Self::Io(_)
-            | Self::ReplyLost(BriefReply::Refused) => Effect::NotDone,
-            Self::ReplyLost(BriefReply::Done { .. }) => Effect::Done,
+            | Self::ReplyLost(ReplySummary::Refused) => Effect::NotDone,
+            Self::ReplyLost(ReplySummary::Done { .. }) => Effect::Done,
             Self::Unknown(_) | Self::LeadershipLost | Self::Stopped | Self::UnexpectedReply => Effect::Unknown,
         }
     }

@@ -63,7 +63,7 @@ pub use iosdb_engine_client::{
 pub use iosdb_net::tls::TlsFileError;
 pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
 pub use iosdb_store::{
-    BriefReply, ChangeQuery, ExecutionError, Keys, Metadata, Part, Relation,
+    ReplySummary, ChangeQuery, ExecutionError, Keys, Metadata, Part, Relation,
     recipes::{Fence, Leader},
 };
 pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};

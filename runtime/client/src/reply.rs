@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, client::Outcome};
-use iosdb_store::{BriefReply, OperationReply, Reply};
+use iosdb_store::{ReplySummary, OperationReply, Reply};
 
 /// The result of [`Store::send`](crate::Store::send).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,7 +28,7 @@ impl EncodedReply {
         match Reply::decode(&self.reply) {
             Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
             Ok(Reply::Rejected(error)) => Err(StoreError::Refused(error)),
-            Ok(Reply::Brief(brief)) => Err(StoreError::ReplyLost(brief)),
+            Ok(Reply::Summary(brief)) => Err(StoreError::ReplyLost(brief)),
             Err(_) => Err(StoreError::UnexpectedReply),
         }
     }
@@ -47,6 +47,6 @@ impl EncodedReply {
 
     /// Whether the request was executed, but [its results are lost](StoreError::ReplyLost).
     pub fn has_lost_results(&self) -> bool {
-        matches!(self.outcomes(), Err(StoreError::ReplyLost(BriefReply::Done { .. })))
+        matches!(self.outcomes(), Err(StoreError::ReplyLost(ReplySummary::Done { .. })))
     }
 }

@@ -83,7 +83,7 @@ pub mod internals {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, failure};
     }
     pub mod describe {
-        pub use crate::describe::{brief, cited};
+        pub use crate::describe::{summarize, cited};
     }
     pub mod workloads {
         pub use crate::workloads::{

@@ -96,9 +96,9 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     browser.expect(".members tr:has(.bad)", &format!("n{leader}"));
     browser.expect(".members .badge", "leader");
     let doctor = cluster.command(&["doctor", "--json"]).output().unwrap();
-    let findings: Vec<Value> = serde_json::from_slice(&doctor.stdout).unwrap();
-    let finding = findings.iter().find(|finding| finding["node"] == leader).unwrap();
-    browser.expect(".findings .command", finding["commands"][0].as_str().unwrap());
+    let diagnostics: Vec<Value> = serde_json::from_slice(&doctor.stdout).unwrap();
+    let diagnostic = diagnostics.iter().find(|diagnostic| diagnostic["node"] == leader).unwrap();
+    browser.expect(".findings .command", diagnostic["commands"][0].as_str().unwrap());
 
     let follower_tab = std::mem::replace(&mut browser.tab, leader_tab);
     browser.expect(".banner", &format!("n{leader} does not answer"));

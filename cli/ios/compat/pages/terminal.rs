@@ -1,7 +1,7 @@
 //! A shell into which a test types the code blocks of a documentation page.
 
 use crate::{
-    fixture::{IOS, Process, clean, doctor::LOAD_FINDINGS, eventually_within},
+    fixture::{IOS, Process, clean, doctor::LOAD_DIAGNOSTICS, eventually_within},
     network::Network,
     tools::{search_path, tool},
 };
@@ -220,11 +220,11 @@ fn is_server(command: &str) -> bool {
 /// Returns the expected output, which is normally `page`. But under the load of other tests, `ios doctor` may report
 /// extra findings. If `printed` has such a finding, the result allows further findings and a different summary line.
 fn allow_for_load(page: &str, printed: &str) -> String {
-    if !LOAD_FINDINGS.iter().any(|finding| printed.contains(finding)) {
+    if !LOAD_DIAGNOSTICS.iter().any(|diagnostic| printed.contains(diagnostic)) {
         return page.to_owned();
     }
-    let findings = page.trim_end().rsplit_once('\n').map_or(String::new(), |(findings, _)| format!("{findings}\n"));
-    format!("...\n{}...", findings.replace("\nnote ", "\n...\nnote "))
+    let diagnostics = page.trim_end().rsplit_once('\n').map_or(String::new(), |(diagnostics, _)| format!("{diagnostics}\n"));
+    format!("...\n{}...", diagnostics.replace("\nnote ", "\n...\nnote "))
 }
 
 /// The words of each line. With `numbers_vary`, every word that contains a digit becomes "0", and double quotes also

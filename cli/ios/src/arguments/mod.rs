@@ -113,7 +113,7 @@ impl Arguments {
                 let program = groups::with_groups(Self::command().mut_args(without_empty_variable));
                 with_global_options_once(program).try_get_matches_from(line).err().unwrap_or(error)
             }
-            _ => spellings::with_advice(&Self::command(), line, error),
+            _ => spellings::with_hint(&Self::command(), line, error),
         })?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         // Endpoints take precedence over the configuration file, but `IOS_ENDPOINTS` must not override `--config`.

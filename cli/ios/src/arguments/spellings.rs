@@ -54,7 +54,7 @@ const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or
 
 /// Patterns of commands that Ios lacks, and what to do instead. If a translation matches too, the pattern with more
 /// words wins. In a tie, the translation wins.
-const ADVICE: &[(&str, &str)] = &[
+const HINTS: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("alarm", "to see all problems: ios doctor. To clear the alarm of an operator: ios cluster disarm"),
     ("acl", "to give a user access to the keys with a prefix: ios user add NAME --prefix PREFIX"),
@@ -111,7 +111,7 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
 ];
 
 /// Rows of (Ios commands, options of other programs that these commands lack, what to do instead).
-const OPTION_ADVICE: &[(&str, &str, &str)] = &[
+const OPTION_HINT: &[(&str, &str, &str)] = &[
     ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
     ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
     ("put", "--ignore-value", "specify the value again: ios put KEY VALUE --lease ID"),
@@ -139,7 +139,7 @@ const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A)
 
 /// Ios commands that take different arguments in `etcdctl` or `redis-cli`. Each has advice that is shown if the number
 /// of arguments is wrong.
-const ARGUMENT_ADVICE: &[(&str, &str)] = &[
+const ARGUMENT_HINT: &[(&str, &str)] = &[
     ("put", "quote a value that contains spaces. To read the value from standard input: ios put KEY --file -"),
     ("delete", USE_PREFIX),
     ("exists", "to test several keys: ios txn 'exists A; exists B'"),
@@ -210,9 +210,9 @@ fn command_name<'c>(root: &'c Command, line: &[OsString]) -> &'c str {
     line.get(command_position(root, line)).and_then(|word| root.find_subcommand(word)).map_or("", Command::get_name)
 }
 
-/// Whether `word` is the first word of a pattern in `TRANSLATIONS` or `ADVICE`.
+/// Whether `word` is the first word of a pattern in `TRANSLATIONS` or `HINTS`.
 pub fn is_foreign_command(word: &[u8]) -> bool {
-    TRANSLATIONS.iter().chain(ADVICE).any(|(pattern, _)| is_one_of(word, pattern.split(' ').next().unwrap_or_default()))
+    TRANSLATIONS.iter().chain(HINTS).any(|(pattern, _)| is_one_of(word, pattern.split(' ').next().unwrap_or_default()))
 }
 
 /// Translates a command line to Ios syntax. Fails with advice if Ios lacks the command.
@@ -233,7 +233,7 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     let is_longer_match = |pattern: &'static str| {
         pattern.split(' ').count() > translated_word_count && match_pattern(pattern, words).is_some()
     };
-    if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| is_longer_match(pattern)) {
+    if let Some((pattern, advice)) = HINTS.iter().find(|(pattern, _)| is_longer_match(pattern)) {
         let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
         return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
     } else if let Some((length, replacement)) = translation {
@@ -255,7 +255,7 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
 }
 
 /// Adds advice to a parse error if `line` seems to be meant for `etcdctl` or `redis-cli`. `line` is already translated.
-pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error {
+pub fn with_hint(root: &Command, line: &[OsString], mut error: Error) -> Error {
     let command = command_name(root, line);
     let mut tips = match error.get(ContextKind::Suggested) {
         Some(ContextValue::StyledStrs(tips)) => tips.clone(),
@@ -264,7 +264,7 @@ pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error
     let advice = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) if option.starts_with('-') => {
             let applies = |scope, options| applies_to(command, scope) && is_one_of(option.as_bytes(), options);
-            let Some((_, _, advice)) = OPTION_ADVICE.iter().find(|(scope, options, _)| applies(scope, options)) else {
+            let Some((_, _, advice)) = OPTION_HINT.iter().find(|(scope, options, _)| applies(scope, options)) else {
                 return error;
             };
             // The option is not a typo, so spelling suggestions would mislead.
@@ -273,7 +273,7 @@ pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error
             Some(advice)
         }
         (ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument, _) => {
-            ARGUMENT_ADVICE.iter().find(|(name, _)| *name == command).map(|(_, advice)| advice)
+            ARGUMENT_HINT.iter().find(|(name, _)| *name == command).map(|(_, advice)| advice)
         }
         _ => None,
     };

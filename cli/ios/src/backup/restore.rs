@@ -8,7 +8,7 @@ use crate::{
     process::output::notice,
     server::{
         etcd_data,
-        serve::{data, member_id, occupied_advice, report_owner},
+        serve::{data, member_id, occupied_hint, report_owner},
     },
 };
 use iosdb_admin::{package, serve_command::ServeCommand};
@@ -105,7 +105,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
 }
 
 fn write_error(error: ServerError, global: &Global, data: &Path) -> CommandError {
-    let advice = occupied_advice(&error, global, data);
+    let advice = occupied_hint(&error, global, data);
     if advice.is_none() && !matches!(error, ServerError::Directory(DirectoryError::Formatted(_))) {
         return CommandError::server(error);
     }

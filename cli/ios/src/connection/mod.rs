@@ -72,7 +72,7 @@ pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
 }
 
 /// Appends advice about TLS to the message of a command that has failed.
-pub fn with_advice(mut error: CommandError) -> CommandError {
+pub fn with_hint(mut error: CommandError) -> CommandError {
     if let Some(Cause::Tls(advice)) = error.cause {
         error.message += &format!("\n{advice}");
     }

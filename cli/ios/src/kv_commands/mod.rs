@@ -33,7 +33,7 @@ use arguments::{Delete, Etcd, KvCommand, List, Selection};
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
 use iosdb_core::{LeaseId, Revision, Nanos};
 use iosdb_store::{
-    BriefReply, Keys, Limits, Metadata, Operation, Part, Put, PutLease, Range, Transaction, files::export::insert_bytes,
+    ReplySummary, Keys, Limits, Metadata, Operation, Part, Put, PutLease, Range, Transaction, files::export::insert_bytes,
 };
 use serde_json::{Map, Value, json};
 use std::{
@@ -347,8 +347,8 @@ fn outcome_error(error: StoreError) -> CommandError {
     let exit = match error {
         StoreError::Refused(_) => Exit::NotDone,
         // There are no results to print, so even a success ends with a notice.
-        StoreError::ReplyLost(BriefReply::Done { succeeded: true }) => Exit::Ok,
-        StoreError::ReplyLost(BriefReply::Done { succeeded: false }) => Exit::False,
+        StoreError::ReplyLost(ReplySummary::Done { succeeded: true }) => Exit::Ok,
+        StoreError::ReplyLost(ReplySummary::Done { succeeded: false }) => Exit::False,
         error => return error.into(),
     };
     CommandError::new(exit, error.to_string())

@@ -14,23 +14,23 @@ use iosdb_admin::{
 use serde_json::Value;
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
-    let (ClusterHealth { members, commit }, findings) = check(&global.cluster())?;
+    let (ClusterHealth { members, commit }, diagnostics) = check(&global.cluster())?;
     super::check_access(&members)?;
     super::note_detours(global, &members)?;
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(Value::from_iter(findings.iter().map(|finding| to_json(finding, &members))))?,
-        Format::Simple => findings.iter().map(|finding| finding.to_line(&members)).try_for_each(line)?,
+        Format::Json => line(Value::from_iter(diagnostics.iter().map(|diagnostic| to_json(diagnostic, &members))))?,
+        Format::Simple => diagnostics.iter().map(|diagnostic| diagnostic.to_line(&members)).try_for_each(line)?,
         Format::Table | Format::Wide => {
-            findings.iter().map(|finding| finding.paragraph(&members)).try_for_each(line)?;
+            diagnostics.iter().map(|diagnostic| diagnostic.paragraph(&members)).try_for_each(line)?;
             let notes = Situation::of(&members).map(|situation| situation.notes()).unwrap_or_default();
             notes.iter().try_for_each(|note| line(format_args!("note     {note}; see `ios quorum`")))?;
-            last_resorts_section(&findings, &members).into_iter().try_for_each(line)?;
-            line(summary(&findings, &members, &commit))?;
+            last_resorts_section(&diagnostics, &members).into_iter().try_for_each(line)?;
+            line(summary(&diagnostics, &members, &commit))?;
         }
     }
     Ok(if commit.is_err() {
         Exit::Unreachable
-    } else if findings.is_empty() {
+    } else if diagnostics.is_empty() {
         Exit::Ok
     } else {
         Exit::Unhealthy

@@ -6,7 +6,7 @@ use crate::{
     process::output::{columns, data, format_duration, line},
 };
 use iosdb_admin::{
-    diagnosis::{Finding, diagnose, last_resorts_section, merge_shared},
+    diagnosis::{Diagnostic, diagnose, last_resorts_section, merge_shared},
     doctor::last_resorts_to_json,
     members::{PolledMember, query_all, is_embedded, placement, statuses},
 };
@@ -17,22 +17,22 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let members = query_all(&global.cluster())?;
     super::check_access(&members)?;
     super::note_detours(global, &members)?;
-    let findings = diagnose(&members);
-    let report = StatusReport { members: &members, findings: &findings };
+    let diagnostics = diagnose(&members);
+    let report = StatusReport { members: &members, diagnostics: &diagnostics };
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(report.to_json())?,
         Format::Table => data(report.table(NARROW_COLUMN_COUNT).as_bytes())?,
         Format::Wide => data(report.table(HEADING.len()).as_bytes())?,
         Format::Simple => report.lines().iter().try_for_each(line)?,
     };
-    Ok(exit_code_of(&members, &findings))
+    Ok(exit_code_of(&members, &diagnostics))
 }
 
 /// The exit code. Warnings do not affect it.
-pub fn exit_code_of(members: &[PolledMember], findings: &[Finding]) -> Exit {
+pub fn exit_code_of(members: &[PolledMember], diagnostics: &[Diagnostic]) -> Exit {
     if members.iter().all(|member| member.response.is_err()) {
         Exit::Unreachable
-    } else if findings.iter().any(|finding| finding.is_current) {
+    } else if diagnostics.iter().any(|diagnostic| diagnostic.is_current) {
         Exit::Unhealthy
     } else {
         Exit::Ok
@@ -61,20 +61,20 @@ const ROLE_COLUMN: usize = 2;
 
 struct StatusReport<'a> {
     members: &'a [PolledMember],
-    findings: &'a [Finding],
+    diagnostics: &'a [Diagnostic],
 }
 
 impl StatusReport<'_> {
     /// The first finding about the member at `position` in `members`.
-    fn problem(&self, position: usize) -> Option<&Finding> {
-        self.findings.iter().find(|finding| finding.member == Some(position))
+    fn problem(&self, position: usize) -> Option<&Diagnostic> {
+        self.diagnostics.iter().find(|diagnostic| diagnostic.member == Some(position))
     }
 
     fn placement(&self, member: &PolledMember) -> Option<Placement> {
         placement(self.members, member.node?)
     }
 
-    fn problems(&self) -> impl Iterator<Item = Finding> {
+    fn problems(&self) -> impl Iterator<Item = Diagnostic> {
         merge_shared((0..self.members.len()).filter_map(|position| self.problem(position).cloned())).into_iter()
     }
 
@@ -98,7 +98,7 @@ impl StatusReport<'_> {
             }));
         }
         let mut text = columns(&heading, &rows);
-        self.problems().for_each(|finding| text += &format!("\n{}\n", finding.paragraph(self.members)));
+        self.problems().for_each(|diagnostic| text += &format!("\n{}\n", diagnostic.paragraph(self.members)));
         if let Some(last_resorts) = last_resorts_section(&Vec::from_iter(self.problems()), self.members) {
             text += &format!("\n{last_resorts}\n");
         }
@@ -150,7 +150,7 @@ impl StatusReport<'_> {
             named.extend(program_versions(member).map(|it| format!("program={} cluster_program={}", it.0, it.1)));
             named.join(" ")
         };
-        let problems = self.problems().map(|finding| finding.to_line(self.members));
+        let problems = self.problems().map(|diagnostic| diagnostic.to_line(self.members));
         self.members.iter().map(line).chain(problems).collect()
     }
 
@@ -164,10 +164,10 @@ impl StatusReport<'_> {
             value["member_role"] = self.placement(member).map(|place| place.role.name()).into();
             value["zone"] = self.placement(member).as_ref().and_then(Placement::zone).into();
             let problem = self.problem(position);
-            value["problem"] = problem.map(|finding| finding.description.as_str()).into();
-            value["next_step"] = problem.map(|finding| finding.next_step.as_str()).into();
-            value["commands"] = problem.map(|finding| finding.commands.as_slice()).unwrap_or_default().into();
-            value["last_resorts"] = last_resorts_to_json(problem.map(Finding::last_resorts).unwrap_or_default());
+            value["problem"] = problem.map(|diagnostic| diagnostic.description.as_str()).into();
+            value["next_step"] = problem.map(|diagnostic| diagnostic.next_step.as_str()).into();
+            value["commands"] = problem.map(|diagnostic| diagnostic.commands.as_slice()).unwrap_or_default().into();
+            value["last_resorts"] = last_resorts_to_json(problem.map(Diagnostic::last_resorts).unwrap_or_default());
             value
         };
         Value::from_iter(self.members.iter().enumerate().map(member_to_json))
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn embedded_members_show_their_versions_and_get_advice_for_their_program() {
+    fn embedded_members_show_their_versions_and_get_hint_for_their_program() {
         let embedded = |id, own| PolledMember { start: None, ..member(id, |report| report.program = Some((own, 1))) };
         let members = [embedded(0, 1), embedded(1, 2), PolledMember { start: None, ..silent(2) }];
         expect![[r#"
@@ -233,14 +233,14 @@ mod tests {
             LAST RESORT, only if the steps above cannot help. This can lose data.
                      n2 at 127.0.0.1:8082: if its data is lost, let an empty directory take its place: start it with `join`
         "#]]
-            .assert_eq(&StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT));
+            .assert_eq(&StatusReport { members: &members, diagnostics: &diagnose(&members) }.table(NARROW_COLUMN_COUNT));
     }
 
     #[test]
     fn healthy_cluster_prints_only_the_table() {
         let members = [member(0, |_| ()), member(1, |_| ())];
         assert_eq!(exit_code(&members), Exit::Ok);
-        let report = StatusReport { members: &members, findings: &[] };
+        let report = StatusReport { members: &members, diagnostics: &[] };
         expect![[r#"
             NODE  ADDRESS         ROLE      VIEW  LEADER  COMMITTED  APPLIED  LAG
             n0    127.0.0.1:8080  leader    1.n0  n0      10         10       0
@@ -258,7 +258,7 @@ mod tests {
             member
         };
         let members = [long_running_member(0), long_running_member(1), long_running_member(2)];
-        let table = StatusReport { members: &members, findings: &[] }.table(NARROW_COLUMN_COUNT);
+        let table = StatusReport { members: &members, diagnostics: &[] }.table(NARROW_COLUMN_COUNT);
         assert!(table.lines().count() == 4 && table.lines().all(|line| line.trim_end().len() <= 80), "{table}");
         assert!(report.lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"), "{:?}", report.lines());
     }
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(exit_code(&[silent(0), silent(1)]), Exit::Unreachable);
         let members = [silent(0), member(1, |report| report.status.reachable = vec![NodeId(1)])];
         assert_eq!(exit_code(&members), Exit::Unhealthy);
-        let report = StatusReport { members: &members, findings: &diagnose(&members) };
+        let report = StatusReport { members: &members, diagnostics: &diagnose(&members) };
         let table = report.table(NARROW_COLUMN_COUNT);
         let command = "start it again:\n           ios serve --id 0 --config /c/ios.toml --data /d/n0\n";
         assert!(table.contains(command), "{table}");
@@ -279,7 +279,7 @@ mod tests {
     fn warnings_are_shown_but_do_not_change_the_exit_code() {
         let members = [member(0, |report| report.host.durable = false)];
         assert_eq!(exit_code(&members), Exit::Ok);
-        let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT);
+        let table = StatusReport { members: &members, diagnostics: &diagnose(&members) }.table(NARROW_COLUMN_COUNT);
         assert!(table.contains("warning  n0 at 127.0.0.1:8080") && table.contains("[unsafe]"), "{table}");
     }
 }

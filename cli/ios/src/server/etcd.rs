@@ -9,7 +9,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::{nonblocking_output, output, signals, systemd},
 };
-use iosdb_admin::{new_disk::advice, serve_command::describe_etcd};
+use iosdb_admin::{new_disk::hint, serve_command::describe_etcd};
 use iosdb_config::{ClusterFile, shell_commands::find_listener};
 use iosdb_core::{
     Addresses, ClusterId, Fault, NodeId, Nanos,
@@ -31,7 +31,7 @@ use iosdb_store_server::{
 use signal_hook::consts::SIGINT;
 use std::{env, ffi::OsString, io, path::Path};
 
-const REPLACEMENT_ADVICE: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
+const REPLACEMENT_HINT: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
     `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing.\n\
     Last resort, which can lose acknowledged writes: if their quorum is lost for good, start the member with the \
     newest data once with --force-new-cluster";
@@ -239,7 +239,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
         End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
         End::Fenced(fault) => {
             let mut error = CommandError::from_fault(&fault);
-            error.message.extend(advice::needs_new_disk(&fault).then_some(REPLACEMENT_ADVICE));
+            error.message.extend(hints::needs_new_disk(&fault).then_some(REPLACEMENT_HINT));
             return Err(error);
         }
         End::Poll(error) => return Err(CommandError::system("wait for events", error)),
@@ -249,11 +249,11 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
 
 fn start_error(error: ServerError, data: &Path) -> CommandError {
     let advice = match &error {
-        ServerError::Open { error, .. } if advice::is_beyond_repair(error) => Some(REPLACEMENT_ADVICE.to_owned()),
+        ServerError::Open { error, .. } if hints::is_beyond_repair(error) => Some(REPLACEMENT_HINT.to_owned()),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
             Some(format!(": {}", find_listener(address.port())))
         }
-        _ => serve::ownership_advice(&error, data),
+        _ => serve::ownership_hint(&error, data),
     };
     let mut error = CommandError::server(error);
     error.message.extend(advice);

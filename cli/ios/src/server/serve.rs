@@ -10,7 +10,7 @@ use crate::{
 };
 use iosdb_admin::{
     Cluster,
-    access::TLS_ADVICE,
+    access::TLS_HINT,
     doctor, new_disk, package,
     serve_command::{ServeCommand, systemctl},
 };
@@ -44,7 +44,7 @@ use std::{
 /// is shorter than that.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-const NO_DATA_ADVICE: &str = ". If this member has served before, check the path and whether the disk is mounted: a \
+const NO_DATA_HINT: &str = ". If this member has served before, check the path and whether the disk is mounted: a \
     cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts with --init";
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
@@ -54,7 +54,7 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     let (config, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
     iosdb_server::format(&data, id, &file.configuration).map_err(|error| {
-        let advice = occupied_advice(&error, global, &data);
+        let advice = occupied_hint(&error, global, &data);
         let mut error = start_error(error, &file, &command);
         error.message.extend(advice);
         error
@@ -69,7 +69,7 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
 }
 
 /// Lines to append to the error of a command that needs the directory of the package's service to be empty.
-pub fn occupied_advice(error: &ServerError, global: &Global, data: &Path) -> Option<String> {
+pub fn occupied_hint(error: &ServerError, global: &Global, data: &Path) -> Option<String> {
     let is_occupied =
         matches!(error, ServerError::Directory(DirectoryError::Formatted(_) | DirectoryError::Locked { .. }));
     (is_occupied && package::is_service(global.config.as_deref(), data)).then(|| {
@@ -201,7 +201,7 @@ fn check_replace_options(
         && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
     {
         let why = format!(
-            "with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_ADVICE}"
+            "with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_HINT}"
         );
         return Err(CommandError::new(Exit::Usage, why));
     }
@@ -295,7 +295,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.start_text().map(|text| format!(": {text}")));
             }
-            error.message.extend(new_disk::advice::for_fault(&fault, file, command, tls()));
+            error.message.extend(new_disk::hints::for_fault(&fault, file, command, tls()));
             Err(error)
         }
         End::Poll(error) => Err(CommandError::system("wait for events", error)),
@@ -350,11 +350,11 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let advice = new_disk::advice::for_start_error(&error, file, command, tls())
-        .or_else(|| ownership_advice(&error, command.data));
-    let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_advice(file, command)));
+    let advice = new_disk::hints::for_start_error(&error, file, command, tls())
+        .or_else(|| ownership_hint(&error, command.data));
+    let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_hint(file, command)));
     let words = match &error {
-        ServerError::Directory(Missing(_) | Blank(_)) => NO_DATA_ADVICE.to_owned(),
+        ServerError::Directory(Missing(_) | Blank(_)) => NO_DATA_HINT.to_owned(),
         ServerError::Directory(Formatted(_)) => "; start the member without formatting".to_owned(),
         ServerError::Directory(DirectoryError::OfEtcd(_)) => {
             ". Start `ios etcd` on it, or choose another directory".to_owned()
@@ -375,7 +375,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
 }
 
 /// Advice appended to the error about a plaintext port on a non-loopback address.
-fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
+fn tls_hint(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
     let insecure_hint = "set insecure = true in [tls], or IOS_TLS_INSECURE=true";
     if file.tls.certificate.is_some() || file.tls.peer_certificate.is_some() {
         return format!(
@@ -395,7 +395,7 @@ fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
 }
 
 /// Lines to append to the error if this process runs as the wrong user for the data directory.
-pub(super) fn ownership_advice(error: &ServerError, data: &Path) -> Option<String> {
+pub(super) fn ownership_hint(error: &ServerError, data: &Path) -> Option<String> {
     let data = quoted(&absolute_text(data)?);
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let chown_command = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");

@@ -4,7 +4,7 @@ use crate::{
     bad_input::assert_command_rejected,
     fixture::{
         Cluster,
-        doctor::{SLOW_ELECTIONS, doctor, findings},
+        doctor::{SLOW_ELECTIONS, doctor, diagnostics},
         eventually,
         http::get,
     },
@@ -166,7 +166,7 @@ fn to_survive_less_needs_force_and_is_reported() {
             answer["failures_survived"] == failures && page.contains(&metric)
         });
     };
-    let is_found = |cluster: &Cluster| findings(cluster).iter().any(|(_, what)| what.contains("survives no failure"));
+    let is_found = |cluster: &Cluster| diagnostics(cluster).iter().any(|(_, what)| what.contains("survives no failure"));
     survives(&cluster, 1);
     eventually("round trips are measured", || cluster.ios(&["quorum"]).matches(" ms at n").count() == 3);
     for quorum in ["quorum=all-in", "quorum=one-in"] {

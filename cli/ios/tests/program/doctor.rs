@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, IOS, clean,
-    doctor::{SLOW_ELECTIONS, send_request, findings},
+    doctor::{SLOW_ELECTIONS, send_request, diagnostics},
     eventually,
     http::get,
 };
@@ -25,7 +25,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
         ["n0", "n1", "n2", "cluster"]
     );
     assert!(lines.iter().all(|line| line["healthy"] == true && line["took_ns"].as_u64() > Some(0)), "{lines:?}");
-    assert_eq!(findings(&cluster), []);
+    assert_eq!(diagnostics(&cluster), []);
 
     // One endpoint is enough to find all members.
     let endpoint = cluster.client_address(1).to_string();
@@ -50,7 +50,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
         code == 8 && (0..4).all(|position| unhealthy(position) == (position == usize::from(follower))),
         "{lines:?}"
     );
-    let found = findings(&cluster);
+    let found = diagnostics(&cluster);
     let is_silent = |(node, what): &(Option<u64>, String)| {
         *node == Some(u64::from(follower)) && what.starts_with("it does not answer (")
     };
@@ -81,11 +81,11 @@ fn doctor_finds_misconfigured_members() {
     });
     fs::write(cluster.config(), config).unwrap();
 
-    let found = findings(&cluster);
-    let has_finding = |node: u64, words: &str| found.iter().any(|(id, what)| *id == Some(node) && what.contains(words));
-    assert!(has_finding(0, "it may open 1000 files, but "), "{found:?}");
-    assert!(has_finding(0, "a power loss destroys writes"), "{found:?}");
-    assert!(has_finding(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");
+    let found = diagnostics(&cluster);
+    let has_diagnostic = |node: u64, words: &str| found.iter().any(|(id, what)| *id == Some(node) && what.contains(words));
+    assert!(has_diagnostic(0, "it may open 1000 files, but "), "{found:?}");
+    assert!(has_diagnostic(0, "a power loss destroys writes"), "{found:?}");
+    assert!(has_diagnostic(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");
     assert_eq!(found.len(), 3, "{found:?}");
 }
 
@@ -114,7 +114,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
         cluster.ios(&["transfer"]);
         cluster.ios(&["health", "--wait"]);
     }
-    assert_eq!(findings(&cluster), []);
+    assert_eq!(diagnostics(&cluster), []);
     assert!(!cluster.ios(&["status"]).contains("elections"));
     assert!(unplanned_elections(&cluster) <= 2, "only the elections at bootstrap may count as unplanned");
 
@@ -136,7 +136,7 @@ fn doctor_reports_frequent_unplanned_elections() {
             break;
         }
     }
-    let found = findings(&cluster);
+    let found = diagnostics(&cluster);
     assert!(found.iter().any(|(_, what)| what.contains("unplanned elections in the last 10 minutes")), "{found:?}");
 }
 

@@ -255,7 +255,7 @@ fn mismatched_permit_count_is_an_error() {
 }
 
 #[test]
-fn lock_name_that_is_a_prefix_of_other_keys_is_rejected_without_advice_to_delete_them() {
+fn lock_name_that_is_a_prefix_of_other_keys_is_rejected_without_hint_to_delete_them() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "deploy/version", "7"]);
     for arguments in [&["lock", "deploy", "--", "true"][..], &["leader", "deploy"]] {

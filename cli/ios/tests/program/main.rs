@@ -5,7 +5,7 @@
 #[path = "../fixture/mod.rs"]
 mod fixture;
 
-mod doctor_advice;
+mod doctor_hints;
 mod archive;
 mod backup;
 mod bad_input;

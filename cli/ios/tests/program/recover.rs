@@ -59,16 +59,16 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
         line.trim_start_matches("ios ").replace("--config ios.toml", &format!("--config {config}"))
     };
 
-    let mut finding = String::new();
+    let mut diagnostic = String::new();
     eventually("the doctor notices that a quorum is lost", || {
         let printed = cluster.command(&["doctor", "--timeout", "1s"]).output().unwrap().stdout;
-        finding = String::from_utf8(printed).unwrap();
-        finding.contains("the data of n0,n1 is gone")
+        diagnostic = String::from_utf8(printed).unwrap();
+        diagnostic.contains("the data of n0,n1 is gone")
     });
     let takeover = PAGE.lines().find(|line| line.starts_with("$ ios recover takeover")).unwrap();
     let takeover = for_member(2, takeover.trim_start_matches("$ "));
-    let is_advised = commands(&finding).iter().any(|command| command.ends_with(&takeover));
-    assert!(is_advised, "the advice differs from the page: {finding}");
+    let is_advised = commands(&diagnostic).iter().any(|command| command.ends_with(&takeover));
+    assert!(is_advised, "the advice differs from the page: {diagnostic}");
     // `takeover.rs` follows that advice. This test takes the page's other way.
     cluster.kill(2);
     let [seal_command, build_command] = &[seal, build].map(|line| format!("{IOS} {}", for_member(2, line)));

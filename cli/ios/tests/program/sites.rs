@@ -252,8 +252,8 @@ fn readers_take_over_from_a_lost_zone() {
     await_leader(&cluster, &[3]);
     let survivor = cluster.client_address(3).to_string();
     eventually("the doctor advises the same role", || {
-        let (_, findings) = code_and_text(&mut cluster.command(&["doctor", "--timeout", "2s"]));
-        findings.contains("--promote --role voter --zone east")
+        let (_, diagnostics) = code_and_text(&mut cluster.command(&["doctor", "--timeout", "2s"]));
+        diagnostics.contains("--promote --role voter --zone east")
     });
     (4..6).for_each(|id| cluster.kill(id));
     for id in [4, 5, 0] {

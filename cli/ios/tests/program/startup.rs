@@ -187,8 +187,8 @@ fn member_warns_about_a_loopback_peer_address() {
     let mut doctor = Command::new(IOS);
     clean(&mut doctor);
     doctor.args(["doctor", "--timeout", "1s", "--endpoints", &single.client.to_string()]);
-    let findings = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
-    assert!(findings.contains("a loopback address that their machines cannot reach"), "{findings}");
+    let diagnostics = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
+    assert!(diagnostics.contains("a loopback address that their machines cannot reach"), "{diagnostics}");
     drop(_member);
 
     let local = with_peers(&remote_peer.replace("192.0.2.1", "127.0.0.9"));

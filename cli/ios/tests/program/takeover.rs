@@ -46,13 +46,13 @@ pub fn quoted_command<'a>(log: &'a str, part: &str) -> &'a str {
 
 /// Waits for the finding with these words, about a member or the cluster, and returns the commands of its first last
 /// resort.
-fn advice(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
+fn hint(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
     let mut found = None;
     eventually(words, || {
         let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
-        let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
-        println!("{findings:?}");
-        found = findings.into_iter().find(|it| it["node"] == Value::from(id) && it["what"].to_string().contains(words));
+        let diagnostics: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        println!("{diagnostics:?}");
+        found = diagnostics.into_iter().find(|it| it["node"] == Value::from(id) && it["what"].to_string().contains(words));
         found.is_some()
     });
     serde_json::from_value::<Vec<String>>(found.unwrap()["last_resorts"][0]["commands"].take()).unwrap().join("\n")
@@ -67,7 +67,7 @@ fn await_value(cluster: &Cluster, id: u8, value: &str) {
 
 /// Follows the doctor to a takeover by `survivor`, and the output of that to three members with `value`.
 fn take_over_and_grow(cluster: &mut Cluster, words: &str, survivor: u8, value: &str) {
-    let command = advice(cluster, None, words);
+    let command = hint(cluster, None, words);
     assert!(command.contains(&format!("takeover {} ", cluster.data(survivor).display())), "{command}");
     let _survivor = follow(cluster, survivor, &command);
     cluster.wait(survivor);
@@ -150,7 +150,7 @@ fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
     (0..2).for_each(|id| cluster.start_member(id));
     (0..2).for_each(|id| cluster.await_log(id, "recover resume"));
     assert_reported(&cluster, 2, "foreign-member");
-    let join = advice(&cluster, Some(0), "has taken its cluster over");
+    let join = hint(&cluster, Some(0), "has taken its cluster over");
     // Neither silence nor a restart ends the quarantine.
     cluster.kill(2);
     stop(&mut cluster, 1);
@@ -215,7 +215,7 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
     cluster.await_role(wiped, Role::Quarantined);
     cluster.await_log(wiped, " --replace");
     assert_eq!(cluster.ios(&["get", "a"]), "1\n");
-    let replacement = follow(&cluster, wiped, &advice(&cluster, Some(wiped), "it began empty"));
+    let replacement = follow(&cluster, wiped, &hint(&cluster, Some(wiped), "it began empty"));
     cluster.wait(wiped);
     await_value(&cluster, wiped, "1");
     drop(replacement);

@@ -28,8 +28,8 @@ fn members_that_all_lost_their_directories_answer_reads_and_reject_writes() {
         let refused = cluster.command(&["put", "lost", "2", "--timeout", "2s"]).output().unwrap();
         let printed = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && (size == 3 || printed.contains("disk is full, gone")), "{printed}");
-        let findings = doctor(&cluster);
-        assert!(findings.contains("its data directory is gone") && findings.contains("do not stop it"), "{findings}");
+        let diagnostics = doctor(&cluster);
+        assert!(diagnostics.contains("its data directory is gone") && diagnostics.contains("do not stop it"), "{diagnostics}");
         assert_eq!(read_kept(), "1\n");
     }
 }
@@ -43,12 +43,12 @@ fn the_other_members_stay_healthy_when_one_loses_its_directory() {
     eventually("another member leads", || cluster.leader() != lost);
     cluster.ios(&["put", "a", "2"]);
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
-    let findings = doctor(&cluster);
+    let diagnostics = doctor(&cluster);
     let member_label = format!("n{lost} at ");
-    assert!(findings.contains("let an empty directory take its place"), "{findings}");
+    assert!(diagnostics.contains("let an empty directory take its place"), "{diagnostics}");
     assert!(
-        findings.lines().filter(|line| line.starts_with("error")).all(|line| line.contains(&member_label)),
-        "{findings}"
+        diagnostics.lines().filter(|line| line.starts_with("error")).all(|line| line.contains(&member_label)),
+        "{diagnostics}"
     );
     cluster.signal(lost, Signal::TERM);
     assert_eq!(cluster.wait(lost), Some(0), "the member stops cleanly");

@@ -60,7 +60,7 @@ async fn execute(
         permit.wait(call).await?;
     }
     let (revision, mut partial) =
-        execute_transaction(call, &write, has_overlap, ReadStrategy::LargeRequest).await.map_err(with_advice)?;
+        execute_transaction(call, &write, has_overlap, ReadStrategy::LargeRequest).await.map_err(with_hint)?;
     let mut executed = Vec::new();
     collect_executed(transaction, &partial.response, &mut executed);
     let has_changes = executed.iter().any(|(_, response)| changes_of(response) > 0);
@@ -75,7 +75,7 @@ async fn execute(
 }
 
 /// etcd has no limit on the work of a write, so its text alone would mislead.
-fn with_advice(error: Error) -> Error {
+fn with_hint(error: Error) -> Error {
     if error.limit != Some(Limit::RequestKeys) {
         return error;
     }

@@ -189,13 +189,13 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     }
 }
 
-/// The result of each operation in a reply of the store. A retried request gets a [`Reply::Brief`], without results, if
+/// The result of each operation in a reply of the store. A retried request gets a [`Reply::Summary`], without results, if
 /// the original reply was too long for the session to cache. Such a request is reported as timed out.
 fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(results)) => Ok(results),
         Ok(Reply::Rejected(cause)) => Err(cause.into()),
-        Ok(Reply::Brief(_)) => Err(error::TIMED_OUT),
+        Ok(Reply::Summary(_)) => Err(error::TIMED_OUT),
         Err(_) => Err(error::UNEXPECTED_REPLY),
     }
 }

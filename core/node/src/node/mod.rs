@@ -89,7 +89,7 @@ pub enum OpenError {
     #[error("{0}")]
     Journal(JournalError),
     /// The journal holds two different committed batches at one index.
-    #[error("two different batches are recorded as committed at index {0}, which must not happen. {KEEP_ADVICE}")]
+    #[error("two different batches are recorded as committed at index {0}, which must not happen. {KEEP_HINT}")]
     Diverged(Index),
     /// The service executes the log differently than in an earlier run: see [`replay`].
     #[error(
@@ -100,16 +100,16 @@ pub enum OpenError {
     /// The journal has a gap so large that no correct node could have left it.
     #[error(
         "the log holds nothing between index {last} and a record about index {index}: files were mixed, or far \
-         too much of the log is gone. {KEEP_ADVICE}",
+         too much of the log is gone. {KEEP_HINT}",
         last = .0.0,
         index = .0.1
     )]
     LogGap(LogGap),
     /// The journal holds a promise for a view higher than any real cluster can reach.
-    #[error("a vote is recorded for the impossibly high view {0}: the file is damaged. {KEEP_ADVICE}")]
+    #[error("a vote is recorded for the impossibly high view {0}: the file is damaged. {KEEP_HINT}")]
     Promise(View),
     /// The configuration on the disk cannot result from changes to this cluster's initial configuration.
-    #[error("the stored configuration of the current epoch is invalid. {KEEP_ADVICE}")]
+    #[error("the stored configuration of the current epoch is invalid. {KEEP_HINT}")]
     Configuration,
     /// The cluster's level (the version of its log format) is higher than the node's options permit.
     #[error(
@@ -122,7 +122,7 @@ pub enum OpenError {
 }
 
 /// Advice to the operator when a data directory has content that no correct node writes.
-const KEEP_ADVICE: &str = "Keep this data directory, and report this as a fault of Ios";
+const KEEP_HINT: &str = "Keep this data directory, and report this as a fault of Ios";
 
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
 /// than another iteration of the driver's loop. A batch without commands counts as one command.

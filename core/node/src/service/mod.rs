@@ -46,9 +46,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// processor can run in parallel.
 pub const PREFETCH_MAX: usize = 32;
 
-/// The maximum size in bytes of a reply's brief form (see [`Service::write_brief_reply`]). A session stores a reply
+/// The maximum size in bytes of a reply's brief form (see [`Service::write_reply_summary`]). A session stores a reply
 /// of this size without an allocation.
-pub const BRIEF_REPLY_MAX: usize = 38;
+pub const REPLY_SUMMARY_MAX: usize = 38;
 
 /// The context in which a request executes: its place in the log, the time and the caller. The context is the same on
 /// every replica.
@@ -161,9 +161,9 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>);
 
     /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief
-    /// form of at most [`BRIEF_REPLY_MAX`] bytes, which is then the reply to every retry of the request. The brief
+    /// form of at most [`REPLY_SUMMARY_MAX`] bytes, which is then the reply to every retry of the request. The brief
     /// form must be accurate, and should include whatever the client cannot obtain by a later read.
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>);
+    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>);
 
     /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
     fn query(&self, request: &[u8], reply: &mut Vec<u8>);
@@ -225,7 +225,7 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
 impl Service for () {
     fn apply(&mut self, _at: &ApplyContext, _request: &[u8], _reply: &mut Vec<u8>) {}
 
-    fn write_brief_reply(&self, _reply: &[u8], _brief: &mut Vec<u8>) {}
+    fn write_reply_summary(&self, _reply: &[u8], _brief: &mut Vec<u8>) {}
 
     fn query(&self, _request: &[u8], _reply: &mut Vec<u8>) {}
 

@@ -19,7 +19,7 @@ impl Service for Tape {
         reply.resize(start + 8 + padding, b'.');
     }
 
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
         brief.extend_from_slice(&reply[..8]);
     }
 

@@ -21,7 +21,7 @@ impl Service for Recorder {
     fn apply(&mut self, at: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {
         self.0.push(at.caller.to_string());
     }
-    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn write_reply_summary(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())

@@ -20,7 +20,7 @@ impl Service for LongReplyService {
             0,
         );
     }
-    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn write_reply_summary(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())

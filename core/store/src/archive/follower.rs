@@ -387,7 +387,7 @@ impl Follower {
     }
 }
 
-/// Decodes the page in a reply. Returns `None` for a reply without a page, such as [`Reply::Brief`] for a retried
+/// Decodes the page in a reply. Returns `None` for a reply without a page, such as [`Reply::Summary`] for a retried
 /// write.
 fn decode_page(reply: &[u8]) -> Result<Option<Page<'_>>, FollowError> {
     match Reply::decode(reply).map_err(|_| FollowError::InvalidReply)? {
@@ -395,6 +395,6 @@ fn decode_page(reply: &[u8]) -> Result<Option<Page<'_>>, FollowError> {
             Ok(if let [OperationReply::Stream(page)] = outcomes[..] { Some(page) } else { None })
         }
         Reply::Rejected(error) => Err(FollowError::Rejected(error)),
-        Reply::Brief(_) => Ok(None),
+        Reply::Summary(_) => Ok(None),
     }
 }

@@ -1,7 +1,7 @@
 //! Helpers for recipes: sending a sequence of requests, keeping one watch open, and classifying outcomes.
 
 use super::{RecipeOutput, Report};
-use crate::{BriefReply, ExecutionError, Reply, Watch};
+use crate::{ReplySummary, ExecutionError, Reply, Watch};
 use alloc::{
     collections::BTreeMap,
     string::{String, ToString},
@@ -179,8 +179,8 @@ impl<'a> RecipeReply<'a> {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => RecipeReply::Done(*revision, outcomes.remove(0)),
                 Ok(Reply::Rejected(error)) => RecipeReply::Rejected(error),
                 // A brief reply omits the results. A retry will see the effects of this request, if it had any.
-                Ok(Reply::Brief(brief)) => {
-                    RecipeReply::Failed { is_outcome_unknown: brief != BriefReply::Refused, why: brief.to_string() }
+                Ok(Reply::Summary(brief)) => {
+                    RecipeReply::Failed { is_outcome_unknown: brief != ReplySummary::Refused, why: brief.to_string() }
                 }
                 _ => RecipeReply::Fatal(unexpected_response()),
             },

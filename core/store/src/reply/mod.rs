@@ -183,12 +183,12 @@ pub enum Reply<'a> {
     /// The whole request was refused, and changed nothing.
     Rejected(ExecutionError),
     /// The reply to a retry, if the original reply was too long for the session to cache.
-    Brief(BriefReply),
+    Summary(ReplySummary),
 }
 
 /// The brief form of a reply that was too long to cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BriefReply {
+pub enum ReplySummary {
     /// The request was refused and changed nothing. The reason is lost.
     Refused,
     /// The request was executed, at the revision that comes with this reply. Its results are lost, except for
@@ -270,12 +270,12 @@ fn time_too_old(oldest: &UnixTime, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
 }
 
-impl fmt::Display for BriefReply {
+impl fmt::Display for ReplySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            BriefReply::Refused => "not done; the reason was too long to cache for a retry",
-            BriefReply::Done { succeeded: true } => "done; the results were too long to cache for a retry",
-            BriefReply::Done { succeeded: false } => {
+            ReplySummary::Refused => "not done; the reason was too long to cache for a retry",
+            ReplySummary::Done { succeeded: true } => "done; the results were too long to cache for a retry",
+            ReplySummary::Done { succeeded: false } => {
                 "done, but a condition did not hold; the results were too long to cache for a retry"
             }
         })
@@ -346,7 +346,7 @@ pub enum ReplyError {
 
 const OUTCOMES: u8 = 0;
 const REJECTED: u8 = 1;
-const BRIEF: u8 = 2;
+const SUMMARY: u8 = 2;
 
 const FOUND: u8 = 1;
 const WRITTEN: u8 = 2;
@@ -378,7 +378,7 @@ impl<'a> Reply<'a> {
         let reply = match from.u8() {
             Some(OUTCOMES) => decode_outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
             Some(REJECTED) => ExecutionError::decode(&mut from).map(Reply::Rejected),
-            Some(BRIEF) => decode_brief(&mut from).map(Reply::Brief),
+            Some(SUMMARY) => decode_summary(&mut from).map(Reply::Summary),
             _ => None,
         };
         reply.filter(|_| from.is_empty()).ok_or(DecodeReplyError)
@@ -407,24 +407,24 @@ impl AuthReply {
     }
 }
 
-fn decode_brief(from: &mut Cursor<'_>) -> Option<BriefReply> {
+fn decode_summary(from: &mut Cursor<'_>) -> Option<ReplySummary> {
     match (from.flag()?, from.flag()?) {
-        (true, succeeded) => Some(BriefReply::Done { succeeded }),
-        (false, false) => Some(BriefReply::Refused),
+        (true, succeeded) => Some(ReplySummary::Done { succeeded }),
+        (false, false) => Some(ReplySummary::Refused),
         (false, true) => None,
     }
 }
 
 /// Appends the brief form of a reply.
-pub(super) fn write_brief_reply(reply: &[u8], brief: &mut Vec<u8>) {
+pub(super) fn write_reply_summary(reply: &[u8], brief: &mut Vec<u8>) {
     let (done, succeeded) = match Reply::decode(reply).expect("the store encoded this reply") {
         Reply::Outcomes(outcomes) => {
             (true, !outcomes.iter().any(|outcome| matches!(outcome, OperationReply::Branch { succeeded: false, .. })))
         }
-        Reply::Rejected(_) | Reply::Brief(BriefReply::Refused) => (false, false),
-        Reply::Brief(BriefReply::Done { succeeded }) => (true, succeeded),
+        Reply::Rejected(_) | Reply::Summary(ReplySummary::Refused) => (false, false),
+        Reply::Summary(ReplySummary::Done { succeeded }) => (true, succeeded),
     };
-    brief.extend_from_slice(&[BRIEF, u8::from(done), u8::from(succeeded)]);
+    brief.extend_from_slice(&[SUMMARY, u8::from(done), u8::from(succeeded)]);
 }
 
 /// Decodes outcomes up to the end of the bytes. Branches may be nested `depth_left` more levels deep.

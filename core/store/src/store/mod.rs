@@ -325,8 +325,8 @@ impl Service for Store {
         self.execute(at, request, reply);
     }
 
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        reply::write_brief_reply(reply, brief);
+    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        reply::write_reply_summary(reply, brief);
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {

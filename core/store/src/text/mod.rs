@@ -43,7 +43,7 @@
 mod commands;
 mod parser;
 
-use crate::{BriefReply, List, Operation, OperationReply, Part, Reply, paging, request};
+use crate::{ReplySummary, List, Operation, OperationReply, Part, Reply, paging, request};
 use alloc::{
     borrow::Cow,
     format,
@@ -110,8 +110,8 @@ pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     let outcomes = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes,
         Ok(Reply::Rejected(error)) => return Err(format!("error: {error}").into_bytes()),
-        Ok(Reply::Brief(brief @ BriefReply::Done { .. })) => return Ok(brief.to_string().into_bytes()),
-        Ok(Reply::Brief(brief)) => return Err(format!("error: {brief}").into_bytes()),
+        Ok(Reply::Summary(brief @ ReplySummary::Done { .. })) => return Ok(brief.to_string().into_bytes()),
+        Ok(Reply::Summary(brief)) => return Err(format!("error: {brief}").into_bytes()),
         Err(error) => return Err(format!("error: {error}").into_bytes()),
     };
     let mut is_complete = true;

@@ -7,7 +7,7 @@
 
 use super::{Action, Content, Step};
 use crate::{
-    BriefReply, Codec, Compare, Cursor, ExecutionError, Keys, List, Operation, OperationReply, Relation, Reply,
+    ReplySummary, Codec, Compare, Cursor, ExecutionError, Keys, List, Operation, OperationReply, Relation, Reply,
     ReplyError, Target, Transaction,
 };
 use alloc::{collections::VecDeque, vec, vec::Vec};
@@ -79,10 +79,10 @@ impl Applier {
             Ok(Reply::Outcomes(outcomes)) if outcomes.len() == count => {
                 outcomes.iter().map(|it| matches!(it, OperationReply::Branch { succeeded: true, .. })).collect()
             }
-            Ok(Reply::Brief(BriefReply::Done { succeeded })) if is_write => vec![succeeded; count],
+            Ok(Reply::Summary(ReplySummary::Done { succeeded })) if is_write => vec![succeeded; count],
             // A brief reply lacks the reason for the refusal. The driver sends the request again, and the next reply
             // has the reason.
-            Ok(Reply::Brief(BriefReply::Refused)) => return Ok(()),
+            Ok(Reply::Summary(ReplySummary::Refused)) => return Ok(()),
             Ok(Reply::Rejected(error)) => return self.on_rejection(error),
             _ => return Err(ReplyError::Unexpected),
         };

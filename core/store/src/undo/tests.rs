@@ -118,7 +118,7 @@ fn writes_of_the_undo_itself_are_no_conflicts_after_a_lost_or_brief_reply() {
         cluster.run(&["put b 3"]);
         let (reply, mut brief) = (cluster.send_request(Access::Write, &applier.request().unwrap().1), Vec::new());
         if is_brief {
-            cluster.0.write_brief_reply(&reply, &mut brief);
+            cluster.0.write_reply_summary(&reply, &mut brief);
             applier.on_reply(Revision(5), &brief).unwrap();
         }
         assert_eq!(cluster.finish(applier), "restore a, conflict b, delete c");

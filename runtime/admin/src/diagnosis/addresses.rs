@@ -2,9 +2,9 @@
 
 use super::{
     Diagnosis, Subject,
-    advice::{Advice, restart, start},
+    hint::{Hint, restart, start},
 };
-use crate::{access::access_advice, members::PolledMember};
+use crate::{access::access_hint, members::PolledMember};
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{NodeId, message::Report};
 use iosdb_server::conditions::LISTENS_ON_LOOPBACK;
@@ -56,7 +56,7 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
 /// Detects an endpoint that is not a client port, or that does not serve this client.
 pub(super) fn wrong_port(member: &PolledMember, all: &[PolledMember]) -> Option<Diagnosis> {
     let error = member.error()?;
-    if let Some(advice) = access_advice(error) {
+    if let Some(advice) = access_hint(error) {
         return Some((error.to_string(), advice.into()));
     }
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
@@ -72,7 +72,7 @@ pub(super) fn wrong_port(member: &PolledMember, all: &[PolledMember]) -> Option<
 }
 
 /// Advice for a member that its peers can reach, although this machine cannot connect to its client port.
-pub(super) fn unreachable(member: &PolledMember) -> Advice {
+pub(super) fn unreachable(member: &PolledMember) -> Hint {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
     let mut text = format!("check that it listens on {} (`ss -ltn` there), and check the firewalls", member.endpoint);
     if member.endpoint.parse::<std::net::SocketAddr>().is_err() {

@@ -4,7 +4,7 @@
 //! ones, and every output lists them after the safe steps of *all* diagnostics. Each command is on a line of its own,
 //! so that pasting a harmless command, such as one that stops a member, never runs a destructive one too.
 
-use super::advice::Advice;
+use super::hint::Hint;
 use crate::members::PolledMember;
 
 /// A procedure to follow only if the safe steps cannot help.
@@ -64,7 +64,7 @@ fn is_destructive(step: &str) -> bool {
 }
 
 /// The first step of `advice` that is destructive, and is either listed as safe or chained to another command.
-pub(super) fn misplaced_step(advice: &Advice) -> Option<&str> {
+pub(super) fn misplaced_step(advice: &Hint) -> Option<&str> {
     let safe_steps = std::iter::once(&advice.text).chain(&advice.commands).map(String::as_str);
     let last_resort_commands = advice.last_resorts.iter().flat_map(|last_resort| {
         let in_backticks = last_resort.text.split('`').skip(1).step_by(2);
@@ -81,14 +81,14 @@ mod tests {
 
     #[test]
     fn a_destructive_step_is_misplaced_unless_it_stands_alone_in_a_last_resort() {
-        let safe = || Advice::from("start it");
+        let safe = || Hint::from("start it");
         let last_resort = |text: &str, commands: &[&str]| {
             let commands = commands.iter().map(|command| (*command).to_owned()).collect();
             safe().with_last_resort(LastResort { text: text.to_owned(), commands })
         };
         let misplaced = [
-            Advice::from("start it, or run `ios recover takeover d`"),
-            Advice { commands: vec![move_aside("/d")], ..safe() },
+            Hint::from("start it, or run `ios recover takeover d`"),
+            Hint { commands: vec![move_aside("/d")], ..safe() },
             last_resort("if it is lost", &["kill 1 && ios recover takeover d"]),
             last_resort("if it is lost, run `etcdctl member remove 1; etcdctl member add a`", &[]),
         ];

@@ -5,7 +5,7 @@
 //! because later ones usually follow from it. All problems that [`INDEPENDENT_CHECKS`] find are reported.
 
 mod addresses;
-pub(crate) mod advice;
+pub(crate) mod hint;
 mod last_resort;
 mod quarantine;
 mod remedies;
@@ -19,7 +19,7 @@ use crate::{
     serve_command::Manager,
 };
 use Check::{CrossMember, Local};
-use advice::{Advice, is_bootstrap_incomplete, is_new_cluster, or_without_data, restart, start, stop_and_replace};
+use hint::{Hint, is_bootstrap_incomplete, is_new_cluster, or_without_data, restart, start, stop_and_replace};
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
     NodeId, Nanos,
@@ -34,7 +34,7 @@ const CLOCK_SKEW_MAX: Nanos = Nanos::secs(1);
 pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
+pub struct Diagnostic {
     /// The name of the finding. The matching alert and the section in `docs/operations/runbook.md` are named after it.
     pub name: &'static str,
     /// The member's position in the list that [`diagnose`] examined. `None` for a problem of the whole cluster.
@@ -47,16 +47,16 @@ pub struct Finding {
     pub next_step: String,
     /// Complete shell commands for the next step, to be run in this order.
     pub commands: Vec<String>,
-    /// This field is private, so that other modules have to use [`Finding::new`].
+    /// This field is private, so that other modules have to use [`Diagnostic::new`].
     last_resorts: Vec<LastResort>,
 }
 
-impl Finding {
+impl Diagnostic {
     /// A current problem. In a debug build, this panics if `advice` presents a destructive step as safe, or chains it
     /// to another. So every test that provokes a diagnostic also checks its steps.
-    pub(crate) fn new(name: &'static str, member: Option<usize>, description: String, advice: Advice) -> Self {
+    pub(crate) fn new(name: &'static str, member: Option<usize>, description: String, advice: Hint) -> Self {
         debug_assert_eq!(last_resort::misplaced_step(&advice), None, "{name} must offer this step as a last resort");
-        let Advice { text: next_step, commands, last_resorts } = advice;
+        let Hint { text: next_step, commands, last_resorts } = advice;
         Self { name, member, is_current: true, description, next_step, commands, last_resorts }
     }
 
@@ -81,24 +81,24 @@ const SHARED: [&Condition; 5] = [
 ];
 
 /// Turns the findings of several members about their replicated state into one about the cluster.
-pub fn merge_shared(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
-    let mut merged: Vec<Finding> = Vec::new();
-    for finding in findings {
-        let is_shared = SHARED.iter().any(|condition| condition.name == finding.name);
-        match merged.iter_mut().find(|earlier| is_shared && earlier.name == finding.name) {
+pub fn merge_shared(diagnostics: impl IntoIterator<Item = Diagnostic>) -> Vec<Diagnostic> {
+    let mut merged: Vec<Diagnostic> = Vec::new();
+    for diagnostic in diagnostics {
+        let is_shared = SHARED.iter().any(|condition| condition.name == diagnostic.name);
+        match merged.iter_mut().find(|earlier| is_shared && earlier.name == diagnostic.name) {
             Some(earlier) => earlier.member = None,
-            None => merged.push(finding),
+            None => merged.push(diagnostic),
         }
     }
     merged
 }
 
 /// A sentence that describes a problem, and the next step.
-type Diagnosis = (String, Advice);
+type Diagnosis = (String, Hint);
 
 enum Check {
     /// A condition that the member detects locally, and its remedy.
-    Local(&'static Condition, fn(&Subject<'_>) -> Advice),
+    Local(&'static Condition, fn(&Subject<'_>) -> Hint),
     /// A finding that also depends on the reports of other members: its name, and the function that checks for it.
     CrossMember(&'static str, fn(&Subject<'_>) -> Option<Diagnosis>),
 }
@@ -175,11 +175,11 @@ const INDEPENDENT_CHECKS: &[Check] = &[
 ];
 
 /// Runs all checks on all members.
-pub fn diagnose(members: &[PolledMember]) -> Vec<Finding> {
-    let mut findings = Vec::new();
+pub fn diagnose(members: &[PolledMember]) -> Vec<Diagnostic> {
+    let mut diagnostics = Vec::new();
     for (position, member) in members.iter().enumerate() {
         let mut add = |name, is_current, (description, advice): Diagnosis| {
-            findings.push(Finding { is_current, ..Finding::new(name, Some(position), description, advice) });
+            diagnostics.push(Diagnostic { is_current, ..Diagnostic::new(name, Some(position), description, advice) });
         };
         let report = match &member.response {
             Ok(report) => report,
@@ -198,7 +198,7 @@ pub fn diagnose(members: &[PolledMember]) -> Vec<Finding> {
             add(check.name(), is_split || matches!(check, Local(condition, _) if condition.is_error), problem);
         }
     }
-    findings
+    diagnostics
 }
 
 impl Check {
@@ -217,7 +217,7 @@ impl Check {
     }
 }
 
-fn problem(description: impl Into<String>, next_step: impl Into<Advice>) -> Option<Diagnosis> {
+fn problem(description: impl Into<String>, next_step: impl Into<Hint>) -> Option<Diagnosis> {
     Some((description.into(), next_step.into()))
 }
 
@@ -313,7 +313,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     }
 
     if !member.is_connected && member.start.as_ref().is_some_and(StartInfo::is_sealed) {
-        let advice = Advice::from("keep its directory: a recovery has begun there")
+        let advice = Hint::from("keep its directory: a recovery has begun there")
             .with_last_resort("go on with the recovery: see `ios recover build --help`");
         return ("it never starts again, because its disk is sealed".to_owned(), advice);
     }
@@ -342,7 +342,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     (format!("it does not answer ({error})"), advice)
 }
 
-fn without_data(member: &PolledMember, all: &[PolledMember]) -> Advice {
+fn without_data(member: &PolledMember, all: &[PolledMember]) -> Hint {
     let mount = "if its disk is not mounted, mount it and restart the member";
     if is_new_cluster(all) || is_bootstrap_incomplete(all) {
         return or_without_data(mount.into(), member, all);
@@ -370,7 +370,7 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         (Some(expected), Some(own)) if expected.start == own.startup_options.start || own.startup_options.stop.is_empty() => {
             let file = subject.config_file();
             let text = format!("make {file} equal to that of {}, and put its own directory back", other.status.node);
-            problem(description, Advice::from(text).with_last_resort(stop_and_replace(subject.member, subject.members)))
+            problem(description, Hint::from(text).with_last_resort(stop_and_replace(subject.member, subject.members)))
         }
         (Some(expected_launch), Some(own_start)) => {
             let text = format!(
@@ -378,7 +378,7 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
                 subject.member.machine_suffix()
             );
             let command = format!("{} && {}", own_start.startup_options.stop, expected_launch.start);
-            problem(description, Advice::with_commands(text, [command]))
+            problem(description, Hint::with_commands(text, [command]))
         }
         _ => problem(description, "pass only endpoints of one cluster to --endpoints"),
     }
@@ -433,7 +433,7 @@ fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
 fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
     // Peers that get their own finding are not reported here: those that do not answer, cannot write, have no vote, or
     // belong to another cluster.
-    let has_own_finding = |other: &PolledMember| {
+    let has_own_diagnostic = |other: &PolledMember| {
         other.response.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
                 || report.host.storage != Storage::Writable
@@ -441,7 +441,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
         })
     };
     let mut missing = subject.missing_peers();
-    missing.retain(|node| !subject.members.iter().any(|other| other.node == Some(*node) && has_own_finding(other)));
+    missing.retain(|node| !subject.members.iter().any(|other| other.node == Some(*node) && has_own_diagnostic(other)));
     missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
         let next_step = "start them if they are stopped; if they run, check the network and firewalls between the peer \

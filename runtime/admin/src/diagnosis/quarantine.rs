@@ -2,7 +2,7 @@
 
 use super::{
     LastResort, Subject,
-    advice::{Advice, REBUILD, recover, stop_and_replace},
+    hint::{Hint, REBUILD, recover, stop_and_replace},
 };
 use crate::{
     members::{PolledMember, StartInfo, leader},
@@ -17,7 +17,7 @@ use iosdb_core::{
 
 const SAVE_WRITES: &str = "`ios recover --help` says how to save the writes of the side that is given up";
 
-pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
+pub(super) fn way_back(subject: &Subject<'_>) -> Hint {
     let member = subject.member;
     let revision = subject.status.revision;
     let resume = |text: &str| match &member.start {
@@ -28,9 +28,9 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
         Quarantine::OldCopy => {
             let text = "this disk never votes again. If the original runs, stop this copy. If the original directory \
                 exists, start the member from it";
-            Advice::from(text).with_last_resort(stop_and_replace(member, subject.members))
+            Hint::from(text).with_last_resort(stop_and_replace(member, subject.members))
         }
-        Quarantine::Forked => Advice::from(format!("keep its files: {SAVE_WRITES}"))
+        Quarantine::Forked => Hint::from(format!("keep its files: {SAVE_WRITES}"))
             .with_last_resort(stop_and_replace(member, subject.members)),
         Quarantine::ClusterConflict(other) => {
             let mut text = "check whether its disk is mounted".to_owned();
@@ -42,7 +42,7 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
                 "to abandon the older cluster instead, with its writes up to revision {}, resume this member",
                 other.revision
             );
-            Advice::from(text)
+            Hint::from(text)
                 .with_last_resort(join(subject, other).handshake_of(&abandon_own))
                 .with_last_resort(resume(&abandon_older))
         }
@@ -51,7 +51,7 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
                 "send its clients to the new cluster. The files of this member end at revision {revision}, and may \
                  have writes that the new cluster lacks: {SAVE_WRITES}"
             );
-            Advice::from(text)
+            Hint::from(text)
                 .with_last_resort(join(subject, other).handshake_of("to continue with the new cluster,"))
                 .with_last_resort(resume(
                     "only to abandon the new cluster with its writes, stop that cluster, and resume this member",
@@ -119,17 +119,17 @@ fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Handshake, 
     LastResort { text, commands: remove.into_iter().chain([add]).collect() }
 }
 
-pub(super) fn forked(subject: &Subject<'_>) -> Advice {
+pub(super) fn forked(subject: &Subject<'_>) -> Hint {
     if leader(subject.members).is_some() {
         let first =
             format!("stop all members with this finding, because a new disk could copy their log ({SAVE_WRITES})");
-        return Advice::from(first).with_last_resort(stop_and_replace(subject.member, subject.members));
+        return Hint::from(first).with_last_resort(stop_and_replace(subject.member, subject.members));
     }
-    Advice::from(format!("a member has run on an old copy of its disk. Keep all directories; {SAVE_WRITES}"))
+    Hint::from(format!("a member has run on an old copy of its disk. Keep all directories; {SAVE_WRITES}"))
         .with_last_resort("choose one side of the fork, and take over on one of its members")
 }
 
-pub(super) fn refused(subject: &Subject<'_>) -> Advice {
+pub(super) fn refused(subject: &Subject<'_>) -> Hint {
     let has_flags = subject.member.start.as_ref().is_some_and(StartInfo::has_etcd_flags);
     let (settings, join) =
         if has_flags { ("--initial-cluster", "--initial-cluster-state=existing") } else { ("configuration", "--join") };
@@ -141,7 +141,7 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
                 "all members of a new cluster need the same {settings} and the same backup: find the one that \
                  differs, and stop it"
             );
-            Advice::from(compare).with_last_resort(format!(
+            Hint::from(compare).with_last_resort(format!(
                 "if the member that differs holds no data that you need, empty its directory, and start it again. To \
                  add it to a running cluster, start it empty and with {join}"
             ))
@@ -154,7 +154,7 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
                 true => format!("{join}, after `etcdctl member remove` and `etcdctl member add`"),
                 false => "`--join HOST:PORT --replace`, or with `replace = \"auto\"`".to_owned(),
             };
-            Advice::from("start it with the data directory that it used last")
+            Hint::from("start it with the data directory that it used last")
                 .with_last_resort(format!(
                     "if its data is lost, stop it, move its directory `member` away, and start it with {replace}"
                 ))
@@ -163,7 +163,7 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
     }
 }
 
-pub(super) fn foreign_member(subject: &Subject<'_>) -> Advice {
+pub(super) fn foreign_member(subject: &Subject<'_>) -> Hint {
     let is_related = subject.report.foreign_members.iter().any(|(it, _)| matches!(it, Relation::Ancestor | Relation::Rival));
     let text = match is_related {
         true => {

@@ -11,43 +11,43 @@ use iosdb_core::{
 };
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
-fn findings_after_change(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {
-    findings_for(&[member(0, |_| ()), member(1, change)])
+fn diagnostics_after_change(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {
+    diagnostics_for(&[member(0, |_| ()), member(1, change)])
 }
 
-fn findings_for(members: &[PolledMember]) -> Vec<(bool, String)> {
-    let findings = diagnose(members).into_iter();
-    findings
-        .map(|finding| {
-            assert_eq!(finding.member, Some(1), "{finding:?}");
-            (finding.is_current, format!("{}: {}", finding.description, all_steps(&finding)))
+fn diagnostics_for(members: &[PolledMember]) -> Vec<(bool, String)> {
+    let diagnostics = diagnose(members).into_iter();
+    diagnostics
+        .map(|diagnostic| {
+            assert_eq!(diagnostic.member, Some(1), "{diagnostic:?}");
+            (diagnostic.is_current, format!("{}: {}", diagnostic.description, all_steps(&diagnostic)))
         })
         .collect()
 }
 
 /// The safe steps of a finding, and then its last resorts, in one line.
-fn all_steps(finding: &Finding) -> String {
+fn all_steps(diagnostic: &Diagnostic) -> String {
     let step = |text: &str, commands: &[String]| match commands {
         [] => text.to_owned(),
         _ => format!("{text}: {}", commands.join("; ")),
     };
-    let last_resorts = finding.last_resorts().iter().map(|last| format!(" | {}", step(&last.text, &last.commands)));
-    step(&finding.next_step, &finding.commands) + &last_resorts.collect::<String>()
+    let last_resorts = diagnostic.last_resorts().iter().map(|last| format!(" | {}", step(&last.text, &last.commands)));
+    step(&diagnostic.next_step, &diagnostic.commands) + &last_resorts.collect::<String>()
 }
 
 /// Checks that `change` causes exactly one finding, whose text contains `expected`. `is_current` is true for a current
 /// problem, and false for a warning.
 #[track_caller]
 fn check(is_current: bool, expected: &str, change: impl FnOnce(&mut Report)) {
-    let findings = findings_after_change(change);
+    let diagnostics = diagnostics_after_change(change);
     assert!(
-        matches!(&findings[..], [(current, text)] if *current == is_current && text.contains(expected)),
-        "{expected}: {findings:?}"
+        matches!(&diagnostics[..], [(current, text)] if *current == is_current && text.contains(expected)),
+        "{expected}: {diagnostics:?}"
     );
 }
 
 #[test]
-fn healthy_cluster_has_no_findings() {
+fn healthy_cluster_has_no_diagnostics() {
     assert_eq!(diagnose(&[member(0, |_| ()), member(1, |_| ())]), []);
 }
 
@@ -60,11 +60,11 @@ fn a_member_that_catches_up_does_not_report_an_overdue_backup() {
         }
     };
     check(false, "a backup is overdue", with_lag(0));
-    assert_eq!(findings_after_change(with_lag(50_000)), []);
+    assert_eq!(diagnostics_after_change(with_lag(50_000)), []);
 }
 
 #[test]
-fn every_condition_is_a_finding_and_every_finding_has_an_alert_with_a_runbook() {
+fn every_condition_is_a_diagnostic_and_every_diagnostic_has_an_alert_with_a_runbook() {
     let names: Vec<&str> =
         ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).map(Check::name).chain([MEMBER_DOWN]).collect();
     assert!(conditions::ALL.iter().all(|condition| names.contains(&condition.name)));
@@ -74,7 +74,7 @@ fn every_condition_is_a_finding_and_every_finding_has_an_alert_with_a_runbook() 
 }
 
 #[test]
-fn every_finding_with_a_command_has_a_case_on_packaged_hosts() {
+fn every_diagnostic_with_a_command_has_a_case_on_packaged_hosts() {
     let script = include_str!("../../../../deploy/debian/findings");
     let list = script.split_once("without_command=(").unwrap().1.split_once(')').unwrap().0;
     let mut members = [member(0, |_| ()), member(1, |_| ())];
@@ -85,8 +85,8 @@ fn every_finding_with_a_command_has_a_case_on_packaged_hosts() {
     let subject = Subject { position: 1, member: &members[1], report, status: &report.status, members: &members };
     let has_case = |check: &&Check| script.contains(&format!("\ncase_{}() {{", check.name()));
     for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).filter(|check| !has_case(check)) {
-        let Advice { text, commands, last_resorts } =
-            if let Local(_, remedy) = check { remedy(&subject) } else { Advice::default() };
+        let Hint { text, commands, last_resorts } =
+            if let Local(_, remedy) = check { remedy(&subject) } else { Hint::default() };
         let commands =
             [commands, last_resorts.into_iter().flat_map(|last_resort| last_resort.commands).collect()].concat();
         let is_exempt = list.split_whitespace().any(|name| name == check.name());
@@ -166,7 +166,7 @@ const CLUSTER_STATES: [fn(&mut Status); 4] = [
 #[test]
 fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
     let mut last_resort_count = 0;
-    let mut check_advice = |name: &str, advice: Advice| {
+    let mut check_hint = |name: &str, advice: Hint| {
         assert_eq!(last_resort::misplaced_step(&advice), None, "{name}");
         assert!(!advice.text.is_empty(), "{name} has no safe step");
         last_resort_count += advice.last_resorts.len();
@@ -192,22 +192,22 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
                         Local(_, remedy) => Some(remedy(&subject)),
                         CrossMember(_, diagnose) => diagnose(&subject).map(|(_, advice)| advice),
                     };
-                    advice.into_iter().for_each(|advice| check_advice(check.name(), advice));
+                    advice.into_iter().for_each(|advice| check_hint(check.name(), advice));
                 }
                 let takeover = crate::lost_quorum::takeover(&members[1..]);
-                takeover.into_iter().for_each(|it| check_advice("takeover", Advice::from("wait").with_last_resort(it)));
+                takeover.into_iter().for_each(|it| check_hint("takeover", Hint::from("wait").with_last_resort(it)));
             }
             other.response.as_mut().unwrap().status.reachable = vec![NodeId(0)];
             let members = [other, PolledMember { start: start.clone(), ..silent(1) }];
             let Err(error) = &members[1].response else { unreachable!("it is silent") };
-            check_advice(MEMBER_DOWN, unresponsive(&members[1], error, &members).1);
+            check_hint(MEMBER_DOWN, unresponsive(&members[1], error, &members).1);
         }
     }
     assert!(last_resort_count > 0);
 }
 
 #[test]
-fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_advice_for_ios_serve() {
+fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_hint_for_ios_serve() {
     let pod = "kubectl -n db delete pod ios-1";
     for (start, config, expected) in [
         (pod, package::CONFIG, "kubectl -n db logs ios-1"),
@@ -218,20 +218,20 @@ fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_advice_for_ios_serve() {
         let (start, config, client) = (start.into(), config.into(), "ios-1.ios-members.db.svc:8080".into());
         let startup_options = StartupOptions { start, config, client, ..StartupOptions::default() };
         members[1].start = Some(StartInfo { startup_options, is_local: false, is_blank: false });
-        let advice = findings_for(&members).remove(0).1;
+        let advice = diagnostics_for(&members).remove(0).1;
         assert!(advice.contains(expected) && !advice.contains("ios serve") && !advice.contains("--join"), "{advice}");
     }
 }
 
 #[test]
-fn a_full_quota_is_one_finding() {
+fn a_full_quota_is_one_diagnostic() {
     let full = |report: &mut Report| report.usage.state = Utilization { used: 11, limit: 10 };
-    let findings = merge_shared(diagnose(&[member(0, full), member(1, full)]));
-    assert!(matches!(findings[..], [Finding { name: "quota-exceeded", member: None, .. }]), "{findings:?}");
+    let diagnostics = merge_shared(diagnose(&[member(0, full), member(1, full)]));
+    assert!(matches!(diagnostics[..], [Diagnostic { name: "quota-exceeded", member: None, .. }]), "{diagnostics:?}");
 }
 
 #[test]
-fn every_current_problem_comes_with_advice() {
+fn every_current_problem_comes_with_hint() {
     check(true, "another cluster than n0", |report| report.status.cluster = Some(ClusterId(8)));
     check(true, "waiting until all 2 members have been up once; missing: n0", |report| {
         (report.status.cluster, report.status.reachable) = (None, vec![NodeId(1)]);
@@ -256,12 +256,12 @@ fn every_current_problem_comes_with_advice() {
 #[test]
 fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked() {
     for (lost_records, is_linked) in [(true, true), (true, false), (false, true), (false, false)] {
-        let findings = findings_after_change(|report| {
+        let diagnostics = diagnostics_after_change(|report| {
             (report.status.log_incomplete, report.lag, report.status.leader) = (lost_records, None, None);
             report.status.reachable.retain(|node| is_linked || *node == NodeId(1));
         });
-        let mentions = |command| findings.iter().any(|(_, text)| text.contains(command));
-        assert!(mentions("ios recover") == is_linked && !mentions("--replace"), "{findings:?}");
+        let mentions = |command| diagnostics.iter().any(|(_, text)| text.contains(command));
+        assert!(mentions("ios recover") == is_linked && !mentions("--replace"), "{diagnostics:?}");
     }
 }
 
@@ -278,8 +278,8 @@ fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned()
     let partitioned = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![]));
     for voter in [silent(0), partitioned] {
         let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, Role::Learner));
-        let findings = diagnose(&[voter, new_disk]);
-        assert!(findings.iter().all(|finding| !all_steps(finding).contains("ios recover")), "{findings:?}");
+        let diagnostics = diagnose(&[voter, new_disk]);
+        assert!(diagnostics.iter().all(|diagnostic| !all_steps(diagnostic).contains("ios recover")), "{diagnostics:?}");
     }
 }
 
@@ -289,10 +289,10 @@ fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_co
         (status.role, status.view, status.leader) = (Role::Bootstrapping, View::ZERO, None);
     };
     for (other, is_stuck) in [(silent(0), true), (member(0, |_| ()), false)] {
-        let findings = diagnose(&[other, member(1, waiting)]);
-        let finding = findings.iter().find(|finding| finding.name == "bootstrapping").unwrap();
-        assert_eq!(all_steps(finding).contains("ios recover"), is_stuck, "{findings:?}");
-        assert!(findings.iter().all(|finding| !all_steps(finding).contains("--replace")), "{findings:?}");
+        let diagnostics = diagnose(&[other, member(1, waiting)]);
+        let diagnostic = diagnostics.iter().find(|diagnostic| diagnostic.name == "bootstrapping").unwrap();
+        assert_eq!(all_steps(diagnostic).contains("ios recover"), is_stuck, "{diagnostics:?}");
+        assert!(diagnostics.iter().all(|diagnostic| !all_steps(diagnostic).contains("--replace")), "{diagnostics:?}");
     }
 }
 
@@ -308,12 +308,12 @@ fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
 #[test]
 fn learner_is_not_reported_as_a_partition() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
-    let findings = findings_for(&[member(0, alone), member(1, |report| report.status.role = Role::Learner)]);
-    assert!(matches!(&findings[..], [(true, text)] if text.contains("has no vote yet")), "{findings:?}");
+    let diagnostics = diagnostics_for(&[member(0, alone), member(1, |report| report.status.role = Role::Learner)]);
+    assert!(matches!(&diagnostics[..], [(true, text)] if text.contains("has no vote yet")), "{diagnostics:?}");
 }
 
 #[test]
-fn advice_for_storage_faults_says_whether_recovery_is_automatic() {
+fn hint_for_storage_faults_says_whether_recovery_is_automatic() {
     for storage in [Storage::Full, Storage::ReadOnly, Storage::Silent, Storage::Shortage("no memory".to_owned())] {
         check(true, "the member recovers automatically", |report| report.host.storage = storage);
     }
@@ -321,11 +321,11 @@ fn advice_for_storage_faults_says_whether_recovery_is_automatic() {
     let gone = |report: &mut Report| report.host.storage = Storage::Gone("identity was deleted".to_owned());
     check(true, "let an empty directory take its place", gone);
     let all = diagnose(&[member(0, gone), member(1, gone)]);
-    assert!(all.iter().all(|finding| finding.next_step.starts_with("do not stop it")), "{all:?}");
+    assert!(all.iter().all(|diagnostic| diagnostic.next_step.starts_with("do not stop it")), "{all:?}");
 }
 
 #[test]
-fn every_warning_comes_with_advice() {
+fn every_warning_comes_with_hint() {
     check(false, "[unsafe]", |report| report.host.durable = false);
     check(false, "takes 30ms or longer", |report| report.host.sync_p99 = Nanos::millis(30));
     check(false, "512 MiB are free", |report| {
@@ -361,39 +361,39 @@ fn an_address_that_prevents_connections_is_a_current_problem() {
         report.status.reachable = vec![NodeId(reporter)];
     };
     // Both members lack the connection, but there is only one cause, so only one finding is reported.
-    let findings = findings_for(&[
+    let diagnostics = diagnostics_for(&[
         member(0, |report| set_peer_port_of_n1(0, 1, report)),
         member(1, |report| set_peer_port_of_n1(1, 2, report)),
     ]);
     assert!(
-        matches!(&findings[..], [(true, text)] if text.contains("write peer = \"127.0.0.1:1\" for member 1")),
-        "{findings:?}"
+        matches!(&diagnostics[..], [(true, text)] if text.contains("write peer = \"127.0.0.1:1\" for member 1")),
+        "{diagnostics:?}"
     );
 }
 
 #[test]
-fn advice_for_a_stopped_member_has_its_original_start_command() {
+fn hint_for_a_stopped_member_has_its_original_start_command() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
-    let advice_after = |change: fn(&mut PolledMember)| {
+    let hint_after = |change: fn(&mut PolledMember)| {
         let mut members = [member(0, alone), silent(1)];
         change(&mut members[1]);
-        findings_for(&members).remove(0).1
+        diagnostics_for(&members).remove(0).1
     };
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
-    assert_eq!(advice_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
-    let elsewhere = advice_after(|member| member.start.as_mut().unwrap().is_local = false);
+    assert_eq!(hint_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
+    let elsewhere = hint_after(|member| member.start.as_mut().unwrap().is_local = false);
     assert!(
         elsewhere.contains(&format!("start it again on its machine, here: {command} | if its data is lost")),
         "{elsewhere}"
     );
     assert!(elsewhere.ends_with(&format!(": {command} --join 127.0.0.1:8080 --replace")), "{elsewhere}");
-    let unknown = advice_after(|member| member.start = None);
+    let unknown = hint_after(|member| member.start = None);
     assert!(unknown.contains("`ios serve --id 1 --config FILE --data DIRECTORY`"), "{unknown}");
     assert!(unknown.contains("--id 1 --config FILE --data DIRECTORY --join 127.0.0.1:8080 --replace`"), "{unknown}");
-    let blank = advice_after(|member| member.start.as_mut().unwrap().is_blank = true);
+    let blank = hint_after(|member| member.start.as_mut().unwrap().is_blank = true);
     assert!(blank.contains("/d/n1 is missing or empty: if the directory was moved"), "{blank}");
     assert!(blank.ends_with(&format!("{command} --join 127.0.0.1:8080 --replace")), "{blank}");
-    let service = advice_after(|member| {
+    let service = hint_after(|member| {
         let start = member.start.as_mut().unwrap();
         (start.is_blank, start.startup_options.start) = (true, "systemctl restart ios".to_owned());
     });
@@ -402,56 +402,56 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
         "{service}"
     );
     assert!(!service.contains("ios serve"), "`ios serve` would run as root, beside the service: {service}");
-    let port_in_use = advice_after(|member| member.is_connected = true);
+    let port_in_use = hint_after(|member| member.is_connected = true);
     assert!(port_in_use.ends_with(&format!("ss -ltnp 'sport = :8081'; {command}")), "{port_in_use}");
 }
 
 #[test]
-fn advice_for_a_member_missing_during_bootstrap_is_to_run_init() {
+fn hint_for_a_member_missing_during_bootstrap_is_to_run_init() {
     let bootstrap = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
     let mut members = [member(0, bootstrap), silent(1)];
     members[1].start = None;
-    let advice = all_steps(diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap());
+    let advice = all_steps(diagnose(&members).iter().find(|diagnostic| diagnostic.member == Some(1)).unwrap());
     assert!(advice.contains("`ios init --id 1 ") && !advice.contains("--join"), "{advice}");
 }
 
 #[test]
-fn advice_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands() {
+fn hint_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands() {
     let other_cluster = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
     // A member of another cluster answers at member 1's address. Member 0 knows how the real member 1 was launched.
     let mut members = [member(0, |_| ()), member(1, other_cluster)];
     let expected_launch = members[1].start.clone().unwrap().startup_options;
     members[0].response.as_mut().unwrap().member_startup_options.insert(NodeId(1), expected_launch);
     members[1].start.as_mut().unwrap().startup_options.stop = "kill 999".to_owned();
-    assert!(findings_for(&members)[0].1.ends_with("--replace"), "the same command would bring the same data back");
+    assert!(diagnostics_for(&members)[0].1.ends_with("--replace"), "the same command would bring the same data back");
     members[1].start.as_mut().unwrap().startup_options.start = "ios serve --data /other".to_owned();
-    let findings = findings_for(&members);
-    assert!(findings[0].1.ends_with("kill 999 && ios serve --id 1 --config /c/ios.toml --data /d/n1"), "{findings:?}");
+    let diagnostics = diagnostics_for(&members);
+    assert!(diagnostics[0].1.ends_with("kill 999 && ios serve --id 1 --config /c/ios.toml --data /d/n1"), "{diagnostics:?}");
 }
 
 #[test]
 fn state_divergence_is_blamed_on_the_minority_or_on_both_sides_of_a_tie() {
     let members = [member(0, |_| ()), member(1, |report| report.status.state_hash = 2)];
-    let findings = diagnose(&members);
-    assert_eq!(findings.iter().map(|finding| finding.member).collect::<Vec<_>>(), [Some(0), Some(1)]);
-    assert!(findings[1].description.contains("differs from that of n0 at index 10"), "{findings:?}");
-    let findings = diagnose(&[0, 1, 2].map(|id| member(id, |report| report.status.state_hash = u64::from(id % 2))));
-    assert_eq!(findings.iter().map(|finding| finding.member).collect::<Vec<_>>(), [Some(1)]);
+    let diagnostics = diagnose(&members);
+    assert_eq!(diagnostics.iter().map(|diagnostic| diagnostic.member).collect::<Vec<_>>(), [Some(0), Some(1)]);
+    assert!(diagnostics[1].description.contains("differs from that of n0 at index 10"), "{diagnostics:?}");
+    let diagnostics = diagnose(&[0, 1, 2].map(|id| member(id, |report| report.status.state_hash = u64::from(id % 2))));
+    assert_eq!(diagnostics.iter().map(|diagnostic| diagnostic.member).collect::<Vec<_>>(), [Some(1)]);
 }
 
 #[test]
 fn a_member_is_behind_when_others_are_far_ahead() {
     let far_ahead = |report: &mut Report| report.status.commit_index = Index(20_000);
-    let findings = findings_for(&[member(0, far_ahead), member(1, |report| report.status.applied = Index(9))]);
-    assert!(matches!(&findings[..], [(true, text)] if text.contains("19991 entries behind")), "{findings:?}");
+    let diagnostics = diagnostics_for(&[member(0, far_ahead), member(1, |report| report.status.applied = Index(9))]);
+    assert!(matches!(&diagnostics[..], [(true, text)] if text.contains("19991 entries behind")), "{diagnostics:?}");
 }
 
 #[test]
 fn stopped_member_is_distinguished_from_unreachable_member() {
     let description = |reachable: Vec<NodeId>| {
-        let mut findings = diagnose(&[member(0, |report| report.status.reachable = reachable), silent(1)]);
-        assert_eq!((findings.len(), findings[0].member), (1, Some(1)), "only the silent member has a finding");
-        findings.remove(0).description
+        let mut diagnostics = diagnose(&[member(0, |report| report.status.reachable = reachable), silent(1)]);
+        assert_eq!((diagnostics.len(), diagnostics[0].member), (1, Some(1)), "only the silent member has a finding");
+        diagnostics.remove(0).description
     };
     assert_eq!(description(vec![NodeId(0)]), "it does not answer (refused)");
     assert_eq!(description(vec![NodeId(0), NodeId(1)]), "it runs, but does not answer from here (refused)");
@@ -461,15 +461,15 @@ fn stopped_member_is_distinguished_from_unreachable_member() {
 fn a_wrong_member_at_an_address_is_noticed() {
     let mut members = [member(0, |_| ()), member(1, |_| ())];
     members[1].endpoint = members[0].endpoint.clone();
-    let findings = findings_for(&members);
-    assert!(findings[0].1.contains("127.0.0.1:8080 is the address of n0, but n1 answers"), "{findings:?}");
+    let diagnostics = diagnostics_for(&members);
+    assert!(diagnostics[0].1.contains("127.0.0.1:8080 is the address of n0, but n1 answers"), "{diagnostics:?}");
 }
 
 #[test]
 fn clock_skew_is_measured_against_the_median() {
     let mut members = [member(0, |_| ()), member(1, |_| ())];
     members[1].clock_offset_ns = -3_000_000_000;
-    assert!(findings_for(&members)[0].1.contains("its clock is 3.0s behind"));
+    assert!(diagnostics_for(&members)[0].1.contains("its clock is 3.0s behind"));
     members[0].clock_offset_ns = members[1].clock_offset_ns;
     assert_eq!(diagnose(&members), []);
 }
@@ -488,9 +488,9 @@ fn a_loopback_address_is_reported_as_the_cause_of_missing_links() {
 fn refused_connection_is_not_reported_as_a_hang() {
     let mut members = [member(0, |_| ()), silent(1)];
     members[1].endpoint = "db1:8081".to_owned();
-    let advice = findings_for(&members).remove(0).1;
+    let advice = diagnostics_for(&members).remove(0).1;
     assert!(advice.contains("`getent hosts db1`") && !advice.contains("restart"), "{advice}");
     members[1].is_connected = true;
     members[1].start.as_mut().unwrap().startup_options.start = "systemctl restart ios".to_owned();
-    assert!(findings_for(&members)[0].1.ends_with("restart it as root on its machine, here: systemctl restart ios"));
+    assert!(diagnostics_for(&members)[0].1.ends_with("restart it as root on its machine, here: systemctl restart ios"));
 }

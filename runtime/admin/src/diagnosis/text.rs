@@ -1,18 +1,18 @@
 //! Formats a finding as a paragraph for people, or as one line for scripts.
 
-use super::{Finding, LastResort};
+use super::{Diagnostic, LastResort};
 use crate::members::PolledMember;
 use iosdb_core::Nanos;
 
-/// Lists the last resorts of all `findings`, for people. It belongs after the paragraphs of all findings. The recovery
+/// Lists the last resorts of all `diagnostics`, for people. It belongs after the paragraphs of all findings. The recovery
 /// of the whole cluster can lose the most, so it comes last.
-pub fn last_resorts_section(findings: &[Finding], members: &[PolledMember]) -> Option<String> {
-    let mut findings: Vec<&Finding> = findings.iter().collect();
-    findings.sort_by_key(|finding| finding.member.is_none());
+pub fn last_resorts_section(diagnostics: &[Diagnostic], members: &[PolledMember]) -> Option<String> {
+    let mut diagnostics: Vec<&Diagnostic> = diagnostics.iter().collect();
+    diagnostics.sort_by_key(|diagnostic| diagnostic.member.is_none());
     let mut steps = String::new();
-    for finding in findings {
-        for LastResort { text, commands } in &finding.last_resorts {
-            steps += &format_step(&format!("{}: {text}", finding.subject(members)), commands);
+    for diagnostic in diagnostics {
+        for LastResort { text, commands } in &diagnostic.last_resorts {
+            steps += &format_step(&format!("{}: {text}", diagnostic.subject(members)), commands);
         }
     }
     (!steps.is_empty()).then(|| format!("LAST RESORT, only if the steps above cannot help. This can lose data.{steps}"))
@@ -30,7 +30,7 @@ fn format_step(sentence: &str, commands: &[String]) -> String {
     text
 }
 
-impl Finding {
+impl Diagnostic {
     /// Several lines for people: the member, the problem, the next step and its commands. The last resorts are in
     /// [`last_resorts_section`].
     pub fn paragraph(&self, members: &[PolledMember]) -> String {
@@ -40,11 +40,11 @@ impl Finding {
 
     /// One line for scripts.
     pub fn to_line(&self, members: &[PolledMember]) -> String {
-        format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.description, self.advice())
+        format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.description, self.hint())
     }
 
     /// The next step with its commands, in one line. A line cannot set a last resort apart, so it only refers to it.
-    pub fn advice(&self) -> String {
+    pub fn hint(&self) -> String {
         let mut text = self.next_step.clone();
         if !self.last_resorts.is_empty() {
             text += " (`ios doctor` also lists a last resort)";

@@ -1,7 +1,7 @@
 //! A member with an empty data directory asks a running cluster for its place, as a client. Its vote then comes from
 //! the leader: see `core/node/src/replica/membership/learners.rs`.
 
-pub mod advice;
+pub mod hint;
 
 use crate::{
     Cluster,

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
     use iosdb_core::{
         Index, Time,
-        service::{ApplyContext, BRIEF_REPLY_MAX, Service},
+        service::{ApplyContext, REPLY_SUMMARY_MAX, Service},
     };
 
     #[test]
@@ -234,7 +234,7 @@ mod tests {
             let context =
                 ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
             store.apply(&context, &encode_list(&[operation]), &mut reply);
-            store.write_brief_reply(&reply, &mut brief);
+            store.write_reply_summary(&reply, &mut brief);
             (reply, brief)
         };
         for number in 0..=1000 {
@@ -242,11 +242,11 @@ mod tests {
         }
         let delete = Operation::Delete { keys: Keys::ALL, limit: 1000, previous: false };
         let (reply, brief) = execute(delete);
-        assert!(reply.len() > BRIEF_REPLY_MAX, "this reply is so long that a retry may get only its brief form");
+        assert!(reply.len() > REPLY_SUMMARY_MAX, "this reply is so long that a retry may get only its brief form");
         assert_eq!(deleted(&reply), (1000, true));
         assert_eq!(deleted(&brief), (1000, true));
         let (reply, _) = execute(delete);
-        assert!(reply.len() <= BRIEF_REPLY_MAX, "the last reply is so short that a retry gets it in full");
+        assert!(reply.len() <= REPLY_SUMMARY_MAX, "the last reply is so short that a retry gets it in full");
         assert_eq!(deleted(&reply), (1, false));
     }
 }

@@ -103,7 +103,7 @@ pub enum DirectoryError {
     /// A system call failed.
     #[error(
         "cannot {operation} {path}: {error}{}",
-        advice_for(path, error).map(|advice| format!("; {advice}")).unwrap_or_default()
+        hint_for(path, error).map(|advice| format!("; {advice}")).unwrap_or_default()
     )]
     Unusable {
         /// The file or directory concerned.
@@ -131,7 +131,7 @@ fn migration(data: &Path) -> String {
 }
 
 /// Advice for an error at `path`, if there is any.
-fn advice_for(path: &Path, error: &io::Error) -> Option<String> {
+fn hint_for(path: &Path, error: &io::Error) -> Option<String> {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
         StorageFull | QuotaExceeded => Some("free some space there, and try again".to_owned()),

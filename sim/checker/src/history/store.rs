@@ -63,7 +63,7 @@ pub fn decode_outcome(request: &[StoreCommand], revision: Revision, reply: &[u8]
         Reply::Rejected(error) => vec![CommandReply::Error(error.to_string())],
         // A retry gets a brief reply if the original reply was too long to cache. A brief reply has no answers to
         // check.
-        Reply::Brief(_) => return Ok(Outcome::Unknown),
+        Reply::Summary(_) => return Ok(Outcome::Unknown),
     };
     Ok(Outcome::Done { revision: Some(revision), answers })
 }

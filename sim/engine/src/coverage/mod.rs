@@ -174,7 +174,7 @@ marks! {
     /// A member sends the events of one revision in several messages.
     RevisionFragmented = "revision_fragmented",
     /// A retried write gets the brief form of its reply, because the sessions had no room for the whole reply.
-    BriefReply = "brief_reply",
+    ReplySummary = "brief_reply",
     /// While other members have faults, the stable members are undisturbed so long that they must serve, and they do.
     ServedDuringFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.

@@ -144,7 +144,7 @@ impl Coverage {
                 outcomes.iter().for_each(|outcome: &OperationReply<'_>| self.record_variant(outcome));
             }
             Ok(Reply::Rejected(error)) => self.record_variant(&error),
-            Ok(Reply::Brief(_)) => self.insert(Mark::BriefReply),
+            Ok(Reply::Summary(_)) => self.insert(Mark::ReplySummary),
             Err(_) => {}
         }
     }

@@ -12,7 +12,7 @@ const TEXT_FIELDS: [&str; 9] = ["key", "keys", "value", "prefix", "end", "next",
 const ROUTINE_FIELDS: [&str; 2] = ["cluster_id", "raft_term"];
 
 /// A value in words. Fields that are zero, false or empty are left out.
-pub fn brief(value: &dyn Debug) -> String {
+pub fn summarize(value: &dyn Debug) -> String {
     let text = Value::read(&mut format!("{value:?}").as_str(), "").text();
     if text.is_empty() { "(empty)".into() } else { text }
 }

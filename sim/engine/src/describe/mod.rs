@@ -5,7 +5,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use fields::brief;
+pub use fields::summarize;
 pub use store::{reply_text, request_text};
 
 use iosdb_core::backup::RESTORE_GAP;
@@ -15,7 +15,7 @@ const LOG_LENGTH_MAX: u64 = 1 << 24;
 
 /// A value in the text of a violation. The backticks keep it out of the violation's `property`.
 pub fn cited(value: &dyn std::fmt::Debug) -> String {
-    format!("`{}`", brief(value))
+    format!("`{}`", summarize(value))
 }
 
 /// A time of the run, rounded down to a millisecond.

@@ -1,7 +1,7 @@
 //! Requests and replies of the store in the words of its [text commands](iosdb_store::text). What those cannot say is
 //! written in their style.
 
-use super::{brief, duration, fields::command, joined, quoted, shortened, transaction};
+use super::{summarize, duration, fields::command, joined, quoted, shortened, transaction};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Compare, Keys, List, Operation, Part, Put, PutLease, Range, Relation, Target, text::format_reply};
 
@@ -72,7 +72,7 @@ fn range(Range { keys, at, limit, order, part, modified, created, continuation }
         option(at != Revision(0), format!("at {at}")),
         option(limit != usual.limit, format!("limit {limit}")),
         option(part == Part::Keys, "keys-only"),
-        option(order.by != usual.order.by, format!("sort-by {}", brief(&order.by))),
+        option(order.by != usual.order.by, format!("sort-by {}", summarize(&order.by))),
         option(order.descending, "descending"),
         option(modified != usual.modified, format!("modified {}..{}", modified.0, modified.1)),
         option(created != usual.created, format!("created {}..{}", created.0, created.1)),

@@ -27,7 +27,7 @@ use iosdb_core::{
     message::{Body, ClientResponse, Rejection, RequestKey},
     permissions::Action,
 };
-use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply, archive::BackupRequest};
+use iosdb_store::{Author, ReplySummary, List, Operation, OperationReply, Reply, archive::BackupRequest};
 use std::collections::BTreeMap;
 
 pub type WriteKey = (SessionId, Sequence);
@@ -376,7 +376,7 @@ impl ModelCheck {
                 else {
                     return Ok(());
                 };
-                let agrees = *payload == expected.1 || is_brief_form(payload, &expected.1) || asks_for_stream(request);
+                let agrees = *payload == expected.1 || is_summary(payload, &expected.1) || asks_for_stream(request);
                 if *revision != expected.0 || !agrees {
                     return Err(describe_mismatch(request, (*revision, payload), (expected.0, &expected.1)));
                 }
@@ -439,13 +439,13 @@ fn asks_for_stream(request: &[u8]) -> bool {
 }
 
 /// Whether `brief` is the form of `reply` that a session keeps when it has no room for the whole reply.
-fn is_brief_form(brief: &[u8], reply: &[u8]) -> bool {
+fn is_summary(brief: &[u8], reply: &[u8]) -> bool {
     let has_failed = |outcome: &OperationReply<'_>| matches!(outcome, OperationReply::Branch { succeeded: false, .. });
     let expected = match Reply::decode(reply) {
-        Ok(Reply::Outcomes(outcomes)) => BriefReply::Done { succeeded: !outcomes.iter().any(has_failed) },
-        _ => BriefReply::Refused,
+        Ok(Reply::Outcomes(outcomes)) => ReplySummary::Done { succeeded: !outcomes.iter().any(has_failed) },
+        _ => ReplySummary::Refused,
     };
-    Reply::decode(brief) == Ok(Reply::Brief(expected))
+    Reply::decode(brief) == Ok(Reply::Summary(expected))
 }
 
 fn describe_mismatch(request: &[u8], found: (Revision, &[u8]), expected: (Revision, &[u8])) -> String {
@@ -478,7 +478,7 @@ mod tests {
     #[test]
     fn a_brief_reply_must_say_whether_the_conditions_held() {
         let failed_transaction = [0, 6, 0, 0, 0, 0, 0];
-        assert!(is_brief_form(&[2, 1, 0], &failed_transaction));
-        assert!(!is_brief_form(&[2, 1, 1], &failed_transaction) && !is_brief_form(&[2, 0, 0], &failed_transaction));
+        assert!(is_summary(&[2, 1, 0], &failed_transaction));
+        assert!(!is_summary(&[2, 1, 1], &failed_transaction) && !is_summary(&[2, 0, 0], &failed_transaction));
     }
 }

@@ -213,7 +213,7 @@ impl Observed {
         let replies = match Reply::decode(reply) {
             Ok(Reply::Outcomes(replies)) => replies,
             Ok(Reply::Rejected(_)) => return Self { text, ..Expected::NotDone.into() },
-            Ok(Reply::Brief(_)) | Err(_) => return Self { text, ..Expected::Unknown.into() },
+            Ok(Reply::Summary(_)) | Err(_) => return Self { text, ..Expected::Unknown.into() },
         };
         let is_ok = replies.iter().all(has_held);
         let result = match List::new(request).items().zip(&replies).last() {

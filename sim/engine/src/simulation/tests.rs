@@ -36,7 +36,7 @@ impl Service for Adder {
         self.query(request, reply);
     }
 
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
         brief.extend(reply);
     }
 

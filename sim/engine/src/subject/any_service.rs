@@ -79,8 +79,8 @@ impl Service for AnyService {
         delegate!(self, service => service.apply(at, request, reply));
     }
 
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        delegate!(self, service => service.write_brief_reply(reply, brief));
+    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        delegate!(self, service => service.write_reply_summary(reply, brief));
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {

@@ -71,7 +71,7 @@ impl ServiceUnderTest {
             // If the session had no room to keep the full reply, a retried request gets a brief form of that reply.
             let is_brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
-                iosdb_core::service::Service::write_brief_reply(&self.service, &expected, &mut brief);
+                iosdb_core::service::Service::write_reply_summary(&self.service, &expected, &mut brief);
                 reply == show(Access::Write, &brief)
             };
             let expected = show(Access::Write, &expected);

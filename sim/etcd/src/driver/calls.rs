@@ -15,7 +15,7 @@ use iosdb_sim::{
         choice::Stream,
         coverage::sometimes,
         scenario::check::OPERATIONS_MAX,
-        describe::brief,
+        describe::summarize,
         world::{Phase, client::Origin, trace_event::TraceEvent},
     },
 };
@@ -161,7 +161,7 @@ impl Driver<'_> {
         query: Query,
         then: impl Fn(&mut Driver<'_>, Reply<R>) + 'static,
     ) {
-        let text = self.world.is_traced().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join("; "));
+        let text = self.world.is_traced().then(|| requests.iter().map(|it| summarize(it)).collect::<Vec<_>>().join("; "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let has_reply = Cell::new(false);
         let on_reply = move |driver: &mut Driver<'_>, context: &Context, reply: Reply<Bytes>, is_valid| {
@@ -176,7 +176,7 @@ impl Driver<'_> {
                 Err(Failure::Unknown(..)) => {}
             }
             if driver.world.is_traced() {
-                driver.trace_reply(context, is_first, reply.as_ref().map(|reply| brief(reply)));
+                driver.trace_reply(context, is_first, reply.as_ref().map(|reply| summarize(reply)));
             }
             if is_valid {
                 then(driver, reply);

@@ -10,7 +10,7 @@ use iosdb_gateway::messages::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
-use iosdb_sim::{Oracle, Random, internals::describe::brief};
+use iosdb_sim::{Oracle, Random, internals::describe::summarize};
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const WATCHES_MAX: usize = 4;
@@ -77,7 +77,7 @@ impl Driver<'_> {
     fn send_watch_request(&mut self, client: u8, request: RequestUnion) {
         if let Some(stream) = self.etcd_client(client).stream(WATCH) {
             stream.send(&WatchRequest { request_union: Some(request.clone()) });
-            self.world.trace_lock_request(client, "etcd", || format!("sends {} on its watch stream", brief(&request)));
+            self.world.trace_lock_request(client, "etcd", || format!("sends {} on its watch stream", summarize(&request)));
             self.wake_etcd_client(client);
         }
     }

@@ -11,7 +11,7 @@ use iosdb_gateway::messages::{
 use iosdb_sim::{
     Oracle, Violation,
     internals::{
-        describe::{brief, cited},
+        describe::{summarize, cited},
         world::trace_event::TraceEvent,
     },
 };
@@ -24,14 +24,14 @@ fn messages_of_etcd_read_as_commands_and_responses() {
         success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
         failure: Vec::new(),
     };
-    assert_eq!(brief(&request), r#"if version(k) = 0 then put k "\"}, 0\\" --prev-kv end"#);
+    assert_eq!(summarize(&request), r#"if version(k) = 0 then put k "\"}, 0\\" --prev-kv end"#);
     let reply = RangeResponse {
         header: Some(ResponseHeader { revision: 9, ..Default::default() }),
         kvs: vec![KeyValue { key: "k".into(), value: "None".into(), version: 2, ..Default::default() }],
         more: true,
         count: 3,
     };
-    assert_eq!(brief(&reply), "kvs (k=None, version 2), more, count 3 @ revision 9");
+    assert_eq!(summarize(&reply), "kvs (k=None, version 2), more, count 3 @ revision 9");
 }
 
 #[test]

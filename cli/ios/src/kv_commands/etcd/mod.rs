@@ -171,11 +171,11 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
     let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
     let mut import = Import { store, source, leases, refresh_at, revision, users: users::Users::default() };
     import.begin(replace).map_err(CopyError::into_command_error)?;
-    let with_advice = |error: CommandError| {
+    let with_hint = |error: CommandError| {
         let why = format!("{error}; to resume, repeat the command with --replace");
         CommandError { message: why, ..error }
     };
-    let copied = import.copy_with_retries().map_err(|error| with_advice(error.into_command_error()))?;
+    let copied = import.copy_with_retries().map_err(|error| with_hint(error.into_command_error()))?;
     let is_interrupted = interrupt_flag()?;
     let CopySummary { keys, revision, .. } = copied;
     notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
@@ -186,7 +186,7 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
         match followed {
             Ok(()) => break,
             Err(CopyError::Stale) => {}
-            Err(CopyError::Fatal(error)) => return Err(with_advice(error)),
+            Err(CopyError::Fatal(error)) => return Err(with_hint(error)),
             Err(CopyError::Unreachable(error)) => {
                 if last_error != error.message {
                     notice(format_args!("{error}; trying again"));
@@ -202,8 +202,8 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
         last_copy = import.copy();
     }
     // The token may have expired, and the watch is no longer read.
-    import.source = connect().map_err(|error| with_advice(error.into_command_error()))?;
-    let copied = import.finish(global.login.name()).map_err(|error| with_advice(error.into_command_error()))?;
+    import.source = connect().map_err(|error| with_hint(error.into_command_error()))?;
+    let copied = import.finish(global.login.name()).map_err(|error| with_hint(error.into_command_error()))?;
     print(global, &copied, &import)?;
     Ok(Exit::Ok)
 }

@@ -6,7 +6,7 @@ use crate::{
     options::Format,
     process::output::{cell, columns, data, line, notice},
 };
-use iosdb_admin::access::RENEWAL_ADVICE;
+use iosdb_admin::access::RENEWAL_HINT;
 use iosdb_core::{UnixTime, message::Holder};
 use iosdb_net::{clock::unix_seconds, tls::Description};
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
         _ => data(columns(&["KIND", "NAME", "ENDS", "STATE", "FILE", "HOSTS"], &rows).as_bytes()),
     }?;
     if is_due {
-        notice(RENEWAL_ADVICE);
+        notice(RENEWAL_HINT);
     }
     Ok(Exit::Ok)
 }

@@ -57,24 +57,24 @@ fn assert_in_metric_and_log(cluster: &Cluster, id: u8, name: &str) {
     eventually(&format!("{name} is logged"), || cluster.log(id).lines().any(is_match));
 }
 
-fn assert_finding(cluster: &Cluster, id: u8, name: &str) {
+fn assert_diagnostic(cluster: &Cluster, id: u8, name: &str) {
     let text = runbook_text(name);
     eventually(&format!("doctor finds {name}"), || {
         let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
-        let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
-        println!("{findings:?}");
+        let diagnostics: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        println!("{diagnostics:?}");
         // All members report these alike, so they are findings about the cluster.
         let is_shared = name.starts_with("quota-") || ["alarm", "backup-overdue"].contains(&name);
         let is_match = |it: &Value| {
             it["name"] == name && (it["node"] == id || is_shared) && it["what"].as_str().unwrap().contains(&text)
         };
-        !output.status.success() && findings.iter().any(is_match)
+        !output.status.success() && diagnostics.iter().any(is_match)
     });
 }
 
 pub fn assert_reported(cluster: &Cluster, id: u8, name: &str) {
     assert_in_metric_and_log(cluster, id, name);
-    assert_finding(cluster, id, name);
+    assert_diagnostic(cluster, id, name);
 }
 
 /// The status codes of `/readyz` and `/health`, and whether `ios health` succeeds.
@@ -196,7 +196,7 @@ fn missing_members_are_reported() {
     cluster.wait(1);
     assert_not_ready(&cluster, 0, "no-leader");
     assert_in_metric_and_log(&cluster, 0, "peer-unreachable");
-    assert_finding(&cluster, 1, "member-down");
+    assert_diagnostic(&cluster, 1, "member-down");
 
     cluster.kill(0);
     let (file, offset) = find(&cluster.disk(1).join("log"), b"a-value-to-be-found");

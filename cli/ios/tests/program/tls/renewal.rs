@@ -87,7 +87,7 @@ fn clients_authorities_and_revocation_lists_cause_warnings_until_they_are_renewe
 }
 
 #[test]
-fn an_expired_member_recovers_without_a_restart_and_each_rejection_has_its_own_advice() {
+fn an_expired_member_recovers_without_a_restart_and_each_rejection_has_its_own_hint() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
     run(&cluster, "ios tls issue gone; ios tls revoke gone");

@@ -49,7 +49,7 @@ impl Service for HistoryService {
     // Watches use none of the remaining methods.
     fn apply(&mut self, _: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {}
 
-    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn write_reply_summary(&self, _: &[u8], _: &mut Vec<u8>) {}
 
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
 

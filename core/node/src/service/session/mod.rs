@@ -24,7 +24,7 @@
 //! **Bounds.** There are at most [`Limits::sessions`] sessions. A further `Register` is refused. No session is evicted
 //! to make room, not even the one that has been silent longest: its client might be waiting for an answer, and a flood
 //! of new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept
-//! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share the budget
+//! replies of up to [`REPLY_SUMMARY_MAX`](super::REPLY_SUMMARY_MAX) bytes are stored inline; longer ones share the budget
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //! The [capacity](crate::configuration::capacity) of the cluster may lower all three limits.
 //!
@@ -35,7 +35,7 @@
 //! sessions. So no user can fill the table.
 //!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
-//! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
+//! revision and its brief form ([`Service::write_reply_summary`]) are kept. The rule: *every copy of a request gets the
 //! revision of its single execution, and either the full or the brief reply.* So a client that repeats a request learns
 //! that it was executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A
 //! brief form built later, or from the current state, could differ between replicas, and from the first answer. The
@@ -449,7 +449,7 @@ impl<S: Service> Machine<S> {
                     let room = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
                     session.insert(sequence, revision, reply, room, |brief| {
                         Output::put_limit(out, Limit::CachedReplyBytes);
-                        self.service.write_brief_reply(reply, brief);
+                        self.service.write_reply_summary(reply, brief);
                     });
                     Output::put_event(out, NodeEvent::Executed { index, position, session: id, sequence });
                     CommandResult::Reply { revision, payload: Bytes::new(), first: true }

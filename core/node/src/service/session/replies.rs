@@ -6,7 +6,7 @@
 use crate::{
     audit::{self, AuditResult},
     ids::{Revision, Sequence},
-    service::{BRIEF_REPLY_MAX, hash_words},
+    service::{REPLY_SUMMARY_MAX, hash_words},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ pub const IN_FLIGHT_MAX: usize = 64;
 
 /// The longest reply, in bytes, that is stored in its slot without an allocation. This limit equals the maximum size of
 /// a reply's brief form, so a brief form always fits into a slot.
-const INLINE_MAX: usize = BRIEF_REPLY_MAX;
+const INLINE_MAX: usize = REPLY_SUMMARY_MAX;
 
 /// The replies above the acknowledged mark.
 ///
@@ -152,20 +152,20 @@ impl Replies {
     }
 
     /// Stores the reply to a request that is [`Lookup::New`]. If the reply fits neither into its slot nor into
-    /// `free_bytes`, stores the brief form that `write_brief_reply` appends to an empty buffer.
+    /// `free_bytes`, stores the brief form that `write_reply_summary` appends to an empty buffer.
     pub fn insert(
         &mut self,
         sequence: Sequence,
         revision: Revision,
         reply: &[u8],
         free_bytes: usize,
-        write_brief_reply: impl FnOnce(&mut Vec<u8>),
+        write_reply_summary: impl FnOnce(&mut Vec<u8>),
     ) {
         let slot = self.slot(sequence).expect("only requests within the window execute");
         let payload = Payload::new(reply, free_bytes).unwrap_or_else(|| {
             let mut brief = Vec::new();
-            write_brief_reply(&mut brief);
-            Payload::new(&brief, 0).expect("the brief form of a reply has at most BRIEF_REPLY_MAX bytes")
+            write_reply_summary(&mut brief);
+            Payload::new(&brief, 0).expect("the brief form of a reply has at most REPLY_SUMMARY_MAX bytes")
         });
         self.put(slot, sequence, revision, payload);
     }

@@ -108,7 +108,7 @@ impl Harness {
     fn respond_with_summary(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let (reply, mut brief) = (self.execute(&payload), Vec::new());
-        self.store.write_brief_reply(&reply, &mut brief);
+        self.store.write_reply_summary(&reply, &mut brief);
         let outcome = Outcome::Done { revision: self.store.revision(), reply: Bytes::from(brief) };
         self.input(client, "gets a brief answer", RecipeInput::Outcome { request, outcome })
     }

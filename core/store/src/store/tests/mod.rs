@@ -72,7 +72,7 @@ pub(super) fn show(reply: &[u8]) -> String {
     match Reply::decode(reply).unwrap() {
         Reply::Outcomes(outcomes) => outcomes.iter().map(show_outcome).collect::<Vec<_>>().join("; "),
         Reply::Rejected(error) => format!("refused: {error}"),
-        Reply::Brief(brief) => format!("{brief}"),
+        Reply::Summary(brief) => format!("{brief}"),
     }
 }
 

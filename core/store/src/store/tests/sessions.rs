@@ -43,7 +43,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
             panic!("the first attempt must be executed")
         };
         let again = apply(&mut machine, request(sequence, payload));
-        let brief = crate::Reply::Brief(crate::BriefReply::Done { succeeded: sequence % 2 == 0 });
+        let brief = crate::Reply::Summary(crate::ReplySummary::Done { succeeded: sequence % 2 == 0 });
         let CommandResult::Reply { revision: revision_again, payload: reply_again, first: false } = again else {
             panic!("{again:?}")
         };

@@ -4,7 +4,7 @@
 //! The ghost keeps an upper bound on each watch's credit. The ghost adds every grant of credit that a member receives,
 //! even if the member refuses the request. The ghost subtracts only the bytes of the events that the member sends.
 
-use super::Finding;
+use super::PropertyViolation;
 use crate::oracle::Oracle;
 use iosdb_core::{
     ConnectionId, NodeId,
@@ -35,7 +35,7 @@ impl Credits {
         node: NodeId,
         connection: ConnectionId,
         response: &ClientResponse,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         let ClientResponse::Events { tag, payload, .. } = response else { return Ok(()) };
         let Some(credit_left) = self.0.get_mut(&(node, connection, *tag)) else { return Ok(()) };
         if *credit_left <= 0 && !payload.is_empty() {

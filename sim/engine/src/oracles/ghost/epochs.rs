@@ -2,7 +2,7 @@
 //!
 //! The ghost sees a change when an operator requests it, and later recognises the change's batch by its digest.
 
-use super::{Finding, quorum::Quorums};
+use super::{PropertyViolation, quorum::Quorums};
 use crate::oracle::Oracle;
 use iosdb_core::{Batch, Change, Configuration, ConfigurationSpec, Digest, DiskNonce, Epoch, Index, Lease};
 use std::collections::BTreeMap;
@@ -96,14 +96,14 @@ impl Epochs {
     }
 
     /// The range of an epoch that a member refers to. It is a violation if no change to that epoch is chosen.
-    pub fn range_of(&self, epoch: Epoch) -> Result<&EpochRange, Finding> {
+    pub fn range_of(&self, epoch: Epoch) -> Result<&EpochRange, PropertyViolation> {
         let found = self.ranges.get(epoch.0 as usize);
         found.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is used, but no change to it is chosen")))
     }
 
     /// The range of an epoch in which a member proposes or accepts a batch. It is a violation if the range does not
     /// contain `index`.
-    pub fn checked_range(&self, epoch: Epoch, index: Index) -> Result<&EpochRange, Finding> {
+    pub fn checked_range(&self, epoch: Epoch, index: Index) -> Result<&EpochRange, PropertyViolation> {
         let epoch_range = self.range_of(epoch)?;
         if index >= epoch_range.first && epoch_range.last.is_none_or(|last| index <= last) {
             return Ok(epoch_range);

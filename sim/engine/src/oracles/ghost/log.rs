@@ -5,7 +5,7 @@
 //! view. This is a fact about the past, so later damage to a disk does not undo it. The nodes' own beliefs play no
 //! part here.
 
-use super::{Finding, epochs::Epochs};
+use super::{PropertyViolation, epochs::Epochs};
 use crate::oracle::Oracle;
 use iosdb_core::{Configuration, Digest, Index, NodeId, NodeSet, Time, View, WINDOW_MAX};
 
@@ -155,7 +155,7 @@ impl Log {
         index: Index,
         digest: Digest,
         may_accept_in: impl Fn(View) -> NodeSet,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         let epoch_range = self.epochs.checked_range(view.epoch(), index)?;
         let limit = self.prefix.plus(epoch_range.draft.window);
         if index > limit {
@@ -191,12 +191,12 @@ impl Log {
     }
 
     /// Records that `view` proposed this batch at this index, as shown by a message.
-    pub fn record_proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
+    pub fn record_proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<(), PropertyViolation> {
         self.proposal(view, index, digest).map(|_| ())
     }
 
     /// Records that `node` holds this acceptance durably. Returns whether the acceptance is new.
-    pub fn accept(&mut self, node: NodeId, view: View, index: Index, digest: Digest) -> Result<bool, Finding> {
+    pub fn accept(&mut self, node: NodeId, view: View, index: Index, digest: Digest) -> Result<bool, PropertyViolation> {
         self.epochs.checked_range(view.epoch(), index)?;
         let proposal = self.proposal(view, index, digest)?;
         if proposal.is_held_by(node) {
@@ -234,7 +234,7 @@ impl Log {
     }
 
     /// Compares a member's result of executing `index` with the others' results. Returns true for the first execution.
-    pub fn execute(&mut self, node: NodeId, index: Index, outcome: Outcome) -> Result<bool, Finding> {
+    pub fn execute(&mut self, node: NodeId, index: Index, outcome: Outcome) -> Result<bool, PropertyViolation> {
         let slot = self.slot_mut(index)?;
         match slot.outcome {
             None => {
@@ -258,7 +258,7 @@ impl Log {
         }
     }
 
-    fn choose(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
+    fn choose(&mut self, view: View, index: Index, digest: Digest) -> Result<(), PropertyViolation> {
         let position = self.position(index);
         let slot = &mut self.slots[position];
         let lowest = match slot.chosen {
@@ -285,7 +285,7 @@ impl Log {
 
     /// Returns the proposal of `view` at `index`, and records it first if it is new. Fails if `view` has already
     /// proposed another batch there, or if the proposal is new and another batch is chosen in a lower view.
-    fn proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<&mut Proposal, Finding> {
+    fn proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<&mut Proposal, PropertyViolation> {
         let slot = self.slot_mut(index)?;
         if let Some(at) = slot.proposals.iter().position(|p| p.view == view) {
             let proposal = &mut slot.proposals[at];
@@ -313,7 +313,7 @@ impl Log {
 
     /// The slot of an index. Creates the slot if needed. An index beyond any possible window is reported as a
     /// violation, so that a huge index cannot cause a huge allocation.
-    fn slot_mut(&mut self, index: Index) -> Result<&mut Slot, Finding> {
+    fn slot_mut(&mut self, index: Index) -> Result<&mut Slot, PropertyViolation> {
         if index <= self.base || index > self.prefix.plus(WINDOW_MAX) {
             let prefix = self.prefix;
             return Err((Oracle::Window, format!("{index} is used while the chosen prefix ends at {prefix}")));

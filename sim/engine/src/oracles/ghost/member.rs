@@ -2,7 +2,7 @@
 //!
 //! Points in time are given as *events*: the ghost numbers the events of a run in the order in which it sees them.
 
-use super::Finding;
+use super::PropertyViolation;
 use crate::oracle::Oracle;
 use iosdb_core::{
     ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, SessionId, View,
@@ -212,7 +212,7 @@ impl MemberModel {
     /// response is matched to its request only by this number and an incarnation, and incarnations start over on each
     /// new disk. A learner may repeat numbers, under a value that is too high to count starts and that no earlier disk
     /// has used.
-    pub fn record_request_number(&mut self, (incarnation, number): (Incarnation, u64)) -> Result<(), Finding> {
+    pub fn record_request_number(&mut self, (incarnation, number): (Incarnation, u64)) -> Result<(), PropertyViolation> {
         if incarnation.0 > u64::from(u32::MAX) {
             let is_own = *self.aliases.entry(incarnation).or_insert(true);
             let reused =
@@ -274,7 +274,7 @@ impl MemberModel {
     }
 
     /// Records the start of a new incarnation, and checks `promised` and `incarnation` against the durable values.
-    pub fn open(&mut self, promised: View, incarnation: Incarnation, event: u64) -> Result<(), Finding> {
+    pub fn open(&mut self, promised: View, incarnation: Incarnation, event: u64) -> Result<(), PropertyViolation> {
         let node = self.node;
         let start_count = self.volatile.start_count + 1;
         self.volatile = Volatile {
@@ -298,7 +298,7 @@ impl MemberModel {
     }
 
     /// Records a promise made in memory, and checks that it is not below the previous one.
-    pub fn promise(&mut self, view: View, event: u64) -> Result<(), Finding> {
+    pub fn promise(&mut self, view: View, event: u64) -> Result<(), PropertyViolation> {
         match self.volatile.promised {
             Some(higher) if view < higher => {
                 Err((Oracle::Promise, format!("{} promises {view} after {higher}", self.node)))
@@ -313,7 +313,7 @@ impl MemberModel {
 
     /// Checks that the promise of `view` is durable when a message that relies on it is sent. `what` is the kind
     /// of that message.
-    pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), Finding> {
+    pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), PropertyViolation> {
         if view > self.promised {
             let (node, durable) = (self.node, self.promised);
             return Err((
@@ -326,7 +326,7 @@ impl MemberModel {
     }
 
     /// Records the execution of a batch, and checks that it is the next in order.
-    pub fn apply(&mut self, index: Index) -> Result<(), Finding> {
+    pub fn apply(&mut self, index: Index) -> Result<(), PropertyViolation> {
         if index != self.volatile.applied.next() {
             let (node, applied) = (self.node, self.volatile.applied);
             return Err((Oracle::Application, format!("{node} executes {index} right after {applied}")));
@@ -336,7 +336,7 @@ impl MemberModel {
     }
 
     /// Records that the state was restored from a snapshot, and checks that the applied index grows.
-    pub fn restore(&mut self, index: Index) -> Result<(), Finding> {
+    pub fn restore(&mut self, index: Index) -> Result<(), PropertyViolation> {
         if index <= self.volatile.applied {
             let (node, applied) = (self.node, self.volatile.applied);
             return Err((Oracle::Application, format!("{node} goes from {applied} back to a snapshot of {index}")));
@@ -346,7 +346,7 @@ impl MemberModel {
     }
 
     /// Records the execution of a request, and checks that it comes after the previous one in the log.
-    pub fn execute(&mut self, index: Index, position: u32) -> Result<(), Finding> {
+    pub fn execute(&mut self, index: Index, position: u32) -> Result<(), PropertyViolation> {
         let (node, (last, last_position)) = (self.node, self.volatile.executed);
         if (last, last_position) >= (index, position) && last != Index::ZERO {
             return Err((

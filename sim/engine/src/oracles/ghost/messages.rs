@@ -1,7 +1,7 @@
 //! Checks of everything that leaves a node: messages to peers and replies to clients.
 
 use super::{
-    Finding, Ghost,
+    PropertyViolation, Ghost,
     member::{DurableEntry, PendingRead, ReportedEntry, Volatile, describe},
 };
 use crate::oracle::Oracle;
@@ -35,7 +35,7 @@ pub(super) struct ReportScope {
 
 impl Ghost {
     #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
-    pub(super) fn check_message(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Result<(), Finding> {
+    pub(super) fn check_message(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Result<(), PropertyViolation> {
         self.event_count += 1;
         if to.contains(node) {
             return Err((Oracle::Bounds, format!("{node} sends to itself")));
@@ -136,7 +136,7 @@ impl Ghost {
         }
     }
 
-    fn check_proposal(&mut self, node: NodeId, message: &PeerMessage) -> Result<(), Finding> {
+    fn check_proposal(&mut self, node: NodeId, message: &PeerMessage) -> Result<(), PropertyViolation> {
         match message {
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
                 if *coordinator != node {
@@ -169,13 +169,13 @@ impl Ghost {
         }
     }
 
-    fn check_request_number(&mut self, node: NodeId, nonce: (Incarnation, u64)) -> Result<(), Finding> {
+    fn check_request_number(&mut self, node: NodeId, nonce: (Incarnation, u64)) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Epoch);
         self.member(node).record_request_number(nonce)
     }
 
     /// Checks a snapshot when a node offers it or sends a chunk of it.
-    fn check_snapshot_offer(&mut self, node: NodeId, meta: &SnapshotMeta) -> Result<(), Finding> {
+    fn check_snapshot_offer(&mut self, node: NodeId, meta: &SnapshotMeta) -> Result<(), PropertyViolation> {
         self.check_snapshot_durable(node, "offers", meta.index)?;
         self.check_state_hash(node, "offers", meta.index, meta.state_hash)
     }
@@ -186,7 +186,7 @@ impl Ghost {
         node: NodeId,
         view: View,
         checkpoint: Option<(Index, u64)>,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         let at = self.event_count;
         self.member(node).heartbeat_acks.insert(view.node, (view, at));
         if self.log.epochs().range_of(view.epoch())?.lease().is_some() {
@@ -199,14 +199,14 @@ impl Ghost {
     }
 
     /// Checks and records a batch that a node sends for acceptance.
-    fn check_proposed_batch(&mut self, node: NodeId, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
+    fn check_proposed_batch(&mut self, node: NodeId, view: View, index: Index, batch: &Batch) -> Result<(), PropertyViolation> {
         self.check_batch_size(node, batch)?;
         self.checks.count(Oracle::Proposal);
         self.log.record_proposal(view, index, batch.digest())?;
         self.check_timestamp(view, index, batch)
     }
 
-    fn check_hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), Finding> {
+    fn check_hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), PropertyViolation> {
         self.check_incarnation(node, hello.incarnation)?;
         if hello.bootstrapped.is_some() && !self.member(node).is_bootstrapped {
             return Err((Oracle::Promise, format!("{node} announces a bootstrap that is not durable")));
@@ -221,7 +221,7 @@ impl Ghost {
         Ok(())
     }
 
-    fn check_promise(&mut self, node: NodeId, promise: &Promise) -> Result<(), Finding> {
+    fn check_promise(&mut self, node: NodeId, promise: &Promise) -> Result<(), PropertyViolation> {
         self.check_promise_durable(node, promise.view, "Promise")?;
         self.check_commit_index(node, "Promise", promise.commit_index)?;
         self.checks.count(Oracle::Recovery);
@@ -270,7 +270,7 @@ impl Ghost {
         scope: ReportScope,
         reported: impl Iterator<Item = ReportedEntry>,
         action: &str,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         let mut reported = reported.peekable();
         let end = scope.to.min(self.log.last().next());
         for index in (scope.from.max(self.log.first()).0..end.0).map(Index) {
@@ -297,7 +297,7 @@ impl Ghost {
         (to, epoch): (NodeSet, Epoch),
         high: Index,
         commit_index: Index,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         let at = self.event_count;
         self.member(node).high_water_sent.extend(to.iter().map(|reader| ((reader, epoch), at)));
         if !self.is_voter(node, epoch)? {
@@ -309,7 +309,7 @@ impl Ghost {
     }
 
     /// Checks a node's statement that its log does not extend beyond `high`.
-    fn check_last_index(&mut self, node: NodeId, high: Index) -> Result<(), Finding> {
+    fn check_last_index(&mut self, node: NodeId, high: Index) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Read);
         let mut above = (high.next().0..self.log.last().next().0).map(Index);
         match above.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some()) {
@@ -322,7 +322,7 @@ impl Ghost {
 
     /// Checks that a forwarded change gets only one answer in the whole cluster. Otherwise a refusal would not be
     /// final.
-    fn check_change_response(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
+    fn check_change_response(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Proposal);
         if to.difference(self.rejected_members).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
             return Ok(());
@@ -330,7 +330,7 @@ impl Ghost {
         Err((Oracle::Proposal, format!("{node} answers a change for the second time; {to} forwarded it")))
     }
 
-    fn check_batch_size(&mut self, node: NodeId, batch: &Batch) -> Result<(), Finding> {
+    fn check_batch_size(&mut self, node: NodeId, batch: &Batch) -> Result<(), PropertyViolation> {
         let commands = batch.len();
         self.check_bound(node, "batch", commands, self.options.max_batch)?;
         let bytes = batch.bytes().len().saturating_sub(commands.saturating_mul(REQUEST_OVERHEAD));
@@ -346,7 +346,7 @@ impl Ghost {
         node: NodeId,
         connection: ConnectionId,
         response: &ClientResponse,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         match response {
             ClientResponse::Read { tag, .. } => self.check_read(node, connection, *tag),
             ClientResponse::Rejected { request: RequestKey::Tag(tag), .. } => {
@@ -365,7 +365,7 @@ impl Ghost {
                 self.checks.count(Oracle::Once);
                 // Once the session table has no room to cache long replies, a repeated request gets the brief form of
                 // its reply, which is not compared.
-                let reply_hash = (!matches!(Reply::decode(payload), Ok(Reply::Brief(_)))).then(|| xxh3_64(payload));
+                let reply_hash = (!matches!(Reply::decode(payload), Ok(Reply::Summary(_)))).then(|| xxh3_64(payload));
                 let Some(effect) = self.effects.get_mut(&(*session, *sequence)) else {
                     return Err((
                         Oracle::Once,
@@ -394,7 +394,7 @@ impl Ghost {
 
     /// Checks the answer to a read. A client may send the same read several times, so the answer must be valid for at
     /// least one of the unanswered copies, in the read mode of that copy.
-    fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), Finding> {
+    fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Read);
         self.check_state_present(node, Oracle::Read, "answers a read")?;
         let mut last_failure = None;
@@ -424,7 +424,7 @@ impl Ghost {
 
     /// A node that answers a linearizable read must have executed everything that any member had executed when the read
     /// arrived.
-    fn check_read_is_current(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+    fn check_read_is_current(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
         let (applied, executed) = (self.members[usize::from(node.0)].volatile.applied, read.executed);
         if applied >= executed {
             return Ok(());
@@ -438,7 +438,7 @@ impl Ghost {
     /// Checks a quorum read: after the read arrived, the members of a phase 1 quorum must have sent `node` the last
     /// index of their logs, all in the same epoch. If this check fails, `check_read` still accepts the read if it is
     /// valid as a leader read or as a read with a read index.
-    fn check_quorum_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+    fn check_quorum_read(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
         self.check_read_is_current(node, read)?;
         let mut reported = NodeSet::EMPTY;
         for epoch in (read.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
@@ -463,7 +463,7 @@ impl Ghost {
     /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. Either of two facts
     /// proves that it still led when the read arrived: a phase 2 quorum acknowledged the leader after the read arrived,
     /// or the leader held a lease.
-    fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+    fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
         self.check_read_is_current(node, read)?;
         let Some(view) = self.members[usize::from(node.0)].volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} answers a read without ever having led")));
@@ -487,7 +487,7 @@ impl Ghost {
 
     /// The highest event number such that every member of some phase 2 quorum has acknowledged `node` in `view` at that
     /// event or later.
-    pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
+    pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, PropertyViolation> {
         let acked_at = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
             _ if *id == node => Some(self.event_count),
             Some((acked_view, at)) if *acked_view == view => Some(*at),
@@ -501,7 +501,7 @@ impl Ghost {
     }
 
     /// Before a member leads another view, records which reads were confirmed in its previous view.
-    pub(super) fn record_confirmed_reads(&mut self, node: NodeId) -> Result<(), Finding> {
+    pub(super) fn record_confirmed_reads(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         if let Some(view) = self.member(node).volatile.last_led_view
             && let Some(event) = self.last_quorum_ack(node, view)?
         {
@@ -519,7 +519,7 @@ impl Ghost {
         to: NodeSet,
         nonce: (Incarnation, u64),
         index: Index,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Read);
         let Some(view) = self.member(node).volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index} without ever having led")));
@@ -546,7 +546,7 @@ impl Ghost {
 
     /// A confirmed read index covers what was `executed` before the read. The last index of the leader's epoch is
     /// enough, because a read that waits for it is confirmed again.
-    pub(super) fn check_index_is_current(&self, node: NodeId, index: Index, executed: Index) -> Result<(), Finding> {
+    pub(super) fn check_index_is_current(&self, node: NodeId, index: Index, executed: Index) -> Result<(), PropertyViolation> {
         let last = self.log.epochs().range_of(self.promised(node).epoch())?.last;
         if index >= executed || Some(index) == last {
             return Ok(());
@@ -556,7 +556,7 @@ impl Ghost {
 
     /// Checks a read that uses a read index: a confirmed leader must have sent the index after the read arrived at the
     /// member.
-    fn check_read_index_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+    fn check_read_index_read(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
         self.check_read_is_current(node, read)?;
         if read.at < self.members[usize::from(node.0)].volatile.read_index_covers_before {
             return Ok(());
@@ -566,7 +566,7 @@ impl Ghost {
 
     /// Checks a reply that reports the effect of `index`. The log up to that index must be chosen, and `node` must have
     /// executed it.
-    fn check_reply_executed(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
+    fn check_reply_executed(&mut self, node: NodeId, index: Index) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Commit);
         let (applied, prefix) = (self.member(node).volatile.applied, self.log.prefix());
         if index <= applied.min(prefix) {

@@ -52,7 +52,7 @@ use iosdb_core::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A violated property: the oracle and a description.
-type Finding = (Oracle, String);
+type PropertyViolation = (Oracle, String);
 
 /// A request that took effect.
 #[derive(Clone, Copy, Debug)]
@@ -470,7 +470,7 @@ impl Ghost {
         &mut self,
         now: Time,
         node: NodeId,
-        check: impl FnOnce(&mut Conduct, &Epochs) -> Result<(), Finding>,
+        check: impl FnOnce(&mut Conduct, &Epochs) -> Result<(), PropertyViolation>,
     ) {
         if !self.rejected_members.contains(node) {
             let conduct = self.conduct[usize::from(node.0)].as_mut().expect("a node opens before its first step");
@@ -557,7 +557,7 @@ impl Ghost {
         }
     }
 
-    fn record_violation(&mut self, time: Time, result: Result<(), Finding>) {
+    fn record_violation(&mut self, time: Time, result: Result<(), PropertyViolation>) {
         if let Err((oracle, text)) = result
             && !self.checks_only_refinement
         {

@@ -1,18 +1,18 @@
 //! Checks of the trace events that a node reports. The ghost verifies them and never takes them on trust.
 
-use super::{Effect, ExecutedRequest, Finding, Ghost, Outcome};
+use super::{Effect, ExecutedRequest, PropertyViolation, Ghost, Outcome};
 use crate::oracle::Oracle;
 use iosdb_core::{Digest, Incarnation, Index, NodeId, NodeSet, NodeEvent, Sequence, SessionId, Time, View};
 
 impl Ghost {
-    fn check_committed(&mut self, node: NodeId, index: Index, digest: Digest) -> Result<(), Finding> {
+    fn check_committed(&mut self, node: NodeId, index: Index, digest: Digest) -> Result<(), PropertyViolation> {
         if let Some(view) = self.member(node).volatile.last_led_view {
             self.record_commit(view, index);
         }
         self.check_chosen(node, "commits", index, digest)
     }
 
-    pub(super) fn check_node_event(&mut self, now: Time, node: NodeId, node_event: &NodeEvent) -> Result<(), Finding> {
+    pub(super) fn check_node_event(&mut self, now: Time, node: NodeId, node_event: &NodeEvent) -> Result<(), PropertyViolation> {
         match *node_event {
             NodeEvent::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
             NodeEvent::PreVoteStarted { .. } => self.check_eligible(node),
@@ -92,7 +92,7 @@ impl Ghost {
         promised: View,
         incarnation: Incarnation,
         loss: bool,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         self.timestamps.clear_expired(node);
         self.on_start(node, loss);
@@ -101,7 +101,7 @@ impl Ghost {
     }
 
     /// Checks that a member that starts an election could serve as the leader.
-    fn check_eligible(&mut self, node: NodeId) -> Result<(), Finding> {
+    fn check_eligible(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Leadership);
         if !self.member(node).is_bootstrapped || !self.is_voter(node, self.promised(node).epoch())? {
             return Err((Oracle::Leadership, format!("{node} starts an election without having a vote")));
@@ -111,7 +111,7 @@ impl Ghost {
 
     /// `node` still has `session` in its session table. Checks that `node` has not applied a batch that closed the
     /// session.
-    fn check_not_closed(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
+    fn check_not_closed(&mut self, node: NodeId, session: SessionId) -> Result<(), PropertyViolation> {
         let applied = self.member(node).volatile.applied;
         match self.closed_sessions.get(&session).filter(|closed_at| **closed_at <= applied) {
             None => Ok(()),
@@ -122,7 +122,7 @@ impl Ghost {
     /// A member must not accept an earlier incarnation of a peer after a later one, because the earlier incarnation may
     /// run on an old copy of the peer's disk, which lacks the peer's latest promises. Incarnations start over on a new
     /// disk, so the check skips a peer whose disk joined after the bootstrap.
-    fn check_verified(&mut self, node: NodeId, peer: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
+    fn check_verified(&mut self, node: NodeId, peer: NodeId, incarnation: Incarnation) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         let last = self.member(node).volatile.verified_incarnations.insert(peer, incarnation);
         match last.filter(|last| incarnation < *last && !self.has_joined(peer)) {
@@ -133,7 +133,7 @@ impl Ghost {
         }
     }
 
-    fn check_duplicate(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), Finding> {
+    fn check_duplicate(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Once);
         self.check_not_closed(node, session)?;
         match self.effects.get(&(session, sequence)) {
@@ -145,7 +145,7 @@ impl Ghost {
         }
     }
 
-    fn check_applied(&mut self, now: Time, node: NodeId, index: Index, outcome: Outcome) -> Result<(), Finding> {
+    fn check_applied(&mut self, now: Time, node: NodeId, index: Index, outcome: Outcome) -> Result<(), PropertyViolation> {
         self.check_chosen(node, "executes", index, outcome.digest)?;
         self.checks.count(Oracle::Application);
         self.member(node).apply(index)?;
@@ -157,7 +157,7 @@ impl Ghost {
         Ok(())
     }
 
-    fn check_executed(&mut self, node: NodeId, request: ExecutedRequest) -> Result<(), Finding> {
+    fn check_executed(&mut self, node: NodeId, request: ExecutedRequest) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Once);
         let ExecutedRequest { index, position, session, sequence } = request;
         self.check_not_closed(node, session)?;

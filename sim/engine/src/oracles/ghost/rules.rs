@@ -2,7 +2,7 @@
 //!
 //! A parameter named `action` is the verb for that description, such as "acknowledges".
 
-use super::{Finding, Ghost, epochs::EpochRange};
+use super::{PropertyViolation, Ghost, epochs::EpochRange};
 use crate::oracle::Oracle;
 use iosdb_core::{
     Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Nanos, View,
@@ -17,7 +17,7 @@ impl Ghost {
         view: View,
         index: Index,
         digest: Digest,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Agreement);
         self.checks.count(Oracle::Acceptance);
         self.checks.count(Oracle::Epoch);
@@ -42,7 +42,7 @@ impl Ghost {
 
     /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent. `what` is the
     /// kind of the message.
-    pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), Finding> {
+    pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         if !self.is_voter(node, view.epoch())? {
             return Err((
@@ -54,7 +54,7 @@ impl Ghost {
     }
 
     /// Whether the disk of `node` votes in this epoch.
-    pub(super) fn is_voter(&self, node: NodeId, epoch: Epoch) -> Result<bool, Finding> {
+    pub(super) fn is_voter(&self, node: NodeId, epoch: Epoch) -> Result<bool, PropertyViolation> {
         let member = &self.members[usize::from(node.0)];
         let EpochRange { draft, disks, .. } = self.log.epochs().range_of(epoch)?;
         let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
@@ -65,7 +65,7 @@ impl Ghost {
 
     /// Checks that a member may stop permanently. A phase 2 quorum of `epoch` must hold everything before `epoch`,
     /// and the member's disk must have no vote in `epoch`.
-    pub(super) fn check_removal(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Finding> {
+    pub(super) fn check_removal(&mut self, node: NodeId, epoch: Epoch) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Epoch);
         let first = self.log.epochs().range_of(epoch)?.first;
         if self.is_voter(node, epoch)? {
@@ -79,7 +79,7 @@ impl Ghost {
 
     /// Checks that a removed disk does not regain its vote in `epoch`. The member with that disk might have stopped
     /// permanently, so no later epoch may count on its vote.
-    fn check_no_removed_disk_votes(&self, epoch: Epoch) -> Result<(), Finding> {
+    fn check_no_removed_disk_votes(&self, epoch: Epoch) -> Result<(), PropertyViolation> {
         let previous = Epoch(epoch.0 - 1);
         for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
             let votes = |epoch| self.is_voter(node, epoch) == Ok(true);
@@ -103,7 +103,7 @@ impl Ghost {
         view: View,
         index: Index,
         digest: Digest,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Durability);
         if self.log.accepted_by(node, view, index, digest)
             || self.log.chosen(index) == Some(digest) && self.holds_batch(node, index, digest)
@@ -128,7 +128,7 @@ impl Ghost {
         action: &str,
         index: Index,
         digest: Digest,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Commit);
         match self.log.chosen(index) {
             Some(chosen) if chosen == digest => Ok(()),
@@ -140,7 +140,7 @@ impl Ghost {
     }
 
     /// Checks that `commit_index` is within the chosen prefix. `what` says where `node` uses it, for the error text.
-    pub(super) fn check_commit_index(&mut self, node: NodeId, what: &str, commit_index: Index) -> Result<(), Finding> {
+    pub(super) fn check_commit_index(&mut self, node: NodeId, what: &str, commit_index: Index) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Floor);
         let prefix = self.log.prefix();
         if commit_index <= prefix {
@@ -156,7 +156,7 @@ impl Ghost {
     /// prefix produces on every member. All snapshots of an index must also have the same bytes. Equal state hashes are
     /// not enough: the hash does not cover a pending configuration, and the receiver of a snapshot may get its first
     /// part from one member and the rest from another. `meta` describes the snapshot.
-    pub(super) fn check_snapshot(&mut self, node: NodeId, meta: SnapshotMeta) -> Result<(), Finding> {
+    pub(super) fn check_snapshot(&mut self, node: NodeId, meta: SnapshotMeta) -> Result<(), PropertyViolation> {
         let SnapshotMeta { index, state_hash, .. } = meta;
         self.check_commit_index(node, "snapshot", index)?;
         self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
@@ -182,7 +182,7 @@ impl Ghost {
         action: &str,
         index: Index,
         state_hash: u64,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Application);
         match self.log.outcome(index) {
             Some(outcome) if outcome.state_hash == state_hash => Ok(()),
@@ -200,7 +200,7 @@ impl Ghost {
     }
 
     /// Checks a snapshot up to `index` that `node` relies on. The snapshot must be durable.
-    pub(super) fn check_snapshot_durable(&mut self, node: NodeId, action: &str, index: Index) -> Result<(), Finding> {
+    pub(super) fn check_snapshot_durable(&mut self, node: NodeId, action: &str, index: Index) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Durability);
         let durable = self.member(node).snapshot;
         if index <= durable {
@@ -212,7 +212,7 @@ impl Ghost {
         ))
     }
 
-    pub(super) fn check_view_owner(&mut self, node: NodeId, view: View, action: &str) -> Result<(), Finding> {
+    pub(super) fn check_view_owner(&mut self, node: NodeId, view: View, action: &str) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Leadership);
         if view.node == node {
             return Ok(());
@@ -221,7 +221,7 @@ impl Ghost {
     }
 
     /// Checks that `view` belongs to `node`, and that only one incarnation of `node` acts as its candidate or leader.
-    pub(super) fn check_leader(&mut self, node: NodeId, view: View, action: &str) -> Result<(), Finding> {
+    pub(super) fn check_leader(&mut self, node: NodeId, view: View, action: &str) -> Result<(), PropertyViolation> {
         self.check_view_owner(node, view, action)?;
         let incarnation = self.member(node).volatile.start_count;
         let first = *self.leader_incarnations.entry(view).or_insert(incarnation);
@@ -236,7 +236,7 @@ impl Ghost {
 
     /// Checks that a leader has the durable promises of a phase 1 quorum. These promises cover every index at which the
     /// leader may propose.
-    pub(super) fn check_phase1_quorum(&mut self, node: NodeId, view: View) -> Result<(), Finding> {
+    pub(super) fn check_phase1_quorum(&mut self, node: NodeId, view: View) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Leadership);
         let promised: NodeSet =
             self.machines.iter().filter(|id| self.members[usize::from(id.0)].promised_ever >= view).collect();
@@ -248,7 +248,7 @@ impl Ghost {
 
     /// Checks an identity record that has become durable. If it enters a new epoch, the member must hold every batch
     /// before that epoch, and must have recorded these batches as committed.
-    pub(super) fn check_epoch_entry(&mut self, node: NodeId, identity: &Identity) -> Result<(), Finding> {
+    pub(super) fn check_epoch_entry(&mut self, node: NodeId, identity: &Identity) -> Result<(), PropertyViolation> {
         let epoch = identity.promised.epoch();
         if epoch <= self.member(node).promised.epoch() {
             return Ok(());
@@ -279,7 +279,7 @@ impl Ghost {
     }
 
     /// Checks that the incarnation in which `node` sends a message is durable.
-    pub(super) fn check_incarnation(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
+    pub(super) fn check_incarnation(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         let durable = self.member(node).incarnation;
         if incarnation <= durable {
@@ -288,7 +288,7 @@ impl Ghost {
         Err((Oracle::Promise, format!("{node} sends as incarnation {incarnation}; only {durable} is durable")))
     }
 
-    pub(super) fn check_bound(&mut self, node: NodeId, name: &str, length: usize, limit: usize) -> Result<(), Finding> {
+    pub(super) fn check_bound(&mut self, node: NodeId, name: &str, length: usize, limit: usize) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Bounds);
         if length <= limit {
             return Ok(());
@@ -299,7 +299,7 @@ impl Ghost {
     /// Checks that a leader may rely on its lease for a read that has just arrived. Two conditions must hold. First,
     /// no other leader has been elected yet. Second, a phase 2 quorum is still bound by the lease, even with the worst
     /// permitted clock error.
-    pub(super) fn check_lease_read(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
+    pub(super) fn check_lease_read(&mut self, node: NodeId, index: Index) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
         let view = self.members[usize::from(node.0)].volatile.last_led_view.ok_or_else(no_lease)?;

@@ -5,7 +5,7 @@
 //! might start from another time, or add a long pause to log time all at once. The replicas would still agree, so
 //! comparing them does not reveal such a bug.
 
-use super::{Finding, Ghost, log::Outcome};
+use super::{PropertyViolation, Ghost, log::Outcome};
 use crate::oracle::Oracle;
 use iosdb_core::{Batch, Index, NodeId, TIMESTAMP_STEP_MAX, SessionId, Nanos, Time, View};
 use std::collections::BTreeMap;
@@ -87,7 +87,7 @@ impl Timestamps {
     }
 
     /// Records that `node` has expired a session.
-    pub(super) fn record_expiry(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
+    pub(super) fn record_expiry(&mut self, node: NodeId, session: SessionId) -> Result<(), PropertyViolation> {
         self.expired.push((node, session));
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Ghost {
 
     /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below an earlier
     /// stamp, and may exceed it by the working time between them, and one step.
-    pub(super) fn check_timestamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
+    pub(super) fn check_timestamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), PropertyViolation> {
         let step = self.step_max();
         let (Some(timestamp), Some(timestamps)) = (batch.timestamp(), self.timestamps.views.get_mut(&view)) else { return Ok(()) };
         let (timestamp, (last_index, last_time)) = (timestamp.time, timestamps.last);
@@ -181,7 +181,7 @@ impl Ghost {
         node: NodeId,
         index: Index,
         outcome: Outcome,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::LogTime);
         let Outcome { digest, log_time, .. } = outcome;
         let before = self.timestamps.log_time;
@@ -229,7 +229,7 @@ impl Ghost {
     /// Checks the sessions that `node` expired in a batch, at the first execution of that batch. `sample` holds the
     /// batch's times. Each session must have sent no request for at least `ttl`, both in log time and in real time.
     /// Other activity of a session is ignored here, because such activity can only delay the expiry.
-    fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Nanos) -> Result<(), Finding> {
+    fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Nanos) -> Result<(), PropertyViolation> {
         let expired = self.timestamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);

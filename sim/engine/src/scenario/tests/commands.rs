@@ -91,7 +91,7 @@ fn a_failure_with_a_lease_shrinks_to_the_lines_that_it_needs() {
 }
 
 #[test]
-fn mistakes_in_commands_are_rejected_with_advice() {
+fn mistakes_in_commands_are_rejected_with_hint() {
     for (line, problem) in [
         ("wacth k", "unknown command \"wacth\"; did you mean \"watch\"?"),
         ("put k expect ok", "put takes 2 words, [key] [value], not 1; for an empty word, write \"\""),

@@ -3,7 +3,7 @@
 use super::{DiskWork, Loss, MessageId, TraceEvent};
 use crate::{
     scenario::argument::Keyword,
-    describe::{brief, with_short_indexes},
+    describe::{summarize, with_short_indexes},
     world::disk::CrashCorruption,
 };
 use iosdb_checker::history::{CommandReply, Outcome};
@@ -187,7 +187,7 @@ impl TraceEvent {
             TraceEvent::OperationEnded { client, number, outcome, why } => {
                 write!(f, "c{client}.{number} ends: {}", Reply(outcome, why.as_deref()))
             }
-            TraceEvent::ClientEvent { client, node_event } => write!(f, "    c{client} {}", brief(node_event)),
+            TraceEvent::ClientEvent { client, node_event } => write!(f, "    c{client} {}", summarize(node_event)),
             TraceEvent::Connecting { client, node } => write!(f, "c{client} connects to {node}"),
             TraceEvent::Connected { client, node } => write!(f, "c{client} is connected to {node}"),
             TraceEvent::ConnectionBroken { client, node } => write!(f, "c{client} has lost its connection to {node}"),

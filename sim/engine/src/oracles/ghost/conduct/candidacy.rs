@@ -1,6 +1,6 @@
 //! When a member may become a candidate, and a candidate the leader.
 
-use super::{EpochRange, Finding, Process};
+use super::{EpochRange, PropertyViolation, Process};
 use crate::oracle::Oracle::{Epoch, Leadership};
 use iosdb_core::{Index, NodeId, NodeSet, NodeEvent, Output, StepDown, Time, View, message::PeerMessage};
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ impl Candidacy {
     }
 
     #[inline]
-    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
+    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), PropertyViolation> {
         let Output::Event(node_event) = output else { return Ok(()) };
         let Process { node, now, promised, commit_index, .. } = *process;
         match *node_event {

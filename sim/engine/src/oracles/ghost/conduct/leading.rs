@@ -1,6 +1,6 @@
 //! What a leader needs to propose, to queue forwarded commands, to confirm reads and to hand over.
 
-use super::{EpochRange, Finding, Process};
+use super::{EpochRange, PropertyViolation, Process};
 use crate::oracle::Oracle::{self, Leadership, Once, Read, Recovery, Window};
 use iosdb_core::{
     ConnectionId, Incarnation, Index, NodeId, NodeSet, NodeEvent, Output, Nanos, StepDown, Time, View,
@@ -64,7 +64,7 @@ impl Leading {
     }
 
     #[inline]
-    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
+    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), PropertyViolation> {
         match output {
             Output::Event(node_event) => self.on_node_event(process, node_event, epoch),
             Output::Send { to, message } => self.on_send(process, *to, message, epoch),
@@ -79,7 +79,7 @@ impl Leading {
         }
     }
 
-    fn on_node_event(&mut self, process: &Process, node_event: &NodeEvent, epoch: &EpochRange) -> Result<(), Finding> {
+    fn on_node_event(&mut self, process: &Process, node_event: &NodeEvent, epoch: &EpochRange) -> Result<(), PropertyViolation> {
         let commit_index = process.commit_index;
         match *node_event {
             NodeEvent::Leading { view, recovered } => {
@@ -135,7 +135,7 @@ impl Leading {
         to: NodeSet,
         message: &PeerMessage,
         epoch: &EpochRange,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         match *message {
             PeerMessage::Heartbeat { view, number, .. } => {
                 self.rounds.entry(number).or_insert(process.now);
@@ -166,12 +166,12 @@ impl Leading {
         }
     }
 
-    fn require_leading(&self, process: &Process, view: View, action: &str) -> Result<(), Finding> {
+    fn require_leading(&self, process: &Process, view: View, action: &str) -> Result<(), PropertyViolation> {
         let leads = view == self.view && self.stage != Stage::SteppedDown;
         process.require(leads, Leadership, || format!("{action} in {view}, which it does not lead"))
     }
 
-    fn require_serving(&self, process: &Process, oracle: Oracle, action: &str) -> Result<(), Finding> {
+    fn require_serving(&self, process: &Process, oracle: Oracle, action: &str) -> Result<(), PropertyViolation> {
         process
             .require(self.stage == Stage::Serving, oracle, || format!("{action}, but is no leader with an open window"))
     }

@@ -13,7 +13,7 @@ mod repair;
 mod serving;
 
 use super::{
-    Finding,
+    PropertyViolation,
     epochs::{EpochRange, Epochs},
 };
 use crate::oracle::Oracle;
@@ -53,11 +53,11 @@ struct Process {
 }
 
 impl Process {
-    fn require(&self, holds: bool, oracle: Oracle, mistake: impl FnOnce() -> String) -> Result<(), Finding> {
+    fn require(&self, holds: bool, oracle: Oracle, mistake: impl FnOnce() -> String) -> Result<(), PropertyViolation> {
         if holds { Ok(()) } else { Err((oracle, format!("{} {}", self.node, mistake()))) }
     }
 
-    fn epoch<'e>(&self, epochs: &'e Epochs) -> Result<&'e EpochRange, Finding> {
+    fn epoch<'e>(&self, epochs: &'e Epochs) -> Result<&'e EpochRange, PropertyViolation> {
         epochs.range_of(self.promised.epoch())
     }
 }
@@ -79,7 +79,7 @@ impl Conduct {
         conduct
     }
 
-    pub(super) fn on_input(&mut self, now: Time, input: &Input, epochs: &Epochs) -> Result<(), Finding> {
+    pub(super) fn on_input(&mut self, now: Time, input: &Input, epochs: &Epochs) -> Result<(), PropertyViolation> {
         self.process.now = now;
         match input {
             Input::Client { connection, request } => {
@@ -103,7 +103,7 @@ impl Conduct {
         Ok(())
     }
 
-    pub(super) fn on_output(&mut self, output: &Output, epochs: &Epochs) -> Result<(), Finding> {
+    pub(super) fn on_output(&mut self, output: &Output, epochs: &Epochs) -> Result<(), PropertyViolation> {
         let (process, epoch) = (&self.process, self.process.epoch(epochs)?);
         self.grants.on_output(process, output, epoch)?;
         self.candidacy.on_output(process, output, epoch)?;

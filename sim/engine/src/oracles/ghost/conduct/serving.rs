@@ -1,6 +1,6 @@
 //! What a member that does not lead needs to answer a linearizable read, and to call a forwarded write not done.
 
-use super::{EpochRange, Epochs, Finding, Process};
+use super::{EpochRange, Epochs, PropertyViolation, Process};
 use crate::oracle::Oracle::{Once, Read};
 use iosdb_core::{
     ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, NodeEvent, Output,
@@ -73,7 +73,7 @@ impl Serving {
         process: &Process,
         output: &Output,
         (epoch, epochs): (&EpochRange, &Epochs),
-    ) -> Result<(), Finding> {
+    ) -> Result<(), PropertyViolation> {
         match *output {
             Output::Event(
                 NodeEvent::Applied { index, .. } | NodeEvent::Installed { index, .. } | NodeEvent::Restored { index, .. },

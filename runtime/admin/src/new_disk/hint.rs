@@ -43,14 +43,14 @@ pub fn for_start_error(
             quoted(&program()),
             quoted(&absolute_text(command.data)?)
         );
-        return Some(takeover + &replacement_advice(leftovers, file, command, tls).unwrap_or_default());
+        return Some(takeover + &replacement_hint(leftovers, file, command, tls).unwrap_or_default());
     }
     if matches!(leftovers, Leftovers::Files) && file.members.len() == 1 {
         let advice = "\nIf this is the only member, make a new cluster: from its disk if `ios recover show` can read \
                       it, otherwise from a backup. See `ios recover --help` and `ios restore --help`";
         return Some(advice.to_owned());
     }
-    replacement_advice(leftovers, file, command, tls)
+    replacement_hint(leftovers, file, command, tls)
 }
 
 /// Whether this error means damage that cannot be repaired from the other members.
@@ -78,7 +78,7 @@ pub fn is_beyond_repair(error: &OpenError) -> bool {
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
 pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, tls: Option<Tls>) -> Option<String> {
-    needs_new_disk(fault).then(|| replacement_advice(Leftovers::Files, file, command, tls))?
+    needs_new_disk(fault).then(|| replacement_hint(Leftovers::Files, file, command, tls))?
 }
 
 pub fn needs_new_disk(fault: &Fault) -> bool {
@@ -86,7 +86,7 @@ pub fn needs_new_disk(fault: &Fault) -> bool {
 }
 
 /// Advice on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
-fn replacement_advice(
+fn replacement_hint(
     leftovers: Leftovers,
     file: &ClusterFile,
     command: &ServeCommand<'_>,

@@ -14,7 +14,7 @@ use iosdb_core::{
 
 /// `text` and `commands` must be safe. Any step that can lose data belongs in `last_resorts`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Advice {
+pub struct Hint {
     /// A sentence. It introduces the commands, if there are any.
     pub text: String,
     /// Complete shell commands, to be run in this order.
@@ -23,13 +23,13 @@ pub struct Advice {
     pub last_resorts: Vec<LastResort>,
 }
 
-impl<T: Into<String>> From<T> for Advice {
+impl<T: Into<String>> From<T> for Hint {
     fn from(text: T) -> Self {
         Self { text: text.into(), ..Self::default() }
     }
 }
 
-impl Advice {
+impl Hint {
     /// A step with commands that run where `member` does.
     pub fn at(member: &PolledMember, text: &str, commands: impl IntoIterator<Item = String>) -> Self {
         Self::with_commands(format!("{text}{}", member.machine_suffix()), commands)
@@ -52,15 +52,15 @@ impl Advice {
 }
 
 /// Advice to start a stopped member.
-pub fn start(member: &PolledMember, all: &[PolledMember]) -> Advice {
+pub fn start(member: &PolledMember, all: &[PolledMember]) -> Hint {
     match (&member.start, member.node) {
         (Some(start), _) => match (start.manager(), pod_of(&start.startup_options.client)) {
             (Manager::Container, _) => "start its container; if that stops again, its log says why".into(),
             (Manager::StatefulSet, Some((kubectl, pod))) => {
                 let commands = [format!("{kubectl} describe pod {pod}"), format!("{kubectl} logs {pod} --tail 20")];
-                Advice::at(member, "Kubernetes starts it again; if this lasts, see why", commands)
+                Hint::at(member, "Kubernetes starts it again; if this lasts, see why", commands)
             }
-            _ => Advice::at(member, "start it again", [start.command()]),
+            _ => Hint::at(member, "start it again", [start.command()]),
         },
         (None, Some(_)) if is_embedded(all) => "start its program again, with `restart`".into(),
         (None, Some(node)) => format!(
@@ -76,25 +76,25 @@ pub fn start(member: &PolledMember, all: &[PolledMember]) -> Advice {
 }
 
 /// Advice to restart a running member.
-pub fn restart(member: &PolledMember) -> Advice {
+pub fn restart(member: &PolledMember) -> Hint {
     let Some(start) = &member.start else { return "restart it".into() };
     let command = match start.manager() {
         Manager::Container => return "restart its container".into(),
         Manager::Systemd | Manager::StatefulSet => start.command(),
         Manager::Shell => format!("{} && {}", start.startup_options.stop, start.command()),
     };
-    Advice::at(member, "restart it", [command])
+    Hint::at(member, "restart it", [command])
 }
 
 /// Advice to run `ios` with these arguments. The host of a package and the pod of a chart have an operator's
 /// certificate, so the command runs there.
-pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Advice {
+pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Hint {
     match member.start.as_ref().map(|start| (start.manager(), &*start.startup_options.config, pod_of(&start.startup_options.client))) {
-        Some((Manager::Systemd, package::CONFIG, _)) => Advice::at(member, text, [format!("ios {arguments}")]),
+        Some((Manager::Systemd, package::CONFIG, _)) => Hint::at(member, text, [format!("ios {arguments}")]),
         Some((Manager::StatefulSet, _, Some((kubectl, pod)))) => {
-            Advice::at(member, text, [format!("{kubectl} exec {pod} -- ios {arguments}")])
+            Hint::at(member, text, [format!("{kubectl} exec {pod} -- ios {arguments}")])
         }
-        _ => Advice::with_commands(text, [format!("ios {arguments} --endpoints {}", quoted(member.route()))]),
+        _ => Hint::with_commands(text, [format!("ios {arguments} --endpoints {}", quoted(member.route()))]),
     }
 }
 
@@ -111,7 +111,7 @@ pub fn is_new_cluster(all: &[PolledMember]) -> bool {
 }
 
 /// Advice to prepare the empty directory of a member of a new cluster.
-fn prepare(member: &PolledMember, all: &[PolledMember]) -> Advice {
+fn prepare(member: &PolledMember, all: &[PolledMember]) -> Hint {
     let id = id_argument(member);
     if is_embedded(all) {
         return "if it has never run, start its program like the others: with `bootstrap` or `restore=FILE`".into();
@@ -121,7 +121,7 @@ fn prepare(member: &PolledMember, all: &[PolledMember]) -> Advice {
     match &member.start {
         Some(start) if start.manager() == Manager::StatefulSet => operate(member, text, "init"),
         Some(start) if start.manager() == Manager::Systemd && start.startup_options.data == package::DATA => {
-            Advice::at(member, text, [format!("ios init --id {id} && {}", package::ENABLE)])
+            Hint::at(member, text, [format!("ios init --id {id} && {}", package::ENABLE)])
         }
         _ => format!("{text}: `ios init --id {id} --config FILE --data DIRECTORY`").into(),
     }
@@ -144,13 +144,13 @@ fn id_argument(member: &PolledMember) -> String {
 
 /// Adds to `advice` what to do if the member has no data. If all members that respond are still waiting to bootstrap,
 /// the member has probably never run, and needs `ios init`. Otherwise its disk has to be replaced.
-pub fn or_without_data(mut advice: Advice, member: &PolledMember, all: &[PolledMember]) -> Advice {
+pub fn or_without_data(mut advice: Hint, member: &PolledMember, all: &[PolledMember]) -> Hint {
     if !is_new_cluster(all) || member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
         return advice.with_last_resort(replace(member, all));
     }
-    let Advice { text, commands, .. } = prepare(member, all);
+    let Hint { text, commands, .. } = prepare(member, all);
     if advice.commands.is_empty() {
-        return Advice::with_commands(format!("{}; {text}", advice.text), commands);
+        return Hint::with_commands(format!("{}; {text}", advice.text), commands);
     }
     // The commands of `advice` address a more likely cause, and its text already names the machine.
     let text = text.replacen(&member.machine_suffix(), "", 1);
