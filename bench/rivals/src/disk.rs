@@ -18,8 +18,8 @@ pub struct Disk {
 
 impl Disk {
     /// Finds the disk of this directory.
-    pub fn containing(folder: &Path) -> Result<Self, BoxError> {
-        let device = fs::metadata(folder)?.dev();
+    pub fn containing(dir: &Path) -> Result<Self, BoxError> {
+        let device = fs::metadata(dir)?.dev();
         Ok(Self { stat_path: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)) })
     }
 

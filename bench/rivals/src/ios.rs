@@ -60,14 +60,14 @@ pub async fn spawn(
 
 /// Makes certificates for three members on loopback, for root and for `user`.
 pub async fn issue_certificates(program: &Path, user: &str) -> Result<Certificates, BoxError> {
-    let (program, folder) = (absolute(program)?, tempfile::tempdir()?);
-    let root = absolute(folder.path())?;
+    let (program, dir) = (absolute(program)?, tempfile::tempdir()?);
+    let root = absolute(dir.path())?;
     let (file, directory) = (format!("{root}/ios.toml"), format!("{root}/tls"));
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:710{id}\"\nclient = \"127.0.0.1:720{id}\"\n");
     fs::write(&file, [0, 1, 2].map(member).concat())?;
     let ios_settings = run_ios(&program, &["tls", "init", "--config", &file, "--dir", &directory]).await?;
     run_ios(&program, &["tls", "issue", user, "--dir", &directory]).await?;
-    Ok(Certificates { folder, ios_settings })
+    Ok(Certificates { dir, ios_settings })
 }
 
 fn absolute(path: &Path) -> Result<String, BoxError> {

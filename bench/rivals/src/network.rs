@@ -97,7 +97,7 @@ fn copy_with_delay(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> i
 /// The files of `ios tls init`. Both systems use the same.
 pub struct Certificates {
     /// The parent of the directory `tls`.
-    pub folder: TempDir,
+    pub dir: TempDir,
     /// The table `[tls]`.
     pub ios_settings: String,
 }
@@ -126,7 +126,7 @@ impl Certificates {
     }
 
     fn path(&self, name: &str) -> String {
-        format!("{}/tls/{name}", self.folder.path().display())
+        format!("{}/tls/{name}", self.dir.path().display())
     }
 }
 

@@ -33,7 +33,7 @@ pub struct Servers {
     commands: Vec<Command>,
     /// The accumulated usage of killed processes. Without it, the totals would drop when a process restarts.
     usage_of_killed: Usage,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 /// Cumulative resource usage of processes.
@@ -57,13 +57,13 @@ impl Usage {
 impl Servers {
     /// Creates an empty data directory inside the directory `data`. No process is started yet.
     pub fn new(data: &Path) -> Result<Self, BoxError> {
-        let folder = tempfile::Builder::new().prefix("compare-").tempdir_in(data.canonicalize()?)?;
-        Ok(Self { processes: Vec::new(), commands: Vec::new(), usage_of_killed: Usage::default(), folder })
+        let dir = tempfile::Builder::new().prefix("compare-").tempdir_in(data.canonicalize()?)?;
+        Ok(Self { processes: Vec::new(), commands: Vec::new(), usage_of_killed: Usage::default(), dir })
     }
 
     /// A path in the data directory.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Starts a process. Its output goes to a file.
@@ -71,7 +71,7 @@ impl Servers {
         let log = File::create(self.log_path(self.processes.len()))?;
         // `setpriv` makes the kernel kill the child if this program is killed.
         let mut child_command = Command::new("setpriv");
-        child_command.args(["--pdeathsig", "KILL", "--"]).args(command).current_dir(self.folder.path());
+        child_command.args(["--pdeathsig", "KILL", "--"]).args(command).current_dir(self.dir.path());
         child_command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.processes.push(child_command.spawn().map_err(|error| format!("cannot start {}: {error}", command[0]))?);
         self.commands.push(child_command);

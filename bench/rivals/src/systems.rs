@@ -36,8 +36,8 @@ impl System {
     /// The Debian package that this system needs, if it is not installed.
     pub fn missing_package(self) -> Option<&'static str> {
         let is_installed = |program: &str| {
-            let folders = env::var_os("PATH").unwrap_or_default();
-            env::split_paths(&folders).any(|folder| folder.join(program).is_file())
+            let directories = env::var_os("PATH").unwrap_or_default();
+            env::split_paths(&directories).any(|dir| dir.join(program).is_file())
         };
         match self {
             System::Etcd if !is_installed("etcd") => Some("etcd-server"),

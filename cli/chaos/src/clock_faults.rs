@@ -161,16 +161,16 @@ fn set_offset(file: &Path, offset: i64) -> Result<(), RunError> {
 }
 
 fn find_library() -> Option<PathBuf> {
-    let folders = LIBRARY_DIRS.iter().flat_map(|folder| match folder.split_once('*') {
-        Some((parent, subfolder)) => {
+    let directories = LIBRARY_DIRS.iter().flat_map(|dir| match dir.split_once('*') {
+        Some((parent, subdirectory)) => {
             let architectures = fs::read_dir(parent).into_iter().flatten().flatten();
-            let library_folder =
-                |architecture: fs::DirEntry| architecture.path().join(subfolder.trim_start_matches('/'));
-            architectures.map(library_folder).collect()
+            let library_directory =
+                |architecture: fs::DirEntry| architecture.path().join(subdirectory.trim_start_matches('/'));
+            architectures.map(library_directory).collect()
         }
-        None => vec![PathBuf::from(folder)],
+        None => vec![PathBuf::from(dir)],
     });
-    folders.map(|folder| folder.join(LIBRARY)).find(|path| path.exists())
+    directories.map(|dir| dir.join(LIBRARY)).find(|path| path.exists())
 }
 
 #[cfg(test)]

@@ -156,9 +156,9 @@ pub fn rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     no_effect(format!("{victim} removed each damaged file without a report"))
 }
 
-/// The files in a folder of a running member, without those that it removes meanwhile.
-fn read_files(folder: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, RunError> {
-    Ok(list_directory(folder)?.into_iter().filter_map(|path| fs::read(&path).ok().map(|bytes| (path, bytes))).collect())
+/// The files in a directory of a running member, without those that it removes meanwhile.
+fn read_files(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, RunError> {
+    Ok(list_directory(dir)?.into_iter().filter_map(|path| fs::read(&path).ok().map(|bytes| (path, bytes))).collect())
 }
 
 /// The files that differ from their earlier content, with the offsets of the differences.

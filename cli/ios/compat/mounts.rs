@@ -72,9 +72,9 @@ impl SmallDisk {
 
 #[test]
 fn following_the_doctors_hint_fixes_a_full_disk() {
-    // The folder and the disk are declared first, so that they outlive the member that uses them.
-    let folder = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
+    // The directory and the disk are declared first, so that they outlive the member that uses them.
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(&dir.path().join("disk"), 9 << 20);
     let mut advised = AdvisedCluster::new();
     // Otherwise the doctor reports that this disk limits the quota.
     advised.cluster.edit_config(|text| format!("node.disk = \"1024GiB\"\n{text}"));
@@ -131,8 +131,8 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
 
 #[test]
 fn members_that_have_filled_their_volumes_take_a_backup_and_recover() {
-    let folder = tempfile::tempdir().unwrap();
-    let disks = [0, 1, 2].map(|id| SmallDisk::mount(&folder.path().join(id.to_string()), 64 << 20));
+    let dir = tempfile::tempdir().unwrap();
+    let disks = [0, 1, 2].map(|id| SmallDisk::mount(&dir.path().join(id.to_string()), 64 << 20));
     let mut cluster = Cluster::prepare(3, "");
     for (id, disk) in (0..).zip(&disks) {
         disk.move_data_here(&cluster, id);
@@ -152,7 +152,7 @@ fn members_that_have_filled_their_volumes_take_a_backup_and_recover() {
     (0..3).for_each(|id| cluster.start_member(id));
     eventually("the members answer", || (0..3).all(|id| cluster.status(id).is_some()));
     let backup = |name: &str, options: &[&str]| {
-        let file = folder.path().join(name).display().to_string();
+        let file = dir.path().join(name).display().to_string();
         cluster.ios(&[&["backup", &file], options].concat());
         assert_eq!(cluster.ios(&["get", "old/12", "--archive", &file]).len(), value.len() + 1);
     };

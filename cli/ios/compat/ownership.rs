@@ -17,7 +17,7 @@ use std::{fs, os::unix::fs::chown, process::Command};
 const AS_OWNER: &str = "setpriv --reuid 61234 --regid 61234 --clear-groups";
 const SERVE: &str = "./ios serve --config ios.toml --data n0 --init";
 
-/// A cluster of one member that does not run. Its folder belongs to the owner, and has the program as `./ios`.
+/// A cluster of one member that does not run. Its directory belongs to the owner, and has the program as `./ios`.
 fn site() -> Cluster {
     require_root();
     tool("setpriv");

@@ -49,9 +49,9 @@ fn prototype_page_transcript_matches() {
     tool("curl");
     let mut shell = tool("bash");
     clean(&mut shell);
-    let folder = Path::new(IOS).parent().unwrap().display().to_string();
+    let dir = Path::new(IOS).parent().unwrap().display().to_string();
     let path = std::env::var("PATH").unwrap_or_default();
-    shell.env("PATH", format!("{folder}:{path}")).env("IOS_CONFIG", "single.toml").env("IOS_TIMEOUT", "20s");
+    shell.env("PATH", format!("{dir}:{path}")).env("IOS_CONFIG", "single.toml").env("IOS_TIMEOUT", "20s");
     let output = shell.args(["-c", &script]).current_dir(root.path()).stdin(Stdio::null()).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let printed: Vec<&str> = stdout.split(&format!("{SEPARATOR}\n")).collect();

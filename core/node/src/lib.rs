@@ -64,7 +64,7 @@ pub use configuration::{
     capacity::{Capacities, Capacity},
     layout::{Delays, Fate, Layout, Progress, Survival},
     feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
-    program::{Program, Programs, Versions},
+    binary::{BinaryInfo, MemberBinaries, Versions},
     role::{Placement, Role},
     membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},
     units,

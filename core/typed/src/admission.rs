@@ -1,4 +1,4 @@
-//! The leader's check that every member can execute a write. `core/node/src/configuration/program.rs` says how it
+//! The leader's check that every member can execute a write. `core/node/src/configuration/binary.rs` says how it
 //! knows.
 
 use crate::{

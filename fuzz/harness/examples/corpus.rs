@@ -7,10 +7,10 @@ use std::{env, fs, io, path::Path};
 fn main() -> io::Result<()> {
     let root = env::args_os().nth(1).map_or(Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus"), Into::into);
     for target in fuzz::TARGETS {
-        let folder = root.join(target.name);
-        fs::create_dir_all(&folder)?;
+        let dir = root.join(target.name);
+        fs::create_dir_all(&dir)?;
         for (name, bytes) in (target.samples)() {
-            fs::write(folder.join(name), bytes)?;
+            fs::write(dir.join(name), bytes)?;
             println!("{}/{name}", target.name);
         }
     }

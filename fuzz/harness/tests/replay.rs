@@ -12,11 +12,11 @@ fn target(name: &str) -> Target {
 
 /// The file name and content of each committed input of a target, sorted by file name.
 fn committed_inputs(target: Target) -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus").join(target.name);
-    let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus").join(target.name);
+    let files = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut inputs: Vec<_> = files
         .map(|file| {
-            let file = file.expect("a readable folder");
+            let file = file.expect("a readable directory");
             let bytes = fs::read(file.path()).expect("a readable file");
             (file.file_name().into_string().expect("a file name in UTF-8"), bytes)
         })

@@ -1,4 +1,4 @@
-//! Loads the state of a store from a single backup, from the newest backup in a folder, or from an archive.
+//! Loads the state of a store from a single backup, from the newest backup in a directory, or from an archive.
 
 use crate::{
     error::{BackupError, Defect, Mistake},
@@ -6,7 +6,7 @@ use crate::{
     input::{self, Decryption},
     location::Location,
     notice::{Notice, Notify},
-    series::{Dated, FOLDER_SERIES, date_of},
+    series::{Dated, DIRECTORY_SERIES, date_of},
     timeline::{continues, extent, timelines},
 };
 use iosdb_core::{
@@ -29,14 +29,14 @@ const HISTORY_BYTES_MAX: u64 = 128 << 20;
 /// A timestamp is in the future if it is ahead of the local clock by more than this.
 const CLOCK_TOLERANCE: Nanos = Nanos::secs(60);
 
-/// A source of past states: a single backup file, or a folder that holds plain backups, an archive, or both.
+/// A source of past states: a single backup file, or a directory that holds plain backups, an archive, or both.
 pub struct Archive {
     pub location: Location,
     /// One catalog for each cluster that `ios backup --follow` has archived here, oldest first.
     pub(crate) timelines: Vec<Catalog>,
     /// The only cluster whose files are used.
     chosen: Option<ClusterId>,
-    /// The plain backups in the folder, oldest first. A plain backup is one that is not part of an archive.
+    /// The plain backups in the directory, oldest first. A plain backup is one that is not part of an archive.
     pub(crate) backups: Vec<Dated>,
     /// The configuration of the cluster that will use the restored state.
     pub configuration: Configuration,
@@ -52,15 +52,15 @@ impl Archive {
         notify: Notify,
     ) -> Result<Self, BackupError> {
         let location = Location::of(target)?;
-        let names = if location.is_folder() { location.list()? } else { Vec::new() };
-        let (mut timelines, mut backups) = (timelines(&names), Dated::all(Path::new(FOLDER_SERIES), &names));
+        let names = if location.is_directory() { location.list()? } else { Vec::new() };
+        let (mut timelines, mut backups) = (timelines(&names), Dated::all(Path::new(DIRECTORY_SERIES), &names));
         if let Some(chosen) = chosen {
             timelines.retain(|timeline| timeline.cluster == chosen);
             backups.retain(|file| file.cluster == Some(chosen));
         }
-        if location.is_folder() && timelines.is_empty() && backups.is_empty() {
+        if location.is_directory() && timelines.is_empty() && backups.is_empty() {
             let no_timeline = chosen.map(|chosen| Mistake::NoTimeline(location.to_string(), chosen));
-            return Err(no_timeline.unwrap_or(Mistake::EmptyFolder(location.to_string())).into());
+            return Err(no_timeline.unwrap_or(Mistake::EmptyDirectory(location.to_string())).into());
         }
         let draft = ConfigurationSpec { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationSpec::default() };
         let configuration = Configuration::new(draft).expect("the defaults are valid");
@@ -118,12 +118,12 @@ impl Archive {
             return Ok(backup);
         }
         let next = timelines.iter().skip_while(|timeline| timeline.cluster != catalog.cluster).nth(1);
-        let folder = self.location.to_string();
+        let dir = self.location.to_string();
         let uncovered = |why| match (why, next.and_then(|next| next.bases.first())) {
             (Uncovered::EndsAt(start), Some(&end)) => {
-                BackupError::BetweenTimelines { folder, at, gap: Period { start, end } }
+                BackupError::BetweenTimelines { dir, at, gap: Period { start, end } }
             }
-            _ => BackupError::Uncovered { folder, at, why },
+            _ => BackupError::Uncovered { dir, at, why },
         };
         let until = at.map(|at| self.resolve(catalog, at)).transpose()?;
         let backup = self.replay(&catalog.plan(until).map_err(uncovered)?, None)?;
@@ -140,11 +140,11 @@ impl Archive {
 
     /// Turns a time of day into the steady time of `timeline`. Fails if the time is doubtful.
     pub fn resolve(&self, timeline: &Catalog, at: Until) -> Result<Until, BackupError> {
-        let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at: Some(at), why };
+        let uncovered = |why| BackupError::Uncovered { dir: self.location.to_string(), at: Some(at), why };
         timeline.resolve(at, future()).map_err(uncovered)
     }
 
-    /// The last plain backup, if it is the newest state in the folder. A later date in the backup's name does not prove
+    /// The last plain backup, if it is the newest state in the directory. A later date in the backup's name does not prove
     /// that: it may come from a lagging member or another cluster, and the clock may have been wrong.
     pub(crate) fn newest_backup(&self) -> Result<Option<Backup>, BackupError> {
         let date_at = |time: UnixTime| date_of(&utc(time.0.saturating_mul(1_000_000)));

@@ -1,4 +1,4 @@
-//! Why a backup cannot be taken or read. Files and folders are named as a person would write them.
+//! Why a backup cannot be taken or read. Files and directories are named as a person would write them.
 
 use iosdb_admin::backup::NoBackup;
 use iosdb_client::{MemberError, MemberErrors, Rejection, StoreError, Unreachable, WhyNotDone};
@@ -26,14 +26,14 @@ pub enum BackupError {
     Defective { name: String, defect: Defect },
     #[error("{name} {error}")]
     Database { name: String, error: DatabaseError },
-    #[error("{folder} lacks {}: {why}. {}", state(*at), coverage_hint(folder, why))]
-    Uncovered { folder: String, at: Option<Until>, why: Uncovered },
+    #[error("{dir} lacks {}: {why}. {}", state(*at), coverage_hint(dir, why))]
+    Uncovered { dir: String, at: Option<Until>, why: Uncovered },
     #[error(
-        "{folder} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Give one of these \
+        "{dir} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Give one of these \
          two revisions",
         state(*at)
     )]
-    BetweenTimelines { folder: String, at: Option<Until>, gap: Period },
+    BetweenTimelines { dir: String, at: Option<Until>, gap: Period },
     #[error("{error}. This file has the changes from {period}")]
     Segment { error: Box<BackupError>, period: Period },
     #[error("cannot {action} {name}: {error}")]
@@ -84,7 +84,7 @@ pub enum Mistake {
     #[error("{0} is a loop of symbolic links")]
     LinkLoop(PathBuf),
     #[error("{0} holds no archive, and no file ios-DATE-CLUSTER.backup. Give the path of a backup file")]
-    EmptyFolder(String),
+    EmptyDirectory(String),
     #[error("{0} holds nothing of the cluster {1}. `ios backup inspect {0}` shows its clusters")]
     NoTimeline(String, ClusterId),
     #[error("{name} has format {format}, and this version of Ios reads {FORMAT} only. Use the version that wrote it")]
@@ -97,14 +97,14 @@ pub enum Mistake {
     #[error("--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH")]
     ArchiveInFile,
     #[error(
-        "{folder} holds the archive of the cluster {archived}, but this cluster is {actual}, which was not \
-         restored from it. Run `ios restore {folder}`, or follow into a new path"
+        "{dir} holds the archive of the cluster {archived}, but this cluster is {actual}, which was not \
+         restored from it. Run `ios restore {dir}`, or follow into a new path"
     )]
-    ForeignArchive { folder: String, archived: ClusterId, actual: ClusterId },
+    ForeignArchive { dir: String, archived: ClusterId, actual: ClusterId },
     #[error("{0} holds an encrypted archive. Specify --recipient, or follow into a new path")]
     EncryptedArchive(String),
-    #[error("{folder}: {error}")]
-    Diverged { folder: String, error: FollowError },
+    #[error("{dir}: {error}")]
+    Diverged { dir: String, error: FollowError },
 
     #[error("expected a public key of age, such as `age-keygen` prints: age1...")]
     NotARecipient,
@@ -143,7 +143,7 @@ pub enum S3Mistake {
     Url { url: String, error: io::Error },
 }
 
-/// What is wrong with the content of a file or a folder.
+/// What is wrong with the content of a file or a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Defect {
     #[error("is damaged: its content does not match its checksum")]
@@ -236,9 +236,9 @@ fn state(at: Option<Until>) -> String {
     }
 }
 
-fn coverage_hint(folder: &str, why: &Uncovered) -> String {
+fn coverage_hint(dir: &str, why: &Uncovered) -> String {
     match why {
         Uncovered::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
-        _ => format!("`ios backup inspect {folder}` shows what it covers"),
+        _ => format!("`ios backup inspect {dir}` shows what it covers"),
     }
 }

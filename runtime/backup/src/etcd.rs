@@ -17,7 +17,7 @@ use std::{
 
 /// The cluster in the head of a state from etcd, whose files name none.
 pub const CLUSTER: ClusterId = ClusterId(0);
-/// The path of the database in the folder `member` of a data directory.
+/// The path of the database in the directory `member` of a data directory.
 pub const DATABASE: &str = "snap/db";
 /// A snapshot that is piped, compressed or encrypted is read into memory, because its pages are in no order.
 const STREAM_BYTES_MAX: u64 = 8 << 30;
@@ -72,7 +72,7 @@ fn load(
     database.state(empty).map_err(invalid(file))
 }
 
-/// If `etcdutl snapshot restore` has made the folder `member`, and no cluster has run on it since, returns the names
+/// If `etcdutl snapshot restore` has made the directory `member`, and no cluster has run on it since, returns the names
 /// and peer URLs that it was given.
 pub fn restored_cluster(member: &Path, wal: &Path) -> Option<Vec<(String, String)>> {
     let Wal { last_index, last_term, initial_cluster, .. } = read_wal(wal).ok()?;
@@ -82,11 +82,11 @@ pub fn restored_cluster(member: &Path, wal: &Path) -> Option<Vec<(String, String
     (last_term == 1 && snapshots == [format!("{last_term:016x}-{last_index:016x}.snap")]).then_some(initial_cluster)
 }
 
-fn read_wal(folder: &Path) -> Result<Wal, BackupError> {
+fn read_wal(dir: &Path) -> Result<Wal, BackupError> {
     let mut wal = Wal::default();
-    let mut names = Location::Local(folder.to_owned()).list()?;
+    let mut names = Location::Local(dir.to_owned()).list()?;
     names.sort();
-    for path in names.iter().filter(|name| name.ends_with(".wal")).map(|name| folder.join(name)) {
+    for path in names.iter().filter(|name| name.ends_with(".wal")).map(|name| dir.join(name)) {
         let file = open_file(&path, OFlags::RDONLY).map_err(io_error("read", &path))?;
         wal.read(BufReader::new(file)).map_err(invalid(&Location::Local(path)))?;
     }

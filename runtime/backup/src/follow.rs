@@ -65,22 +65,22 @@ pub struct Schedule {
 struct Worker {
     job: Job,
     schedule: Schedule,
-    folder: Location,
+    dir: Location,
     cluster: ClusterId,
     /// Whether another cluster has answered. Requests to the old one then fail as expected, and need no warning.
     is_replaced: Arc<AtomicBool>,
 }
 
-/// Keeps the archive in `folder` up to date until a value arrives in `signals`, and returns that value. A task that has
+/// Keeps the archive in `dir` up to date until a value arrives in `signals`, and returns that value. A task that has
 /// begun by then goes on in the background.
 pub fn follow<S: Copy>(
     job: &Job,
-    folder: Location,
+    dir: Location,
     schedule: Schedule,
     signals: &Receiver<S>,
 ) -> Result<S, BackupError> {
     loop {
-        if let Some(signal) = follow_cluster(job, folder.clone(), schedule, signals)? {
+        if let Some(signal) = follow_cluster(job, dir.clone(), schedule, signals)? {
             return Ok(signal);
         }
     }
@@ -89,16 +89,16 @@ pub fn follow<S: Copy>(
 /// Writes one timeline. Returns `None` once another cluster answers at the same addresses.
 fn follow_cluster<S: Copy>(
     job: &Job,
-    folder: Location,
+    dir: Location,
     schedule: Schedule,
     signals: &Receiver<S>,
 ) -> Result<Option<S>, BackupError> {
-    let catalog = prepare(job, &folder)?;
+    let catalog = prepare(job, &dir)?;
     (job.notify)(match catalog.segments.last() {
-        Some(last) => Notice::ArchiveContinues { folder: &folder, revision: last.end.revision },
-        None => Notice::ArchiveBegins { folder: &folder },
+        Some(last) => Notice::ArchiveContinues { dir: &dir, revision: last.end.revision },
+        None => Notice::ArchiveBegins { dir: &dir },
     });
-    let worker = Worker { job: job.clone(), schedule, folder, cluster: catalog.cluster, is_replaced: Arc::default() };
+    let worker = Worker { job: job.clone(), schedule, dir, cluster: catalog.cluster, is_replaced: Arc::default() };
     let (results, finished) = mpsc::channel();
     let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
     let (options, mut clock) = (options(job, schedule), Clock::default());
@@ -130,7 +130,7 @@ fn follow_cluster<S: Copy>(
         }
         if let Err(error) = follower.finish(clock.now(), &task, result.ok()) {
             if let FollowError::Diverged(_) = error {
-                return Err(Mistake::Diverged { folder: worker.folder.to_string(), error }.into());
+                return Err(Mistake::Diverged { dir: worker.dir.to_string(), error }.into());
             }
             (job.notify)(Notice::Follower { error });
         }
@@ -156,33 +156,33 @@ fn options(job: &Job, schedule: Schedule) -> FollowOptions {
 }
 
 /// Checks for mistakes that no retry would correct, and returns the catalog of this cluster's timeline.
-fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
+fn prepare(job: &Job, dir: &Location) -> Result<Catalog, BackupError> {
     keys::check(&job.recipients)?;
-    if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
+    if dir.is_standard_stream() || matches!(dir, Location::S3(_)) && !dir.is_directory() {
         return Err(Mistake::ArchiveInFile.into());
     }
     job.request_once(Operation::Backup(BackupRequest::Follow))?;
     let cluster = job.cluster_id()?;
-    folder.make_folder()?;
-    let timelines = timelines(&folder.list()?);
+    dir.make_directory()?;
+    let timelines = timelines(&dir.list()?);
     let own = timelines.iter().find(|timeline| timeline.cluster == cluster);
     if let Some(last) = timelines.last()
         && own.is_none()
         && !has_ancestor(job, &timelines)?
     {
-        let (folder, archived) = (folder.to_string(), last.cluster);
-        return Err(Mistake::ForeignArchive { folder, archived, actual: cluster }.into());
+        let (dir, archived) = (dir.to_string(), last.cluster);
+        return Err(Mistake::ForeignArchive { dir, archived, actual: cluster }.into());
     }
     // An unreadable base must not keep the follower from taking a new one.
     let last_base = timelines.iter().rev().find_map(|it| Some(Object::Base(*it.bases.last()?).name(it.cluster)));
-    if job.recipients.is_empty() && last_base.is_some_and(|base| folder.join(&base).open().is_ok_and(is_encrypted)) {
-        return Err(Mistake::EncryptedArchive(folder.to_string()).into());
+    if job.recipients.is_empty() && last_base.is_some_and(|base| dir.join(&base).open().is_ok_and(is_encrypted)) {
+        return Err(Mistake::EncryptedArchive(dir.to_string()).into());
     }
-    if let Location::Local(directory) = folder {
+    if let Location::Local(directory) = dir {
         remove_unlocked_parts(directory, |name| Object::parse(name).is_some());
     }
     if timelines.iter().any(|timeline| timeline.cluster != cluster) {
-        (job.notify)(Notice::ForeignFilesKept { folder, cluster });
+        (job.notify)(Notice::ForeignFilesKept { dir, cluster });
     }
     Ok(own.cloned().unwrap_or(Catalog::new(cluster, [])))
 }
@@ -240,14 +240,14 @@ impl Worker {
             Task::Read(request) | Task::Write(request) => done.reply = Some(self.send_request(connection, *request)?),
             Task::Store(object, content) => {
                 let mut writer =
-                    Writer::open(&Target::in_archive(self.folder.join(&object.name(self.cluster))), recipients)?;
+                    Writer::open(&Target::in_archive(self.dir.join(&object.name(self.cluster))), recipients)?;
                 writer.write(content)?;
                 writer.finish(&self.job.checksums)?;
             }
             Task::TakeBase => {
-                let copy = copy_from_any_source(&self.job, self.cluster, Destination::Base(&self.folder))?;
-                let (folder, revision) = (&self.folder, copy.head.revision);
-                (self.job.notify)(Notice::NewBase { folder, revision, bytes: copy.bytes });
+                let copy = copy_from_any_source(&self.job, self.cluster, Destination::Base(&self.dir))?;
+                let (dir, revision) = (&self.dir, copy.head.revision);
+                (self.job.notify)(Notice::NewBase { dir, revision, bytes: copy.bytes });
                 done.base = copy.point;
                 // The segments before this base are never read back again.
                 self.job.checksums.lock().retain(|name, _| {
@@ -257,18 +257,18 @@ impl Worker {
                     done.listed = self.list();
                 }
             }
-            Task::Delete(object) => self.folder.join(&object.name(self.cluster)).delete()?,
+            Task::Delete(object) => self.dir.join(&object.name(self.cluster)).delete()?,
             Task::Verify(object) => {
-                done.verdict = Some(self.job.verify(&self.folder.join(&object.name(self.cluster)))?)
+                done.verdict = Some(self.job.verify(&self.dir.join(&object.name(self.cluster)))?)
             }
         }
         Ok(done)
     }
 
-    /// Lists this cluster's objects in the folder. A failure only causes a warning: if it made the task `TakeBase`
+    /// Lists this cluster's objects in the directory. A failure only causes a warning: if it made the task `TakeBase`
     /// fail, the follower would repeat that task and store another base.
     fn list(&self) -> Vec<Object> {
-        let names = self.folder.list().unwrap_or_else(|error| {
+        let names = self.dir.list().unwrap_or_else(|error| {
             (self.job.notify)(Notice::NotListed { error });
             Vec::new()
         });

@@ -32,7 +32,7 @@ pub fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
 #[derive(Default)]
 pub struct Decryption {
     pub identities: Option<Identities>,
-    /// Anybody who may write to a folder can add a file that is not encrypted. So a reader who has keys refuses such a
+    /// Anybody who may write to a directory can add a file that is not encrypted. So a reader who has keys refuses such a
     /// file, unless this is set.
     pub allow_unencrypted: bool,
 }

@@ -1,4 +1,4 @@
-//! Reads every byte of a folder of backups or an archive, and finds what is damaged.
+//! Reads every byte of a directory of backups or an archive, and finds what is damaged.
 
 use crate::{
     Archive,
@@ -28,7 +28,7 @@ pub struct PlainBackup {
 }
 
 impl Archive {
-    /// Checks all files of the folder. Damage is part of the result, and no error.
+    /// Checks all files of the directory. Damage is part of the result, and no error.
     pub fn inspect(&self) -> Result<Inspection, BackupError> {
         let (mut corruption, mut backups) = (Corruption::default(), Vec::new());
         for Dated { name, .. } in &self.backups {

@@ -10,7 +10,7 @@ use crate::{
     keys::{self, Recipient},
     location::Location,
     notice::{Notice, Notify},
-    series::{FOLDER_SERIES, dated_path, delete_oldest},
+    series::{DIRECTORY_SERIES, dated_path, delete_oldest},
     target::{Checksums, Target, Writer, remove_abandoned},
 };
 use iosdb_admin::{
@@ -73,7 +73,7 @@ pub struct Taken {
 }
 
 impl Job {
-    /// Takes one backup into a file, a folder or a stream.
+    /// Takes one backup into a file, a directory or a stream.
     pub fn take(&self, path: &Path) -> Result<Taken, BackupError> {
         keys::check(&self.recipients)?;
         let series = series_of(self, path)?.inspect(|series| remove_abandoned(series));
@@ -144,8 +144,8 @@ fn report(job: &Job) {
 /// If the backup belongs to a series, returns the path of the series, which is the backup's path without the date.
 fn series_of(job: &Job, path: &Path) -> Result<Option<PathBuf>, BackupError> {
     let location = Location::of(path)?;
-    if location.is_folder() {
-        return location.make_folder().map(|()| Some(path.join(FOLDER_SERIES)));
+    if location.is_directory() {
+        return location.make_directory().map(|()| Some(path.join(DIRECTORY_SERIES)));
     }
     let is_series = job.every.is_some() || job.keep.is_some();
     // An existing file under the undated name is fine: a series never overwrites it.
@@ -160,7 +160,7 @@ pub(crate) enum Destination<'a> {
     Plain(&'a Target),
     /// A new file of the series with this path. The name comes from the backup's head.
     Series(&'a Path),
-    /// A new base (a full backup) in the archive in this folder. The name of a base contains its [`Point`], so the name
+    /// A new base (a full backup) in the archive in this directory. The name of a base contains its [`Point`], so the name
     /// is known only after the copy has begun.
     Base(&'a Location),
 }
@@ -218,9 +218,9 @@ fn copy_from(
     let target = match destination {
         Destination::Plain(target) => target,
         Destination::Series(path) => &Target::of(&dated_path(path, &head.time, cluster, head.revision))?,
-        Destination::Base(folder) => &loop {
+        Destination::Base(dir) => &loop {
             if let Some(point) = encoder.parts().point {
-                break Target::in_archive(folder.join(&Object::Base(point).name(cluster)));
+                break Target::in_archive(dir.join(&Object::Base(point).name(cluster)));
             }
             let block = copy.next_block()?.filter(|_| first_bytes.len() < POINT_WITHIN_BYTES);
             let block = block.ok_or_else(|| io::Error::other("its snapshot is older than the archive"))?;

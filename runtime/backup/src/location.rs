@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A file or a folder. The local path `-` means standard input or standard output.
+/// A file or a directory. The local path `-` means standard input or standard output.
 #[derive(Clone)]
 pub enum Location {
     Local(PathBuf),
@@ -44,9 +44,9 @@ impl Location {
         matches!(self, Self::Local(path) if path.as_os_str() == "-")
     }
 
-    /// Whether this location is a folder. S3 has no directories, so an S3 path counts as a folder unless it ends in
+    /// Whether this location is a directory. S3 has no directories, so an S3 path counts as a directory unless it ends in
     /// `.backup` or `.base`.
-    pub fn is_folder(&self) -> bool {
+    pub fn is_directory(&self) -> bool {
         match self {
             Self::Local(path) => path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/"),
             Self::S3(path) => ![".backup", ".base"].iter().any(|suffix| path.to_string().ends_with(suffix)),
@@ -88,14 +88,14 @@ impl Location {
 
     /// Creates the directory if it is missing. Fails if its parent is missing too, because that can mean that a volume
     /// is not mounted.
-    pub fn make_folder(&self) -> Result<(), BackupError> {
+    pub fn make_directory(&self) -> Result<(), BackupError> {
         match self {
             Self::Local(path) => durable::create_directory(path, 0o700).map_err(self.error("make the directory")),
             Self::S3(_) => Ok(()),
         }
     }
 
-    /// The names in this folder.
+    /// The names in this directory.
     pub fn list(&self) -> Result<Vec<String>, BackupError> {
         let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
         let names = match self {

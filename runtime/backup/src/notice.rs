@@ -9,9 +9,9 @@ use std::{fmt, sync::Arc};
 pub type Notify = Arc<dyn Fn(Notice<'_>) + Send + Sync>;
 
 pub enum Notice<'a> {
-    ArchiveBegins { folder: &'a Location },
-    ArchiveContinues { folder: &'a Location, revision: Revision },
-    NewBase { folder: &'a Location, revision: Revision, bytes: u64 },
+    ArchiveBegins { dir: &'a Location },
+    ArchiveContinues { dir: &'a Location, revision: Revision },
+    NewBase { dir: &'a Location, revision: Revision, bytes: u64 },
     TaskFails { name: &'a str, error: &'a BackupError },
     TaskWorksAgain { name: &'a str },
     Follower { error: FollowError },
@@ -19,7 +19,7 @@ pub enum Notice<'a> {
     Lost { error: BackupError },
     NotDrained,
     NotRecorded { error: BackupError },
-    ForeignFilesKept { folder: &'a Location, cluster: ClusterId },
+    ForeignFilesKept { dir: &'a Location, cluster: ClusterId },
     LaterBackupKept { name: &'a str },
     NewerBackupKept { name: &'a str },
     BackupNotUsed { name: &'a str, revision: Revision },
@@ -28,12 +28,12 @@ pub enum Notice<'a> {
 impl fmt::Display for Notice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ArchiveBegins { folder } => write!(f, "{folder}: the archive begins"),
-            Self::ArchiveContinues { folder, revision } => {
-                write!(f, "{folder}: the archive continues after revision {revision}")
+            Self::ArchiveBegins { dir } => write!(f, "{dir}: the archive begins"),
+            Self::ArchiveContinues { dir, revision } => {
+                write!(f, "{dir}: the archive continues after revision {revision}")
             }
-            Self::NewBase { folder, revision, bytes } => {
-                write!(f, "{folder}: new base at revision {revision}, {bytes} bytes")
+            Self::NewBase { dir, revision, bytes } => {
+                write!(f, "{dir}: new base at revision {revision}, {bytes} bytes")
             }
             Self::TaskFails { name, error } => write!(f, "warning: {name} fails, and is tried again: {error}"),
             Self::TaskWorksAgain { name } => write!(f, "{name} works again"),
@@ -48,9 +48,9 @@ impl fmt::Display for Notice<'_> {
             Self::NotRecorded { error } => {
                 write!(f, "warning: the backup is complete, but the cluster has not recorded it: {error}")
             }
-            Self::ForeignFilesKept { folder, cluster } => write!(
+            Self::ForeignFilesKept { dir, cluster } => write!(
                 f,
-                "{folder}: only the files of this cluster, {cluster}, are pruned. Delete the others once you no longer \
+                "{dir}: only the files of this cluster, {cluster}, are pruned. Delete the others once you no longer \
                  need them"
             ),
             Self::LaterBackupKept { name } => {

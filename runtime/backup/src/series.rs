@@ -13,8 +13,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The base name of the backups that are written to a folder. [`dated_path`] adds the date of each backup to this name.
-pub const FOLDER_SERIES: &str = "ios.backup";
+/// The base name of the backups that are written to a directory. [`dated_path`] adds the date of each backup to this name.
+pub const DIRECTORY_SERIES: &str = "ios.backup";
 /// The length of the date in a file name, such as `20261222T134006Z`.
 const DATE_LENGTH: usize = 16;
 
@@ -102,11 +102,11 @@ pub fn delete_oldest(
     verify: &dyn Fn(&Location) -> Result<Verdict, BackupError>,
     notify: &dyn Fn(Notice<'_>),
 ) -> Result<(), BackupError> {
-    let folder = Location::of(directory_of(path))?;
+    let dir = Location::of(directory_of(path))?;
     let (mut files, foreign): (Vec<_>, _) =
-        Dated::all(path, &folder.list()?).into_iter().partition(|file| file.cluster == Some(cluster));
+        Dated::all(path, &dir.list()?).into_iter().partition(|file| file.cluster == Some(cluster));
     if !foreign.is_empty() {
-        notify(Notice::ForeignFilesKept { folder: &folder, cluster });
+        notify(Notice::ForeignFilesKept { dir: &dir, cluster });
     }
     let new = files.iter().position(|file| Some(file.name.as_ref()) == new_backup.file_name());
     let new = new.ok_or_else(|| io_error("list", new_backup)(ErrorKind::NotFound.into()))?;
@@ -121,13 +121,13 @@ pub fn delete_oldest(
     while kept < keep
         && let Some(file) = files.pop()
     {
-        match verify(&folder.join(&file.name)) {
+        match verify(&dir.join(&file.name)) {
             Ok(verdict) => kept += usize::from(verdict != Verdict::Lost),
             // A failed run is repeated soon, and its new files would displace the whole series.
             Err(error) => notify(Notice::Lost { error }),
         }
     }
-    files.iter().try_for_each(|file| folder.join(&file.name).delete())
+    files.iter().try_for_each(|file| dir.join(&file.name).delete())
 }
 
 #[cfg(test)]

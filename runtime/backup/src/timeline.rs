@@ -1,6 +1,6 @@
-//! A restored cluster has a new id, and goes on in the same folder. The files of each cluster form a *timeline*.
+//! A restored cluster has a new id, and goes on in the same directory. The files of each cluster form a *timeline*.
 //!
-//! A restore records the old cluster among the *ancestors* of the state. A cluster belongs into a folder only if one of
+//! A restore records the old cluster among the *ancestors* of the state. A cluster belongs into a directory only if one of
 //! its ancestors is there.
 
 use iosdb_store::archive::{Catalog, Object, Period};

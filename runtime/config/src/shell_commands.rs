@@ -34,12 +34,12 @@ pub fn absolute_text(path: &Path) -> Option<String> {
 pub fn program() -> String {
     let Ok(own_path) = env::current_exe() else { return "ios".to_owned() };
     let search_path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&search_path).map(|folder| folder.join("ios")).find(|program| program.is_file());
+    let found = env::split_paths(&search_path).map(|dir| dir.join("ios")).find(|program| program.is_file());
     let is_on_path = found.and_then(|found| found.canonicalize().ok()).is_some_and(|found| found == own_path);
     if is_on_path { "ios".to_owned() } else { own_path.display().to_string() }
 }
 
-/// A command that empties a data directory, and keeps the member's files in a new folder there.
+/// A command that empties a data directory, and keeps the member's files in a new directory there.
 pub fn move_aside(data: &str) -> String {
     let data = quoted(data.trim_end_matches('/'));
     format!("mv {data}/member \"$(mktemp -d {data}/old.{})\"", "X".repeat(4))

@@ -488,8 +488,8 @@ fn cluster_set_accepts_the_same_values_as_the_file() {
 
 #[test]
 fn tls_paths_expand_the_member_id_and_are_relative_to_the_config_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name);
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
     std::fs::write(path("ios.toml"), format!("{EVERY_KEY}{MEMBERS}")).unwrap();
     let tls = ClusterFile::load(&path("ios.toml")).unwrap().tls;
     let clients = tls.for_clients(NodeId(2)).unwrap();

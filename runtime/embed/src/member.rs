@@ -20,7 +20,7 @@ use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_server::{
     Directory, End, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
     health::{self, Check},
-    lifecycle::{self, JoinTarget, Program},
+    lifecycle::{self, JoinTarget, ServerBinary},
 };
 use iosdb_typed::{Request, StateMachine, Typed, decode_reply};
 use std::{
@@ -304,7 +304,7 @@ struct Embedded<'a, M> {
     machine: PhantomData<M>,
 }
 
-impl<M: StateMachine + Send> Program for Embedded<'_, M> {
+impl<M: StateMachine + Send> ServerBinary for Embedded<'_, M> {
     type Service = Typed<M>;
     type Error = Error;
 

@@ -53,7 +53,7 @@ pub mod testing;
 mod usage;
 
 pub use clients::{ClientLimits, THREADS_MAX};
-pub use directory::{Directory, DirectoryError, Found, GuardedPath, MemberFolder, Owner};
+pub use directory::{Directory, DirectoryError, Found, GuardedPath, MemberDirectory, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;

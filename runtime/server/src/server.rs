@@ -364,7 +364,7 @@ fn open<S: Service + Send>(
     let vocabulary = config.extension.as_ref().map_or(Vocabulary::OPAQUE, |extension| extension.vocabulary());
     let (event_logger, slow_log) = (NodeEventLogger::new(&metrics), SlowLog::new(config.options.slow_request, vocabulary));
     let (stop, overview) = (stop.clone(), Collector::new(doctor));
-    let gate = GateDriver::start(directory.folder().clone(), metadata, Directory::is_joining(&config.data))
+    let gate = GateDriver::start(directory.directory_handle().clone(), metadata, Directory::is_joining(&config.data))
         .map_err(system_error("start a thread"))?;
     let resources =
         Resources { gate, event_log, clock, poll, timer, disk, stop, event_logger, slow_log, host_info, overview };

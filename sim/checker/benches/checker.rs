@@ -37,9 +37,9 @@ const ROUNDS_LARGE: usize = 5;
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let against = args.iter().position(|arg| arg == "--against").and_then(|at| args.get(at + 1));
-    let folder = args.first().filter(|arg| !arg.starts_with('-'));
+    let dir = args.first().filter(|arg| !arg.starts_with('-'));
     let other_times = against.map_or(BTreeMap::new(), |file| read_times(Path::new(file)));
-    let histories = folder.map_or_else(generate_histories, |folder| read_folder(Path::new(folder)));
+    let histories = dir.map_or_else(generate_histories, |dir| read_directory(Path::new(dir)));
     report(&histories, &other_times);
     measure_witness_replay();
     measure_many_clients();
@@ -101,13 +101,13 @@ fn read_times(file: &Path) -> BTreeMap<String, f64> {
 }
 
 /// Every history in a directory and its subdirectories, by file name without extension.
-fn read_folder(folder: &Path) -> Vec<(String, History)> {
+fn read_directory(dir: &Path) -> Vec<(String, History)> {
     let mut files: Vec<PathBuf> = Vec::new();
-    let mut folders = vec![folder.to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        let entries = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let mut directories = vec![dir.to_path_buf()];
+    while let Some(dir) = directories.pop() {
+        let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
         for path in entries.filter_map(|entry| entry.ok().map(|entry| entry.path())) {
-            if path.is_dir() { folders.push(path) } else { files.push(path) }
+            if path.is_dir() { directories.push(path) } else { files.push(path) }
         }
     }
     files.sort();

@@ -88,8 +88,8 @@ fn timed_handlers_of_a_large_page_are_quick() {
 
 /// Runs the page's self-test in the browser and returns its results.
 fn run_self_test(page: &str) -> SelfTestResult {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let file = folder.path().join("page.html");
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let file = dir.path().join("page.html");
     std::fs::write(&file, page).expect("the page can be written");
     let mut browser = Browser::open(&format!("file://{}#selftest", file.display()));
     browser.wait("selftest");

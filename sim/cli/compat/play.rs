@@ -22,16 +22,16 @@ const MIDDLE_OF_ACCEPT: &str = "{
 struct Play {
     server: Child,
     url: String,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Play {
     fn start(arguments: &[&str]) -> (Self, Browser) {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut server =
-            Command::new(SIM).arg("play").args(arguments).current_dir(&folder).stdout(Stdio::piped()).spawn().unwrap();
+            Command::new(SIM).arg("play").args(arguments).current_dir(&dir).stdout(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-        let play = Self { server, url: line.replace("Open ", ""), folder };
+        let play = Self { server, url: line.replace("Open ", ""), dir };
         let mut browser = Browser::open(&play.url);
         browser.expect("#verdict", "every property holds");
         (play, browser)
@@ -94,7 +94,7 @@ fn clicks_lose_a_write_and_the_shrunk_file_replays() {
     act(browser, "#shrink", "", "Shrunk from");
     browser.wait("!scenario.value.includes('set drop')");
     act(browser, "#save", "", "sim replay scenario-1.ios");
-    let replay = Command::new(SIM).args(["replay", "scenario-1.ios"]).current_dir(&play.folder).output().unwrap();
+    let replay = Command::new(SIM).args(["replay", "scenario-1.ios"]).current_dir(&play.dir).output().unwrap();
     let (printed, digest) =
         (String::from_utf8(replay.stdout).unwrap(), browser.run("/digest \\w{16}/.exec(facts.textContent)[0]"));
     assert!(replay.status.success() && printed.contains("violation"), "{printed}");
@@ -141,8 +141,8 @@ fn a_run_ends_with_its_server() {
 
 #[test]
 fn the_name_of_a_saved_file_is_safe_in_a_shell() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("`a b;c.ios");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("`a b;c.ios");
     fs::write(&file, "c0 put k a").unwrap();
     let (_play, mut browser) = Play::start(&[file.to_str().unwrap()]);
     act(&mut browser, "#save", "", "sim replay scenario-a-b-c-1.ios");
@@ -178,7 +178,7 @@ fn a_long_run_opens_on_its_overview_and_zooms_in_to_arrows() {
 #[test]
 fn a_foreign_page_cannot_use_the_server() {
     let (play, mut browser) = Play::start(&[]);
-    let (url, files) = (&play.url, || fs::read_dir(&play.folder).unwrap().count());
+    let (url, files) = (&play.url, || fs::read_dir(&play.dir).unwrap().count());
     let (host, secret) = url.trim_start_matches("http://").split_once('/').unwrap();
 
     // This page has another origin, and even knows the secret. The browser's complaints about it are expected.
@@ -206,10 +206,10 @@ fn a_foreign_page_cannot_use_the_server() {
     assert_eq!(post(&format!("{save}/../x"), host, host), "404");
     assert_eq!(files(), 0);
 
-    std::os::unix::fs::symlink("elsewhere", play.folder.path().join("scenario-1.ios")).unwrap();
+    std::os::unix::fs::symlink("elsewhere", play.dir.path().join("scenario-1.ios")).unwrap();
     assert_eq!(post(&save, host, host), "200");
     assert_eq!(
-        (fs::read_to_string(play.folder.path().join("scenario-2.ios")).unwrap().as_str(), files()),
+        (fs::read_to_string(play.dir.path().join("scenario-2.ios")).unwrap().as_str(), files()),
         ("seed 1", 2)
     );
 }

@@ -16,7 +16,7 @@ const SHRINKS_MAX: usize = 3;
 
 /// Saves failures as scenario files.
 pub struct FailureSaver {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The name of the profile or scenario file that is run with each seed.
     source_name: String,
     /// How many more failures may be shrunk.
@@ -27,22 +27,22 @@ pub struct FailureSaver {
 }
 
 impl FailureSaver {
-    /// Creates a saver that writes to `folder`, and also shrinks failures if `should_shrink` is set.
-    pub fn new(folder: &Path, source_name: String, should_shrink: bool) -> Self {
+    /// Creates a saver that writes to `dir`, and also shrinks failures if `should_shrink` is set.
+    pub fn new(dir: &Path, source_name: String, should_shrink: bool) -> Self {
         let shrinks_left = if should_shrink { SHRINKS_MAX } else { 0 };
-        Self { folder: folder.to_path_buf(), source_name, shrinks_left, shrunk_properties: BTreeSet::new() }
+        Self { dir: dir.to_path_buf(), source_name, shrinks_left, shrunk_properties: BTreeSet::new() }
     }
 
     pub fn save(&mut self, failure: &FailedRun) -> Result<ViolationRecord, String> {
         let FailedRun { seed, scenario, violation } = failure;
         let found_by = format!("{} seed {seed}", self.source_name);
         let name = format!("{}-{seed}-{}", self.source_name, violation.oracle);
-        let file = self.folder.join(format!("{name}.ios"));
+        let file = self.dir.join(format!("{name}.ios"));
         write(&file, &scenario.with_story(&format!("Found by {found_by}: {violation}")))?;
         let mut small = None;
         if self.shrinks_left > 0 && self.shrunk_properties.insert((violation.oracle, violation.property())) {
             self.shrinks_left -= 1;
-            small = save_shrunk(&self.folder.join(format!("{name}.small.ios")), failure)?;
+            small = save_shrunk(&self.dir.join(format!("{name}.small.ios")), failure)?;
         }
         let (scenario, small) = (file.display().to_string(), small.map(|small| small.display().to_string()));
         Ok(ViolationRecord { seed: *seed, oracle: violation.oracle.to_string(), scenario, small })
@@ -60,7 +60,7 @@ fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, Stri
 
 /// Writes a file and creates its directory if needed.
 pub fn write(file: &Path, text: &str) -> Result<(), String> {
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let written = folder.map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(file, text));
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let written = dir.map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(file, text));
     written.map_err(|error| format!("cannot save {}: {error}", file.display()))
 }

@@ -7,13 +7,13 @@ use std::{
 
 const README: &str = include_str!("../../../README.md");
 
-fn sim(folder: &Path, args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_sim")).current_dir(folder).args(args).output().expect("the simulator starts")
+fn sim(dir: &Path, args: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_sim")).current_dir(dir).args(args).output().expect("the simulator starts")
 }
 
-/// Runs `sim` in `folder`, and asserts that it exits with `code` and prints `expected`. Returns all that it printed.
-fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
-    let output = sim(folder, args);
+/// Runs `sim` in `dir`, and asserts that it exits with `code` and prints `expected`. Returns all that it printed.
+fn check(dir: &Path, args: &[&str], code: i32, expected: &str) -> String {
+    let output = sim(dir, args);
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{args:?}:\n{text}");
     assert!(text.contains(expected), "{args:?} does not print {expected:?}:\n{text}");
@@ -24,9 +24,9 @@ fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
 #[test]
 fn the_seed_of_the_readme_is_worth_showing() {
     let (_, rest) = README.split_once(" --seed ").unwrap();
-    let (folder, seed) = (tempfile::tempdir().unwrap(), rest.lines().next().unwrap());
+    let (dir, seed) = (tempfile::tempdir().unwrap(), rest.lines().next().unwrap());
     let report: serde_json::Value =
-        serde_json::from_slice(&sim(folder.path(), &["--seed", seed, "--json"]).stdout).unwrap();
+        serde_json::from_slice(&sim(dir.path(), &["--seed", seed, "--json"]).stdout).unwrap();
     let count = |name: &str| report["counters"][name].as_u64().unwrap();
     for fault in ["crashes_process", "crashes_power", "partitions"] {
         assert!(count(fault) > 0, "seed {seed} has no {fault}");
@@ -46,20 +46,20 @@ fn section_labels(summary: &str) -> Vec<&str> {
 /// The counters and digests in the README are only examples, because every change of the generator changes them.
 #[test]
 fn the_readme_shows_the_sections_of_a_run_and_of_a_sweep() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let examples: Vec<&str> = README.split("```text\n").skip(1).collect();
-    let run = check(folder.path(), &["--seed", "39", "--profile", "protocol"], 0, "verdict ok (digest ");
+    let run = check(dir.path(), &["--seed", "39", "--profile", "protocol"], 0, "verdict ok (digest ");
     assert_eq!(section_labels(&run), section_labels(examples[0]));
-    let sweep = check(folder.path(), &["--seeds", "39..41", "--profile", "protocol"], 0, "verdict ok");
+    let sweep = check(dir.path(), &["--seeds", "39..41", "--profile", "protocol"], 0, "verdict ok");
     assert_eq!(section_labels(&sweep), section_labels(examples[1]));
 }
 
 #[test]
 fn only_a_long_sweep_prints_a_hint_in_an_unoptimized_build() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let prints_hint = |arguments: &str| {
         let arguments: Vec<&str> = arguments.split(' ').collect();
-        let output = sim(folder.path(), &[&["--profile", "calm"], &arguments[..]].concat());
+        let output = sim(dir.path(), &[&["--profile", "calm"], &arguments[..]].concat());
         assert!(String::from_utf8_lossy(&output.stdout).contains("digest"), "{output:?}");
         String::from_utf8_lossy(&output.stderr).contains("cargo run --release -p sim")
     };
@@ -71,61 +71,61 @@ fn only_a_long_sweep_prints_a_hint_in_an_unoptimized_build() {
 
 #[test]
 fn unusable_input_is_rejected_with_exit_2() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    check(folder, &["--resume", "done.jsonl"], 2, "--seeds");
-    check(folder, &["--seed", "x"], 2, "not a seed");
-    check(folder, &["--seeds", "5..5"], 2, "no seed in 5..5");
-    check(folder, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
-    check(folder, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, lifecycle, long");
-    check(folder, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
-    check(folder, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
-    check(folder, &["--seed", "1", "--first"], 2, "--seeds");
-    check(folder, &["--seed", "1", "--json", "--shard", "1/2"], 2, "--seeds");
-    check(folder, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    check(dir, &["--resume", "done.jsonl"], 2, "--seeds");
+    check(dir, &["--seed", "x"], 2, "not a seed");
+    check(dir, &["--seeds", "5..5"], 2, "no seed in 5..5");
+    check(dir, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
+    check(dir, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, lifecycle, long");
+    check(dir, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
+    check(dir, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
+    check(dir, &["--seed", "1", "--first"], 2, "--seeds");
+    check(dir, &["--seed", "1", "--json", "--shard", "1/2"], 2, "--seeds");
+    check(dir, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
     for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
         &["planted", "--check", "--keep"],
         &["planted", "--refinement", "--keep"],
     ] {
-        check(folder, conflicting_args, 2, "cannot be used with");
+        check(dir, conflicting_args, 2, "cannot be used with");
     }
-    check(folder, &["replay", "absent.ios"], 2, "cannot read absent.ios");
-    std::fs::write(folder.join("bad.ios"), "ios-scenario 1\nclutser nodes=3\n").unwrap();
+    check(dir, &["replay", "absent.ios"], 2, "cannot read absent.ios");
+    std::fs::write(dir.join("bad.ios"), "ios-scenario 1\nclutser nodes=3\n").unwrap();
     check(
-        folder,
+        dir,
         &["replay", "bad.ios"],
         2,
         "bad.ios: line 2: unknown directive \"clutser\"; did you mean \"cluster\"?",
     );
-    std::fs::write(folder.join("bad.json"), "{}").unwrap();
-    check(folder, &["merge", "bad.json"], 2, "bad.json is not a report of a sweep");
+    std::fs::write(dir.join("bad.json"), "{}").unwrap();
+    check(dir, &["merge", "bad.json"], 2, "bad.json is not a report of a sweep");
 }
 
 #[test]
 fn an_unknown_situation_is_rejected_and_a_missed_one_is_explained() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     for (name, code, expected) in [("transfer", 2, "transfer is no situation"), ("transfers", 1, "not reach transfers")]
     {
-        std::fs::write(folder.join("a.ios"), format!("c0 put k a\nreaches {name}\n")).unwrap();
-        check(folder, &["replay", "a.ios"], code, expected);
-        check(folder, &["explain", "a.ios"], code, expected);
+        std::fs::write(dir.join("a.ios"), format!("c0 put k a\nreaches {name}\n")).unwrap();
+        check(dir, &["replay", "a.ios"], code, expected);
+        check(dir, &["explain", "a.ios"], code, expected);
     }
 }
 
 #[test]
 fn bug_that_cannot_be_planted_is_reported_with_its_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let check = |args: &[&str], code, expected: &str| check(folder, &[&["planted"], args].concat(), code, expected);
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let check = |args: &[&str], code, expected: &str| check(dir, &[&["planted"], args].concat(), code, expected);
     check(&["--check"], 2, "cannot read sim/mutants");
-    std::fs::create_dir_all(folder.join("sim/mutants")).unwrap();
-    std::fs::write(folder.join("a.rs"), "one two two").unwrap();
+    std::fs::create_dir_all(dir.join("sim/mutants")).unwrap();
+    std::fs::write(dir.join("a.rs"), "one two two").unwrap();
     let write_spec = |find: &str| {
         let head = "about = \"a\"\nhistory = \"h\"\noracles = [\"commit\"]\nseeds = 9\n[[edit]]\nfile = \"a.rs\"\n";
-        std::fs::write(folder.join("sim/mutants/bug.toml"), format!("{head}find = \"{find}\"\nreplace = \"\"\n"))
+        std::fs::write(dir.join("sim/mutants/bug.toml"), format!("{head}find = \"{find}\"\nreplace = \"\"\n"))
             .unwrap();
     };
     write_spec("one");
@@ -141,45 +141,45 @@ fn bug_that_cannot_be_planted_is_reported_with_its_file() {
 #[test]
 #[ignore = "nightly"]
 fn situations_that_no_report_has_reached_are_listed() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     for (name, seeds) in [("calm", "0..3"), ("service", "0..40")] {
-        let json = sim(folder, &["--seeds", seeds, "--profile", name, "--refinement", "on", "--json"]).stdout;
+        let json = sim(dir, &["--seeds", seeds, "--profile", name, "--refinement", "on", "--json"]).stdout;
         let mut report: serde_json::Value = serde_json::from_slice(&json).unwrap();
         report["counters"]["disks_wiped"] = 0.into();
-        std::fs::write(folder.join(format!("{name}.json")), report.to_string()).unwrap();
+        std::fs::write(dir.join(format!("{name}.json")), report.to_string()).unwrap();
     }
-    let calm = check(folder, &["covers", "calm.json"], 1, "never reached: two_leaders");
+    let calm = check(dir, &["covers", "calm.json"], 1, "never reached: two_leaders");
     assert!(calm.contains("crashes_power") && !calm.contains("Learned::Counted") && !calm.contains("undecided"));
-    let both = check(folder, &["covers", "calm.json", "service.json"], 1, "never reached: disks_wiped");
+    let both = check(dir, &["covers", "calm.json", "service.json"], 1, "never reached: disks_wiped");
     assert!(!both.contains("two_leaders") && both.lines().count() < calm.lines().count(), "{both}");
-    std::fs::write(folder.join("bad.json"), "{}").unwrap();
-    check(folder, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
+    std::fs::write(dir.join("bad.json"), "{}").unwrap();
+    check(dir, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
     // If a report has reached every situation, the command lists none.
-    let text = std::fs::read_to_string(folder.join("service.json")).unwrap();
+    let text = std::fs::read_to_string(dir.join("service.json")).unwrap();
     let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
     for key in ["marks", "counters"] {
         all[key].as_object_mut().unwrap().values_mut().for_each(|count| *count = 40.into());
     }
-    std::fs::write(folder.join("all.json"), all.to_string()).unwrap();
-    check(folder, &["covers", "all.json"], 0, "every situation and every counter was reached");
+    std::fs::write(dir.join("all.json"), all.to_string()).unwrap();
+    check(dir, &["covers", "all.json"], 0, "every situation and every counter was reached");
     let mut apart = all.clone();
     apart["marks"]["rot+undo"] = 0.into();
-    std::fs::write(folder.join("apart.json"), apart.to_string()).unwrap();
-    check(folder, &["covers", "apart.json"], 1, "never met: rot+undo");
+    std::fs::write(dir.join("apart.json"), apart.to_string()).unwrap();
+    check(dir, &["covers", "apart.json"], 1, "never met: rot+undo");
     apart["marks"]["limit_reached:debt_work"] = 0.into();
-    std::fs::write(folder.join("below.json"), apart.to_string()).unwrap();
-    check(folder, &["covers", "below.json"], 1, "no seed crosses core/node/src/limits.rs debt_work");
+    std::fs::write(dir.join("below.json"), apart.to_string()).unwrap();
+    check(dir, &["covers", "below.json"], 1, "no seed crosses core/node/src/limits.rs debt_work");
     all["counters"]["runs_check_availability"] = 27.into();
-    std::fs::write(folder.join("rare.json"), all.to_string()).unwrap();
-    check(folder, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
+    std::fs::write(dir.join("rare.json"), all.to_string()).unwrap();
+    check(dir, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
 }
 
 #[test]
 fn failover_times_are_compared_with_the_recorded_baseline() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let json = sim(folder, &["--seeds", "0..1", "--profile", "calm", "--json"]).stdout;
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let json = sim(dir, &["--seeds", "0..1", "--profile", "calm", "--json"]).stdout;
     let mut report: serde_json::Value = serde_json::from_slice(&json).unwrap();
     // Each histogram maps a time, in hundredths of an election timeout, to its number of samples.
     for (name, histogram) in [
@@ -191,35 +191,35 @@ fn failover_times_are_compared_with_the_recorded_baseline() {
         ("few", r#"{"100":5}"#),
     ] {
         report["failovers"] = serde_json::from_str(&format!(r#"{{"crash_to_writes":{histogram}}}"#)).unwrap();
-        std::fs::write(folder.join(name), report.to_string()).unwrap();
+        std::fs::write(dir.join(name), report.to_string()).unwrap();
     }
-    check(folder, &["failover", "usual"], 2, "cannot read sim/cli/failover.toml");
-    check(folder, &["failover", "usual", "--update"], 0, "crash_to_writes = { median = 1.00, p99 = 2.00 }");
-    check(folder, &["failover", "similar"], 0, "1.10");
-    check(folder, &["failover", "slow"], 1, "1.00  SLOWER");
-    check(folder, &["failover", "slow-tail"], 1, "2.00  SLOWER");
-    check(folder, &["failover", "fast"], 1, "FASTER");
-    check(folder, &["failover", "few"], 2, "has 5 samples of crash_to_writes");
+    check(dir, &["failover", "usual"], 2, "cannot read sim/cli/failover.toml");
+    check(dir, &["failover", "usual", "--update"], 0, "crash_to_writes = { median = 1.00, p99 = 2.00 }");
+    check(dir, &["failover", "similar"], 0, "1.10");
+    check(dir, &["failover", "slow"], 1, "1.00  SLOWER");
+    check(dir, &["failover", "slow-tail"], 1, "2.00  SLOWER");
+    check(dir, &["failover", "fast"], 1, "FASTER");
+    check(dir, &["failover", "few"], 2, "has 5 samples of crash_to_writes");
 }
 
 #[test]
 fn a_scenario_file_is_swept_over_seeds() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    std::fs::write(folder.join("good.ios"), "ios-scenario 1\nrun 100ms\ncalm\n").unwrap();
-    check(folder, &["--scenario", "good.ios", "--seeds", "0..3", "-v"], 0, "election timeouts (3 runs)");
-    assert!(check(folder, &["--scenario", "good.ios", "--seeds", "0..1"], 0, "leaders elected").lines().count() < 12);
-    std::fs::write(folder.join("late.ios"), "ios-scenario 1\nrun 100ms\nliveness within=1ms\n").unwrap();
-    check(folder, &["--scenario", "late.ios", "--seeds", "4..6", "--no-shrink"], 1, "2 VIOLATIONS");
-    check(folder, &["replay", "scenarios/failing/late-5-liveness.ios"], 0, "as expected");
-    check(folder, &["--scenario", "absent.ios", "--seeds", "0..3"], 2, "cannot read absent.ios");
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    std::fs::write(dir.join("good.ios"), "ios-scenario 1\nrun 100ms\ncalm\n").unwrap();
+    check(dir, &["--scenario", "good.ios", "--seeds", "0..3", "-v"], 0, "election timeouts (3 runs)");
+    assert!(check(dir, &["--scenario", "good.ios", "--seeds", "0..1"], 0, "leaders elected").lines().count() < 12);
+    std::fs::write(dir.join("late.ios"), "ios-scenario 1\nrun 100ms\nliveness within=1ms\n").unwrap();
+    check(dir, &["--scenario", "late.ios", "--seeds", "4..6", "--no-shrink"], 1, "2 VIOLATIONS");
+    check(dir, &["replay", "scenarios/failing/late-5-liveness.ios"], 0, "as expected");
+    check(dir, &["--scenario", "absent.ios", "--seeds", "0..3"], 2, "cannot read absent.ios");
 }
 
 #[test]
 fn one_run_prints_the_same_report_every_time() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = check(folder.path(), &["--seed", "42", "--profile", "calm", "-v"], 0, "verdict ok");
-    assert_eq!(first, check(folder.path(), &["--seed", "0x2a", "--profile", "calm", "-v"], 0, "checks"));
+    let dir = tempfile::tempdir().unwrap();
+    let first = check(dir.path(), &["--seed", "42", "--profile", "calm", "-v"], 0, "verdict ok");
+    assert_eq!(first, check(dir.path(), &["--seed", "0x2a", "--profile", "calm", "-v"], 0, "checks"));
     for part in ["happened", "view_changes", "answered", "digest"] {
         assert!(first.contains(part), "{part} is missing:\n{first}");
     }
@@ -227,60 +227,60 @@ fn one_run_prints_the_same_report_every_time() {
 
 #[test]
 fn overview_is_short_and_its_suggested_commands_work() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    std::fs::write(folder.join("good.ios"), "ios-scenario 1\nat 500ms c0 put k v\n").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    std::fs::write(dir.join("good.ios"), "ios-scenario 1\nat 500ms c0 put k v\n").unwrap();
     for extra in [&[][..], &["--profile", "calm"], &["--scenario", "good.ios"]] {
-        let text = check(folder, &[&["--seed", "42"], extra].concat(), 0, "verdict ok");
+        let text = check(dir, &[&["--seed", "42"], extra].concat(), 0, "verdict ok");
         assert!(text.lines().count() <= 12 && text.lines().all(|line| line.len() <= 120), "{text}");
         for part in ["faults", "elected", "answered", "the history is linearizable"] {
             assert!(text.contains(part), "{part} is missing:\n{text}");
         }
         let suggested = text.lines().filter_map(|line| line.split_once(" sim ")?.1.split('#').next());
         let outputs: Vec<String> =
-            suggested.map(|command| check(folder, &command.split_whitespace().collect::<Vec<_>>(), 0, "")).collect();
+            suggested.map(|command| check(dir, &command.split_whitespace().collect::<Vec<_>>(), 0, "")).collect();
         let digest = &text.split_once("digest ").unwrap().1[..16];
         assert!(outputs.len() == 3 && outputs[2].contains(digest), "{outputs:?}");
     }
-    assert!(folder.join("protocol-seed-42.html").exists());
+    assert!(dir.join("protocol-seed-42.html").exists());
 }
 
 #[test]
 fn what_show_prints_replays_with_the_verdict_and_digest_of_its_seed() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let verdict = |arguments: &[&str]| check(folder, arguments, 0, "digest").split_once(": ").unwrap().1.to_owned();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let verdict = |arguments: &[&str]| check(dir, arguments, 0, "digest").split_once(": ").unwrap().1.to_owned();
     for seed in ["0", "1", "2"] {
-        let shown = check(folder, &["show", seed], 0, "\ngenerated\n");
-        std::fs::write(folder.join("shown.ios"), shown).unwrap();
+        let shown = check(dir, &["show", seed], 0, "\ngenerated\n");
+        std::fs::write(dir.join("shown.ios"), shown).unwrap();
         assert_eq!(verdict(&["replay", "shown.ios"]), verdict(&["replay", "--seed", seed]));
     }
-    std::fs::write(folder.join("idle.ios"), "generated\nwhen any leads nth=1000 heal").unwrap();
-    check(folder, &["replay", "idle.ios"], 0, "as expected");
+    std::fs::write(dir.join("idle.ios"), "generated\nwhen any leads nth=1000 heal").unwrap();
+    check(dir, &["replay", "idle.ios"], 0, "as expected");
 }
 
 #[test]
 fn commands_accept_a_seed_instead_of_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let scenario = check(folder, &["show", "--seed", "42"], 0, "ios-scenario 1");
-    std::fs::write(folder.join("protocol seed 42"), scenario).unwrap();
-    let story = check(folder, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
-    assert_eq!(story.as_bytes(), sim(folder, &["explain", "protocol seed 42", "--from", "0s"]).stdout);
-    check(folder, &["replay", "--seed", "42"], 0, "protocol seed 42: as expected");
-    check(folder, &["check", "--seed", "42"], 0, "protocol seed 42: ok");
-    check(folder, &["shrink", "--seed", "42"], 2, "protocol seed 42 violates nothing");
-    check(folder, &["explain", "protocol seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
-    check(folder, &["explain"], 2, "<FILE>");
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let scenario = check(dir, &["show", "--seed", "42"], 0, "ios-scenario 1");
+    std::fs::write(dir.join("protocol seed 42"), scenario).unwrap();
+    let story = check(dir, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
+    assert_eq!(story.as_bytes(), sim(dir, &["explain", "protocol seed 42", "--from", "0s"]).stdout);
+    check(dir, &["replay", "--seed", "42"], 0, "protocol seed 42: as expected");
+    check(dir, &["check", "--seed", "42"], 0, "protocol seed 42: ok");
+    check(dir, &["shrink", "--seed", "42"], 2, "protocol seed 42 violates nothing");
+    check(dir, &["explain", "protocol seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
+    check(dir, &["explain"], 2, "<FILE>");
 }
 
 #[test]
 #[ignore = "nightly"]
 fn digest_is_independent_of_shards_and_threads() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let report = |args: &[&str]| {
-        let output = sim(folder, args);
+        let output = sim(dir, args);
         assert_eq!(output.status.code(), Some(0), "{args:?}: {}", String::from_utf8_lossy(&output.stdout));
         let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
         (output.stdout, value)
@@ -291,7 +291,7 @@ fn digest_is_independent_of_shards_and_threads() {
     assert_eq!(whole["clusters"], 12);
     for index in ["0", "1"] {
         let (json, _) = report(&["--seeds", "0..12", "--profile", "calm", "--json", "--shard", &format!("{index}/2")]);
-        std::fs::write(folder.join(format!("{index}.json")), json).unwrap();
+        std::fs::write(dir.join(format!("{index}.json")), json).unwrap();
     }
     let (_, merged) = report(&["merge", "1.json", "0.json"]);
     for key in ["digest", "clusters", "events", "operations", "counters", "seeds", "shard"] {
@@ -302,11 +302,11 @@ fn digest_is_independent_of_shards_and_threads() {
 #[test]
 #[ignore = "nightly"]
 fn sweep_resumes_from_its_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let sweep = |extra: &[&str]| {
         let output =
-            sim(folder, &[&["--seeds", "0..2500", "--profile", "calm", "--json", "--shard", "0/50"], extra].concat());
+            sim(dir, &[&["--seeds", "0..2500", "--profile", "calm", "--json", "--shard", "0/50"], extra].concat());
         let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
         (output.status.code(), value)
     };
@@ -314,20 +314,20 @@ fn sweep_resumes_from_its_file() {
     assert_eq!(sweep(&["--resume", "done.jsonl", "--for", "0s"]).0, Some(3));
     let (code, first) = sweep(&["--resume", "done.jsonl"]);
     assert_eq!((code, &first["digest"], &first["clusters"]), (Some(0), &whole["digest"], &whole["clusters"]));
-    let done = std::fs::read_to_string(folder.join("done.jsonl")).unwrap();
+    let done = std::fs::read_to_string(dir.join("done.jsonl")).unwrap();
     assert_eq!(done.lines().count(), 2, "a header and one chunk");
     // The last line is incomplete, as after a crash of the machine. That chunk is run again.
-    std::fs::write(folder.join("done.jsonl"), &done[..done.len() - 9]).unwrap();
+    std::fs::write(dir.join("done.jsonl"), &done[..done.len() - 9]).unwrap();
     let (_, again) = sweep(&["--resume", "done.jsonl"]);
     assert_eq!((&again["digest"], &again["counters"]), (&whole["digest"], &whole["counters"]));
     // Results in the file are used without running the seeds again.
-    std::fs::write(folder.join("done.jsonl"), done.replace("\"clusters\":50", "\"clusters\":49")).unwrap();
+    std::fs::write(dir.join("done.jsonl"), done.replace("\"clusters\":50", "\"clusters\":49")).unwrap();
     assert_eq!(sweep(&["--resume", "done.jsonl"]).1["clusters"], 49);
-    check(folder, &["--seeds", "0..9", "--resume", "done.jsonl"], 2, "done.jsonl: written by another sweep");
+    check(dir, &["--seeds", "0..9", "--resume", "done.jsonl"], 2, "done.jsonl: written by another sweep");
     let (head, _) = done.split_once('\n').unwrap();
-    std::fs::write(folder.join("done.jsonl"), format!("{head}\n{{}}\n")).unwrap();
+    std::fs::write(dir.join("done.jsonl"), format!("{head}\n{{}}\n")).unwrap();
     assert_eq!(
-        sim(folder, &["--seeds", "0..2500", "--profile", "calm", "--shard", "0/50", "--resume", "done.jsonl"])
+        sim(dir, &["--seeds", "0..2500", "--profile", "calm", "--shard", "0/50", "--resume", "done.jsonl"])
             .status
             .code(),
         Some(2)
@@ -336,76 +336,76 @@ fn sweep_resumes_from_its_file() {
 
 #[test]
 fn a_replay_checks_the_expectation_and_that_every_line_had_an_effect() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let write = |name: &str, lines: &str| {
-        std::fs::write(folder.join(name), format!("ios-scenario 1\n{lines}\n")).unwrap();
+        std::fs::write(dir.join(name), format!("ios-scenario 1\n{lines}\n")).unwrap();
     };
     write("good.ios", "at 500ms c0 put k v\nafter c0.1 c1 get k");
-    check(folder, &["replay", "good.ios"], 0, "as expected, ok");
-    check(folder, &["--seed", "9", "--scenario", "good.ios"], 0, "verdict ok");
+    check(dir, &["replay", "good.ios"], 0, "as expected, ok");
+    check(dir, &["--seed", "9", "--scenario", "good.ios"], 0, "verdict ok");
     write("idle.ios", "when any leads nth=1000 heal");
-    check(folder, &["replay", "good.ios", "idle.ios"], 1, "never happened: when any leads nth=1000 heal");
-    check(folder, &["replay", "idle.ios", "--seed", "3"], 0, "a line never happened");
-    check(folder, &["explain", "idle.ios"], 1, "a line never happened");
-    check(folder, &["--scenario", "idle.ios", "--seeds", "0..1"], 1, "a line had no effect");
+    check(dir, &["replay", "good.ios", "idle.ios"], 1, "never happened: when any leads nth=1000 heal");
+    check(dir, &["replay", "idle.ios", "--seed", "3"], 0, "a line never happened");
+    check(dir, &["explain", "idle.ios"], 1, "a line never happened");
+    check(dir, &["--scenario", "idle.ios", "--seeds", "0..1"], 1, "a line had no effect");
     write("wrong.ios", "expect violation agreement\nat 500ms c0 put k v");
-    check(folder, &["replay", "wrong.ios"], 1, "expected violation agreement, but nothing was violated");
+    check(dir, &["replay", "wrong.ios"], 1, "expected violation agreement, but nothing was violated");
 }
 
 #[test]
 #[ignore = "nightly"]
 fn a_failing_scenario_is_shrunk() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let lines = "cluster nodes=5 clients=3\nworkload ops=60\nat 100ms crash n1 process for=80ms\n\
                  at 200ms pause leader for=50ms\nat 900ms c0 put a b\nrun 905ms\nliveness within=1us\n";
-    std::fs::write(folder.join("large.ios"), format!("ios-scenario 1\nexpect violation liveness\n{lines}")).unwrap();
-    check(folder, &["shrink", "large.ios", "-o", "new/small.ios"], 0, "shrunk from 10 lines");
-    check(folder, &["replay", "new/small.ios"], 0, "as expected, violation liveness");
-    let small = std::fs::read_to_string(folder.join("new/small.ios")).unwrap();
+    std::fs::write(dir.join("large.ios"), format!("ios-scenario 1\nexpect violation liveness\n{lines}")).unwrap();
+    check(dir, &["shrink", "large.ios", "-o", "new/small.ios"], 0, "shrunk from 10 lines");
+    check(dir, &["replay", "new/small.ios"], 0, "as expected, violation liveness");
+    let small = std::fs::read_to_string(dir.join("new/small.ios")).unwrap();
     assert!(small.contains("# Shrunk from 10 lines of large.ios.") && small.lines().count() < 10, "{small}");
-    check(folder, &["explain", "new/small.ios"], 0, "What mattered");
-    check(folder, &["explain", "new/small.ios", "--events"], 0, "verdict VIOLATION of liveness");
-    check(folder, &["shrink", "large.ios"], 0, "expect violation liveness");
-    check(folder, &["shrink", "large.ios", "--budget", "1"], 0, "the budget ran out");
-    std::fs::write(folder.join("good.ios"), "ios-scenario 1\nrun 500ms\n").unwrap();
-    check(folder, &["shrink", "good.ios"], 2, "good.ios violates nothing");
-    check(folder, &["shrink", "absent.ios"], 2, "cannot read absent.ios");
+    check(dir, &["explain", "new/small.ios"], 0, "What mattered");
+    check(dir, &["explain", "new/small.ios", "--events"], 0, "verdict VIOLATION of liveness");
+    check(dir, &["shrink", "large.ios"], 0, "expect violation liveness");
+    check(dir, &["shrink", "large.ios", "--budget", "1"], 0, "the budget ran out");
+    std::fs::write(dir.join("good.ios"), "ios-scenario 1\nrun 500ms\n").unwrap();
+    check(dir, &["shrink", "good.ios"], 2, "good.ios violates nothing");
+    check(dir, &["shrink", "absent.ios"], 2, "cannot read absent.ios");
 }
 
 #[test]
 fn a_diagram_is_made_of_passing_and_failing_runs() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let write = |name: &str, lines: &str| {
-        std::fs::write(folder.join(name), format!("ios-scenario 1\n{lines}\n")).unwrap();
+        std::fs::write(dir.join(name), format!("ios-scenario 1\n{lines}\n")).unwrap();
     };
     write("good.ios", "at 500ms c0 put k v");
     write("late.ios", "run 100ms\nliveness within=1ms");
-    check(folder, &["diagram", "good.ios", "-o", "good.html"], 0, "good.ios: ok");
-    check(folder, &["diagram", "late.ios", "-o", "late.html"], 0, "VIOLATION of liveness");
-    check(folder, &["diagram", "good.ios", "-o", "few.html", "--most", "50"], 0, "are left out: a page shows 50");
-    check(folder, &["diagram", "good.ios", "-o", "part.html", "--from", "490ms", "--to", "600ms"], 0, "asked for");
-    let page = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
+    check(dir, &["diagram", "good.ios", "-o", "good.html"], 0, "good.ios: ok");
+    check(dir, &["diagram", "late.ios", "-o", "late.html"], 0, "VIOLATION of liveness");
+    check(dir, &["diagram", "good.ios", "-o", "few.html", "--most", "50"], 0, "are left out: a page shows 50");
+    check(dir, &["diagram", "good.ios", "-o", "part.html", "--from", "490ms", "--to", "600ms"], 0, "asked for");
+    let page = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     assert!(page("good.html").contains("put k v") && page("late.html").contains("\"oracle\":\"liveness\""));
     assert!(page("few.html").len() < page("good.html").len());
-    check(folder, &["diagram", "good.ios"], 0, "saved as good.html");
-    check(folder, &["diagram", "absent.ios", "-o", "a.html"], 2, "cannot read absent.ios");
-    check(folder, &["diagram", "good.ios", "-o", "absent/a.html"], 2, "cannot write absent/a.html");
-    check(folder, &["diagram", "good.ios", "-o", "a.html", "--from", "2s", "--to", "1s"], 2, "later than --to");
-    check(folder, &["diagram", "good.ios", "-o", "a.html", "--from", "soon"], 2, "500ms");
-    check(folder, &["diagram", "good.ios", "-o", "a.html", "--most", "0"], 2, "a number above 0");
+    check(dir, &["diagram", "good.ios"], 0, "saved as good.html");
+    check(dir, &["diagram", "absent.ios", "-o", "a.html"], 2, "cannot read absent.ios");
+    check(dir, &["diagram", "good.ios", "-o", "absent/a.html"], 2, "cannot write absent/a.html");
+    check(dir, &["diagram", "good.ios", "-o", "a.html", "--from", "2s", "--to", "1s"], 2, "later than --to");
+    check(dir, &["diagram", "good.ios", "-o", "a.html", "--from", "soon"], 2, "500ms");
+    check(dir, &["diagram", "good.ios", "-o", "a.html", "--most", "0"], 2, "a number above 0");
 }
 
 #[test]
 fn a_summary_counts_the_operations_of_all_clients() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for clients in ["lockers=2", "random_clients=1", "etcd_clients=2 etcd_calls=40"] {
         let text = format!("workload ops=20 {clients}\nat 1s crash all power\nrun 1200ms\nliveness off");
-        std::fs::write(folder.path().join("a.ios"), text).unwrap();
+        std::fs::write(dir.path().join("a.ios"), text).unwrap();
         for seeds in ["--seed=1", "--seeds=1..2"] {
-            let summary = check(folder.path(), &["--scenario", "a.ios", seeds], 0, "verdict ok");
+            let summary = check(dir.path(), &["--scenario", "a.ios", seeds], 0, "verdict ok");
             let line = summary.lines().find(|line| line.starts_with("clients")).unwrap();
             let numbers: Vec<u64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
             assert_eq!(numbers[0], numbers[1..4].iter().sum::<u64>(), "{line}");
@@ -416,9 +416,9 @@ fn a_summary_counts_the_operations_of_all_clients() {
 
 #[test]
 fn a_seed_is_drawn_and_repeats_its_run() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("a.ios"), "run 100ms\nliveness off").unwrap();
-    let run = |seed: &[&str]| sim(folder.path(), &[&["--scenario", "a.ios"], seed].concat());
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("a.ios"), "run 100ms\nliveness off").unwrap();
+    let run = |seed: &[&str]| sim(dir.path(), &[&["--scenario", "a.ios"], seed].concat());
     let seeds = [&[][..], &["--seed"], &["--seed"]].map(|seed| {
         let drawn = run(seed);
         let seed = String::from_utf8(drawn.stderr).unwrap().replace("sim: drew --seed ", "");
@@ -430,64 +430,64 @@ fn a_seed_is_drawn_and_repeats_its_run() {
 
 #[test]
 fn the_histories_in_the_help_are_linearizable() {
-    let folder = tempfile::tempdir().unwrap();
-    let help = check(folder.path(), &["check", "--help"], 0, "");
+    let dir = tempfile::tempdir().unwrap();
+    let help = check(dir.path(), &["check", "--help"], 0, "");
     for format in ["json", "edn", "jepsen"] {
         let example = help.split("\n\n").find_map(|block| block.strip_prefix(&format!("{format}:\n"))).unwrap();
-        std::fs::write(folder.path().join(format), example).unwrap();
-        check(folder.path(), &["check", format], 0, "2 operations");
+        std::fs::write(dir.path().join(format), example).unwrap();
+        check(dir.path(), &["check", format], 0, "2 operations");
     }
 }
 
 #[test]
 fn a_long_story_names_the_command_for_its_details() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let text = "workload ops=20\nat 1s pause n0 for=1ms times=40 gap=1ms\nat 2s crash all power for=2s\nrun 5s";
-    std::fs::write(folder.join("a.ios"), text).unwrap();
-    let overview = check(folder, &["explain", "a.ios"], 0, "OUTAGE");
+    std::fs::write(dir.join("a.ios"), text).unwrap();
+    let overview = check(dir, &["explain", "a.ios"], 0, "OUTAGE");
     let command: Vec<&str> = overview.split_once(": sim ").unwrap().1.split_whitespace().collect();
-    let details = check(folder, &command, 0, "campaigns for view");
+    let details = check(dir, &command, 0, "campaigns for view");
     assert!(!overview.contains("campaigns") && !details.contains("is paused"), "{overview}{details}");
-    check(folder, &["explain", "a.ios", "--from", "1h"], 2, "later than the end of the run");
+    check(dir, &["explain", "a.ios", "--from", "1h"], 2, "later than the end of the run");
 }
 
 #[test]
 fn time_limit_exits_with_3() {
-    let folder = tempfile::tempdir().unwrap();
-    check(folder.path(), &["--seeds", "0..1000000", "--for", "0s"], 3, "0 clusters");
+    let dir = tempfile::tempdir().unwrap();
+    check(dir.path(), &["--seeds", "0..1000000", "--for", "0s"], 3, "0 clusters");
 }
 
 #[test]
 fn list_command_prints_known_names_and_show_command_prints_a_scenario() {
-    let folder = tempfile::tempdir().unwrap();
-    let text = check(folder.path(), &["list"], 0, "linearizability       A single store");
-    let help = check(folder.path(), &["--help"], 0, "");
+    let dir = tempfile::tempdir().unwrap();
+    let text = check(dir.path(), &["list"], 0, "linearizability       A single store");
+    let help = check(dir.path(), &["--help"], 0, "");
     let (for_users, for_maintainers) = help.split_once("for maintainers").unwrap();
     assert!(for_users.contains("\n  replay") && for_maintainers.contains("\n  planted"), "{help}");
     assert!(text.contains("crashes_power") && text.contains("view_changes"), "{text}");
-    check(folder.path(), &["show", "7"], 0, "ios-scenario 1");
-    check(folder.path(), &["show", "7", "--profile", "beyond"], 0, "beyond=on");
+    check(dir.path(), &["show", "7"], 0, "ios-scenario 1");
+    check(dir.path(), &["show", "7", "--profile", "beyond"], 0, "beyond=on");
 }
 
 #[test]
 fn checking_histories_of_other_systems_sets_the_exit_code() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let log = "INFO  jepsen.util - 0\t:invoke\t:write\t3\nINFO  jepsen.util - 0\t:ok\t:write\t3\n\
                INFO  jepsen.util - 1\t:invoke\t:read\tnil\nINFO  jepsen.util - 1\t:ok\t:read\t3\n";
-    std::fs::write(folder.join("good.log"), log).unwrap();
-    std::fs::write(folder.join("bad.log"), log.replace(":read\t3", ":read\t4")).unwrap();
-    std::fs::write(folder.join("torn.log"), log.replace(":ok\t:read\t3", ":ok")).unwrap();
-    std::fs::write(folder.join("bytes.edn"), [b'{', 0xff]).unwrap();
-    check(folder, &["check", "good.log"], 0, "good.log: ok (register, 2 operations, zones");
-    check(folder, &["check", "good.log", "bad.log"], 1, "bad.log: illegal (register, 2 operations");
-    check(folder, &["check", "--json", "bad.log"], 1, "\"verdict\":\"illegal\"");
-    check(folder, &["check", "torn.log"], 2, "torn.log: line 4: expected");
-    check(folder, &["check", "bytes.edn"], 2, "bytes.edn: line 1: expected text in UTF-8");
-    check(folder, &["check", "absent.edn"], 2, "cannot read absent.edn");
-    check(folder, &["check", "--format", "csv", "good.log"], 2, "jepsen, edn, json");
-    check(folder, &["check", "--model", "queue", "good.log"], 2, "kv-append");
+    std::fs::write(dir.join("good.log"), log).unwrap();
+    std::fs::write(dir.join("bad.log"), log.replace(":read\t3", ":read\t4")).unwrap();
+    std::fs::write(dir.join("torn.log"), log.replace(":ok\t:read\t3", ":ok")).unwrap();
+    std::fs::write(dir.join("bytes.edn"), [b'{', 0xff]).unwrap();
+    check(dir, &["check", "good.log"], 0, "good.log: ok (register, 2 operations, zones");
+    check(dir, &["check", "good.log", "bad.log"], 1, "bad.log: illegal (register, 2 operations");
+    check(dir, &["check", "--json", "bad.log"], 1, "\"verdict\":\"illegal\"");
+    check(dir, &["check", "torn.log"], 2, "torn.log: line 4: expected");
+    check(dir, &["check", "bytes.edn"], 2, "bytes.edn: line 1: expected text in UTF-8");
+    check(dir, &["check", "absent.edn"], 2, "cannot read absent.edn");
+    check(dir, &["check", "--format", "csv", "good.log"], 2, "jepsen, edn, json");
+    check(dir, &["check", "--model", "queue", "good.log"], 2, "kv-append");
 }
 
 #[test]
@@ -528,11 +528,11 @@ fn a_rehearsal_prints_the_waits_and_the_latencies_in_each_zone() {
 
 #[test]
 fn a_rehearsal_says_that_the_cluster_stops() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let text = "zones east=n0,n1,c0 west=n2,c1\nround-trips east/west=40ms\nsyncs east=20ms\nnetwork delay=10us\n\
                 client-network delay=10us\nworkload ops=100 reads=0% think=200ms\nat 3s crash east power for=2s\n";
-    std::fs::write(folder.path().join("stop.ios"), text).unwrap();
-    let report = check(folder.path(), &["replay", "stop.ios"], 0, "lose east     stops: no write is done in ");
+    std::fs::write(dir.path().join("stop.ios"), text).unwrap();
+    let report = check(dir.path(), &["replay", "stop.ios"], 0, "lose east     stops: no write is done in ");
     assert!(report.contains("a write takes 20 ms in east, 60 ms in west"), "{report}");
     assert!(report.contains("east returns  longest wait "), "{report}");
 }

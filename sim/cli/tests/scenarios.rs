@@ -26,16 +26,16 @@ fn new_world() -> World {
     World::new(Registry::default().with(&iosdb_sim_etcd::Etcd))
 }
 
-/// The scenario files in the folders of `scenarios/`, except `failing`, which is not committed.
+/// The scenario files in the directories of `scenarios/`, except `failing`, which is not committed.
 fn committed() -> Vec<PathBuf> {
-    let list = |folder: PathBuf| {
-        let entries = fs::read_dir(&folder).unwrap_or_else(|_| panic!("move {} into a folder", folder.display()));
-        entries.map(|entry| entry.expect("a folder can be read").path())
+    let list = |dir: PathBuf| {
+        let entries = fs::read_dir(&dir).unwrap_or_else(|_| panic!("move {} into a directory", dir.display()));
+        entries.map(|entry| entry.expect("a directory can be read").path())
     };
     let is_scenario = |file: &PathBuf| file.extension().is_some_and(|found| found == "ios");
-    let folders = list(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios").into())
+    let directories = list(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios").into())
         .filter(|path| path.is_dir() && !path.ends_with("failing") || is_scenario(path));
-    let mut files: Vec<PathBuf> = folders.flat_map(list).filter(is_scenario).collect();
+    let mut files: Vec<PathBuf> = directories.flat_map(list).filter(is_scenario).collect();
     assert!(!files.is_empty(), "no file ends in .ios");
     files.sort();
     files

@@ -103,8 +103,8 @@ impl Application {
         Ok(tokio::try_join!(arrival, self.writer.put(&key))?.0)
     }
 
-    fn new_key(&self, folder: &str) -> String {
-        format!("{}{folder}/{:016x}", self.prefix, fastrand::u64(..))
+    fn new_key(&self, dir: &str) -> String {
+        format!("{}{dir}/{:016x}", self.prefix, fastrand::u64(..))
     }
 }
 

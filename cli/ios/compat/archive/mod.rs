@@ -161,17 +161,17 @@ fn frozen_encrypted_backups_are_decrypted() {
     let script = r#"for file in $(find . -name backup.age); do
         "$0" backup inspect "$file" --identity "${file%/*}/age-identity"
     done"#;
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen");
-    assert!(require(tool("sh").args(["-ec", script, IOS]).current_dir(folder)).contains("whole and undamaged"));
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen");
+    assert!(require(tool("sh").args(["-ec", script, IOS]).current_dir(dir)).contains("whole and undamaged"));
 }
 
 #[test]
 fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
     let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
     let mut archive = s3.archive("a+b&ü", format!("https://{}:8443", s3.host));
-    let (folder, store) = ("/a%2Bb%26%C3%BC", client(&cluster));
+    let (dir, store) = ("/a%2Bb%26%C3%BC", client(&cluster));
     // Fill the first page of the listing with a thousand other objects, so that the backups are on the second page.
-    require(&mut s3.curl(&format!("{folder}/[1-1000]"), "-X PUT"));
+    require(&mut s3.curl(&format!("{dir}/[1-1000]"), "-X PUT"));
     archive.expect(&cluster, "put small 1", 0, "");
     let id = cluster.status(0).unwrap().cluster.unwrap();
     archive.expect(&cluster, &format!("backup TARGET/ios-20010101T000000Z-{id}.backup"), 0, "revision 2");
@@ -185,7 +185,7 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
     assert!(entries(&archive.restore(1, "")) == entries(&cluster));
 
     let name = printed[archive.target.len()..].split(':').next().unwrap();
-    require(&mut s3.curl(&format!("{folder}{name}"), "-o ours"));
+    require(&mut s3.curl(&format!("{dir}{name}"), "-o ours"));
     let script = "age -d -i age.key ours > ours.gz; gzip -dc ours.gz > plain; age -e -i age.key plain > theirs";
     require(tool("sh").args(["-ec", script]).current_dir(&s3.root));
     archive.expect(&cluster, &format!("backup inspect {}", s3.file("theirs")), 0, "keys      7");

@@ -393,9 +393,9 @@ func (m *member) Metric(name string) (string, error) {
 	return "", fmt.Errorf("there is no metric %s", name)
 }
 
-func fixture(folder, name string) transport.TLSInfo {
+func fixture(directory, name string) transport.TLSInfo {
 	return transport.TLSInfo{
-		KeyFile: folder + name + ".key.insecure", CertFile: folder + name + ".crt", TrustedCAFile: folder + "ca.crt",
+		KeyFile: directory + name + ".key.insecure", CertFile: directory + name + ".crt", TrustedCAFile: directory + "ca.crt",
 		ClientCertAuth: true,
 	}
 }

@@ -59,8 +59,8 @@ impl Terminal {
         let directory = TempDir::new().unwrap();
         let root = directory.path();
         fs::set_permissions(root, fs::Permissions::from_mode(0o777)).unwrap();
-        for folder in SYSTEM_DIRECTORIES {
-            fs::create_dir_all(root.join(&folder[1..])).unwrap();
+        for dir in SYSTEM_DIRECTORIES {
+            fs::create_dir_all(root.join(&dir[1..])).unwrap();
         }
         let programs = root.join("usr/local/bin");
         fs::write(programs.join("ios"), "").unwrap();
@@ -93,8 +93,8 @@ impl Terminal {
     fn execute(&mut self, command: &str) -> (i32, PathBuf) {
         self.command_count += 1;
         let [output, code] = ["output", "code"].map(|name| self.path(&format!(".{name}-{}", self.command_count)));
-        let command = SYSTEM_DIRECTORIES.iter().fold(command.to_owned(), |command, folder| {
-            command.replace(&format!(" {folder}"), &format!(" {}", self.path(folder).display()))
+        let command = SYSTEM_DIRECTORIES.iter().fold(command.to_owned(), |command, dir| {
+            command.replace(&format!(" {dir}"), &format!(" {}", self.path(dir).display()))
         });
         let input = self.shell.0.stdin.as_mut().unwrap();
         writeln!(input, "{{ {command}\n}} </dev/null >{} 2>&1; echo $? >{}", output.display(), code.display()).unwrap();

@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-fn old_program() -> PathBuf {
+fn old_binary() -> PathBuf {
     let path = std::env::var_os("OLD_IOS").expect("OLD_IOS must name the old program; use cli/ios/compat/upgrade/run");
     let old_binary = fs::read(&path).unwrap_or_else(|error| panic!("cannot read OLD_IOS={path:?}: {error}"));
     assert!(old_binary != fs::read(IOS).unwrap(), "OLD_IOS is the current binary, so the test would prove nothing");
@@ -77,7 +77,7 @@ fn assert_permissions(cluster: &Cluster) {
 
 #[test]
 fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
-    let (old, new) = (&old_program(), Path::new(IOS));
+    let (old, new) = (&old_binary(), Path::new(IOS));
     let mut cluster = start_old_cluster(old);
     let clients = Clients::start(&cluster, old);
     // A rollback must work until the cluster version is raised, even after all members have run the new binary.
@@ -97,8 +97,8 @@ fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
 }
 
 #[test]
-fn a_backup_of_the_old_program_is_restored() {
-    let (old, new) = (&old_program(), Path::new(IOS));
+fn a_backup_of_the_old_version_is_restored() {
+    let (old, new) = (&old_binary(), Path::new(IOS));
     let cluster = start_old_cluster(old);
     (0..3).for_each(|id| send_etcd_transaction(&cluster, id));
     cluster.ios(old, "put app/leased value --ttl 1h");

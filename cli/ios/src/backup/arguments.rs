@@ -95,7 +95,7 @@ pub struct Identity {
     /// With --identity: also read files that are not encrypted
     #[arg(long)]
     allow_unencrypted: bool,
-    /// In a folder with backups of several clusters, read only those of this one
+    /// In a directory with backups of several clusters, read only those of this one
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     pub timeline: Option<ClusterId>,
 }

@@ -13,7 +13,7 @@ use iosdb_store::{
 use serde_json::json;
 
 pub fn run(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
-    if archive.location.is_folder() { inspect_folder(global, archive) } else { inspect_file(global, archive) }
+    if archive.location.is_directory() { inspect_directory(global, archive) } else { inspect_file(global, archive) }
 }
 
 fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
@@ -47,7 +47,7 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
     Ok(Exit::Ok)
 }
 
-fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
+fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
     let Inspection { backups: plain_backups, timelines, corruption } = archive.inspect()?;
     let (mut text, mut backups) = (String::new(), Vec::new());
     for PlainBackup { name, head, keys } in plain_backups {

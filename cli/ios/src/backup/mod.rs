@@ -54,10 +54,10 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
         checksums: Default::default(),
     };
     if arguments.follow {
-        let folder = Location::of(path).map_err(BackupError::from)?;
+        let dir = Location::of(path).map_err(BackupError::from)?;
         let (stop, stops) = mpsc::channel();
         signals::survive_reloads(move |signal| _ = stop.send(signal))?;
-        signals::clean_up_and_exit(follow(&job, folder, Schedule { flush_every, keep_for }, &stops)?);
+        signals::clean_up_and_exit(follow(&job, dir, Schedule { flush_every, keep_for }, &stops)?);
     }
     systemd::notify_ready("taking full backups");
     let Some(every) = every else {

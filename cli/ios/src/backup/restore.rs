@@ -73,13 +73,13 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         notice("this cluster began with a restore; `ios backup inspect` lists the earlier ones, for --timeline");
     }
     for other in others {
-        notice(format_args!("warning: the folder also holds another cluster. To restore that one: --timeline {other}"));
+        notice(format_args!("warning: the directory also holds another cluster. To restore that one: --timeline {other}"));
     }
     check_clock(origin, &head);
     if config.members.len() > 1 {
         // All members must restore the same state. A relative `--at`, or the newest state of a growing archive, would
         // select a later state when the next member is restored. So the notice names an absolute time or a revision.
-        let source = match (archive.location.is_folder(), arguments.at) {
+        let source = match (archive.location.is_directory(), arguments.at) {
             (false, _) => "from this file".to_owned(),
             (true, Some(PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time))) => {
                 format!("with --at {time}")

@@ -205,8 +205,8 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
     printer.finish()?;
     let is_empty = printer.is_empty;
     if is_empty {
-        let is_folder = matches!(query.keys, Keys::One([.., b'/']));
-        notice(if is_folder {
+        let is_directory = matches!(query.keys, Keys::One([.., b'/']));
+        notice(if is_directory {
             "no change found; to include all keys that start with this key, add --prefix"
         } else {
             "no change found"

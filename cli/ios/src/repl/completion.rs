@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 /// The maximum number of keys that one request asks for. A completion also stops sending requests once it has this many
 /// candidates.
 const KEYS_MAX: u32 = 100;
-/// The maximum number of requests for one completion. If a page of keys ends inside a folder, the next request skips
-/// the rest of that folder. A folder is a key prefix that ends with a slash.
+/// The maximum number of requests for one completion. If a page of keys ends inside a directory, the next request skips
+/// the rest of that directory. A directory is a key prefix that ends with a slash.
 const REQUESTS_MAX: usize = 20;
 
 /// Completes words, and suggests lines from the command history.
@@ -104,7 +104,7 @@ fn keys(store: &Store, partial: &str) -> BTreeSet<String> {
             let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
             candidates.extend(as_typed(name, slash.is_none()));
             // `0` follows `/` in ASCII, so replacing the slash with `0` makes the next page start after the whole
-            // folder.
+            // directory.
             from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
         }
         if !more {

@@ -1,14 +1,14 @@
 //! The self-signed certificates of `--auto-tls` and `--peer-auto-tls`.
 
 use iosdb_net::{clock::unix_seconds, tls::GeneratedPair};
-use iosdb_server::{GuardedPath, MemberFolder};
+use iosdb_server::{GuardedPath, MemberDirectory};
 use iosdb_store_server::etcd::AutoTls;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, date_time_ymd};
 use rustix::fs::OFlags;
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 /// The place that etcd has in the data directory, where clients may have been told to find the certificate.
-const FOLDER: [&str; 2] = ["fixtures", "client"];
+const DIRECTORY: [&str; 2] = ["fixtures", "client"];
 const FILES: [&str; 2] = ["cert.pem", "key.pem"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Keeps the end within the dates that a certificate can have.
@@ -17,8 +17,8 @@ const YEARS_MAX: u32 = 1000;
 /// The certificate for clients is kept while it is valid, so that they can pin it. Nobody checks that for peers.
 pub fn provide(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
     let AutoTls::Clients { hosts, years } = wanted else { return for_peers() };
-    let folder = data.join(FOLDER.join("/"));
-    let read = |name| io::read_to_string(GuardedPath::below(data, &folder.join(name))?.open(OFlags::RDONLY)?);
+    let dir = data.join(DIRECTORY.join("/"));
+    let read = |name| io::read_to_string(GuardedPath::below(data, &dir.join(name))?.open(OFlags::RDONLY)?);
     if let [Ok(certificate), Ok(key)] = FILES.map(read)
         && let stored = (GeneratedPair { certificate, key })
         && stored.is_usable(unix_seconds())
@@ -27,8 +27,8 @@ pub fn provide(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
     }
     let new = generate(hosts, years)?;
     let files = [(FILES[0], &new.certificate[..]), (FILES[1], &new.key[..])];
-    MemberFolder::create(data).and_then(|it| it.write_beside(&FOLDER, &files)).map_err(|error| error.to_string())?;
-    tracing::info!(certificate = %folder.join(FILES[0]).display(), "made a self-signed certificate for clients");
+    MemberDirectory::create(data).and_then(|it| it.write_beside(&DIRECTORY, &files)).map_err(|error| error.to_string())?;
+    tracing::info!(certificate = %dir.join(FILES[0]).display(), "made a self-signed certificate for clients");
     Ok(new)
 }
 

@@ -21,7 +21,7 @@ use iosdb_gateway::faults::Plan;
 use iosdb_net::ListenError;
 use iosdb_server::{
     Directory, End, Found, ServerConfig, ServerError,
-    lifecycle::{self, JoinTarget, Program},
+    lifecycle::{self, JoinTarget, ServerBinary},
 };
 use iosdb_store::Store;
 use iosdb_store_server::{
@@ -141,9 +141,9 @@ fn stored_cluster(
     Ok((id, cluster))
 }
 
-struct EtcdProgram<'a>(&'a Flags);
+struct EtcdBinary<'a>(&'a Flags);
 
-impl Program for EtcdProgram<'_> {
+impl ServerBinary for EtcdBinary<'_> {
     type Service = Store;
     type Error = CommandError;
 
@@ -210,7 +210,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     let is_single = flags.initial_cluster().is_ok_and(|(_, cluster)| cluster.0.len() == 1);
     let (contents, faults) =
         fault_variable::guard(data, is_single && intent.when_empty == WhenEmpty::Bootstrap, || {
-            lifecycle::prepare(&mut EtcdProgram(flags), data, intent)
+            lifecycle::prepare(&mut EtcdBinary(flags), data, intent)
         })?;
     let mut member = Member::new(flags, &contents)?;
     member.ports.warnings.iter().for_each(|line| tracing::warn!("{line}"));

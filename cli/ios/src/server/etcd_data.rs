@@ -9,7 +9,7 @@ use iosdb_backup::{
 };
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::{Configuration, ConfigurationHistory, NodeId, service::Machine};
-use iosdb_server::{Directory, DirectoryError, Found, GuardedPath, MemberFolder};
+use iosdb_server::{Directory, DirectoryError, Found, GuardedPath, MemberDirectory};
 use iosdb_store::Store;
 use iosdb_store_server::etcd::{Flags, InitialCluster};
 use rustix::fs::OFlags;
@@ -36,7 +36,7 @@ pub fn stage(data: &Path, mut backup: Backup, configuration: Configuration) -> R
         .filter(|_| database.is_file())
         .map(|file| etcd::lock(&Location::Local(database), file))
         .transpose()?;
-    let member = MemberFolder::create(data).map_err(unusable)?;
+    let member = MemberDirectory::create(data).map_err(unusable)?;
     let (origin, history) = ((backup.head.cluster, backup.head.member), ConfigurationHistory::new(configuration));
     file::write(&Target::ServiceFile(Directory::backup_path(data)), origin, None, &mut backup.state, &history)?;
     member.set_etcd_aside().map_err(unusable)
@@ -102,24 +102,24 @@ impl Source {
     }
 }
 
-/// The folder of `--wal-dir`, if it holds a WAL of etcd.
+/// The directory of `--wal-dir`, if it holds a WAL of etcd.
 fn separate_wal(flags: &Flags) -> Result<Option<PathBuf>, CommandError> {
-    let Some(folder) = flags.given("wal-dir") else { return Ok(None) };
-    let entries: Vec<_> = match fs::read_dir(folder).and_then(Iterator::collect) {
+    let Some(dir) = flags.given("wal-dir") else { return Ok(None) };
+    let entries: Vec<_> = match fs::read_dir(dir).and_then(Iterator::collect) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        entries => entries.map_err(|error| flags.error("wal-dir", format!("cannot read {folder}: {error}")))?,
+        entries => entries.map_err(|error| flags.error("wal-dir", format!("cannot read {dir}: {error}")))?,
     };
     let has_wal = entries.iter().any(|entry| entry.path().extension().is_some_and(|it| it == "wal"));
-    Ok(has_wal.then(|| folder.into()))
+    Ok(has_wal.then(|| dir.into()))
 }
 
 /// An empty data directory must not start afresh while a WAL shows that etcd has run here.
 pub fn check_no_wal(flags: &Flags) -> Result<(), CommandError> {
-    let Some(folder) = separate_wal(flags)? else { return Ok(()) };
+    let Some(dir) = separate_wal(flags)? else { return Ok(()) };
     let why = format!(
         "{} holds the data of etcd, but {} has none. To keep it, restore a snapshot with `ios restore --for-etcd`. To \
          start without it, move the WAL away",
-        folder.display(),
+        dir.display(),
         flags.data().display()
     );
     Err(flags.error("wal-dir", why).into())

@@ -27,7 +27,7 @@ use iosdb_core::{
 use iosdb_net::{ListenError, tls::TlsMode};
 use iosdb_server::{
     Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper,
-    lifecycle::{self, JoinTarget, Program},
+    lifecycle::{self, JoinTarget, ServerBinary},
 };
 use iosdb_store::Store;
 use iosdb_store_server::Protocols;
@@ -123,7 +123,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     }
     let others_of_dev = serve.detour.iter().filter(|(peer, _)| peer.ip().is_loopback()).count();
     let founds_test_cluster = when_empty == WhenEmpty::Bootstrap && file.members.len() == 1 + others_of_dev;
-    let program = &mut ServeProgram { file: &file, command, cluster, is_automatic: serve.join.is_none() };
+    let program = &mut ServeBinary { file: &file, command, cluster, is_automatic: serve.join.is_none() };
     let intent = Intent {
         when_empty,
         first_members: config.map(|_| file.configuration.genesis_hash().to_string()),
@@ -216,14 +216,14 @@ fn check_replace_options(
     Err(CommandError::new(Exit::Usage, why))
 }
 
-struct ServeProgram<'a> {
+struct ServeBinary<'a> {
     file: &'a ClusterFile,
     command: ServeCommand<'a>,
     cluster: Cluster,
     is_automatic: bool,
 }
 
-impl Program for ServeProgram<'_> {
+impl ServerBinary for ServeBinary<'_> {
     type Service = Store;
     type Error = CommandError;
 

@@ -353,15 +353,15 @@ fn a_series_of_backups_keeps_the_newest_ones() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
-    let folder = cluster.root.path().join("backups");
-    fs::create_dir(&folder).unwrap();
+    let dir = cluster.root.path().join("backups");
+    fs::create_dir(&dir).unwrap();
     let names = || {
-        let names = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let names = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let mut names: Vec<String> = names.filter(|name| name.ends_with(".ios")).collect();
         names.sort();
         names
     };
-    let file = folder.join("all.ios");
+    let file = dir.join("all.ios");
     let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s", "--keep", "2"]);
     let mut series = command.stdout(Stdio::null()).spawn().unwrap();
     eventually("there are two backups", || names().len() == 2);
@@ -437,8 +437,8 @@ fn backups_go_through_streams_and_links() {
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let root = cluster.root.path();
-    fs::create_dir(root.join("folder")).unwrap();
-    symlink("folder/real", root.join("link")).unwrap();
+    fs::create_dir(root.join("directory")).unwrap();
+    symlink("directory/real", root.join("link")).unwrap();
     for line in [
         "IOS backup - | IOS backup inspect -",
         "IOS backup /dev/stdout | IOS backup inspect /dev/stdin",
@@ -446,20 +446,20 @@ fn backups_go_through_streams_and_links() {
         "mkfifo pipe; IOS backup pipe & IOS backup inspect pipe; wait $!; test -p pipe",
         "IOS backup made/; IOS backup made; IOS restore made --id 0 --data newest; IOS backup inspect made",
         "touch empty; IOS backup empty; IOS backup inspect empty",
-        "IOS backup link; IOS backup link; test -L link; IOS backup inspect folder/real",
+        "IOS backup link; IOS backup link; test -L link; IOS backup inspect directory/real",
         "IOS backup - | tee piped | IOS restore - --id 0 --data new; IOS backup inspect piped",
     ] {
         let (output, exit) = shell(&cluster, line);
         assert!(exit == 0 && output.contains("whole and undamaged"), "{line}: {output}");
     }
     for (line, why) in [
-        ("IOS backup missing/folder/", "cannot make the directory"),
+        ("IOS backup missing/directory/", "cannot make the directory"),
         ("IOS backup gs://bucket", "neither a local path nor"),
         ("IOS backup - --follow", "Specify a directory"),
         ("IOS backup - --keep 1", "not a stream"),
         ("ln -s loop loop; IOS backup loop", "a loop of symbolic links"),
         ("IOS backup /dev/full", "No space left"),
-        ("IOS backup inspect folder", "Give the path of a backup file"),
+        ("IOS backup inspect directory", "Give the path of a backup file"),
         ("head -c 200 piped | IOS backup inspect -", "standard input is cut off"),
     ] {
         let (output, exit) = shell(&cluster, line);
@@ -474,10 +474,10 @@ fn interrupted_backup_leaves_no_partial_file() {
     cluster.leader();
     let value = "x".repeat(100_000);
     (0..30).for_each(|key| drop(cluster.ios(&["put", &key.to_string(), &value])));
-    let folder = cluster.root.path().join("backups");
-    fs::create_dir(&folder).unwrap();
-    let file = folder.join("all.ios");
-    let has_partial_file = || names(&folder).iter().any(|name| name.ends_with(".part"));
+    let dir = cluster.root.path().join("backups");
+    fs::create_dir(&dir).unwrap();
+    let file = dir.join("all.ios");
+    let has_partial_file = || names(&dir).iter().any(|name| name.ends_with(".part"));
     for signal in [Signal::TERM, Signal::KILL] {
         let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s"]);
         let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
@@ -492,12 +492,12 @@ fn interrupted_backup_leaves_no_partial_file() {
         send(signal);
         send(Signal::CONT);
         assert_eq!(backup.wait().unwrap().signal(), Some(signal.as_raw()));
-        assert!(signal == Signal::KILL || !has_partial_file(), "{:?}", names(&folder));
+        assert!(signal == Signal::KILL || !has_partial_file(), "{:?}", names(&dir));
     }
-    fs::write(folder.join("all-20260101T000000Z.ios.1.part"), "left by a power failure").unwrap();
-    fs::write(folder.join("film.1.part"), "written by another program").unwrap();
+    fs::write(dir.join("all-20260101T000000Z.ios.1.part"), "left by a power failure").unwrap();
+    fs::write(dir.join("film.1.part"), "written by another program").unwrap();
     cluster.ios(&["backup", utf8(&file), "--keep", "1"]);
-    let remaining = names(&folder);
+    let remaining = names(&dir);
     assert!(remaining.len() == 2 && remaining.contains(&"film.1.part".to_owned()), "{remaining:?}");
 }
 

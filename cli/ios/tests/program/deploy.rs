@@ -55,9 +55,9 @@ fn deployments_replace_lost_disks_and_never_bootstrap_on_restart() {
 
 #[test]
 fn every_configuration_lists_its_members() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (name, members) in [("image", "0"), ("systemd", "0"), ("compose", "0, 1, 2")] {
-        let file = folder.path().join(name);
+        let file = dir.path().join(name);
         fs::write(&file, read(&format!("{name}/ios.toml"))).unwrap();
         let mut command = Command::new(IOS);
         clean(&mut command);

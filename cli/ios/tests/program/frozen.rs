@@ -1,6 +1,6 @@
 //! The formats are frozen: this program reads what earlier versions wrote, and still prints their JSON fields.
 //!
-//! The script `cli/ios/tests/frozen/record` writes a folder of sample files once for each level (format version).
+//! The script `cli/ios/tests/frozen/record` writes a directory of sample files once for each level (format version).
 //! `UPDATE_EXPECT` does not touch these files. If a test here fails, the program has broken a promise of
 //! `docs/internals/formats.md`.
 
@@ -19,11 +19,11 @@ use std::{
     process::Command,
 };
 
-fn folders() -> impl Iterator<Item = PathBuf> {
+fn directories() -> impl Iterator<Item = PathBuf> {
     (FIRST_FEATURE_LEVEL..=NEWEST_FEATURE_LEVEL).map(|level| {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
-        assert!(folder.exists(), "level {level} is not recorded; run: cli/ios/tests/frozen/record target/debug/ios");
-        folder
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/frozen/level-{level}"));
+        assert!(dir.exists(), "level {level} is not recorded; run: cli/ios/tests/frozen/record target/debug/ios");
+        dir
     })
 }
 
@@ -41,7 +41,7 @@ fn stdout(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Copies a folder, and decompresses its files.
+/// Copies a directory, and decompresses its files.
 fn unpack(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -89,7 +89,7 @@ fn replay(cluster: &Cluster, transcript: &Path, is_exact: bool) {
 }
 
 /// Checks the keys, their values and their TTLs. Lease ids are ignored, because a restore or an import changes them.
-fn assert_has_the_keys(cluster: &Cluster, folder: &Path) {
+fn assert_has_the_keys(cluster: &Cluster, dir: &Path) {
     let keys = |export: &str| {
         let mut lines = json_values(export.split_once('\n').unwrap().1);
         lines.as_array_mut().unwrap().iter_mut().for_each(|line| _ = line.as_object_mut().unwrap().remove("lease"));
@@ -97,7 +97,7 @@ fn assert_has_the_keys(cluster: &Cluster, folder: &Path) {
     };
     // Wait until the member has started. `ios count` waits for that, but `ios export` does not.
     stdout(&mut command(cluster, "count"));
-    let old = fs::read_to_string(folder.join("export.jsonl")).unwrap();
+    let old = fs::read_to_string(dir.join("export.jsonl")).unwrap();
     assert_eq!(difference(&keys(&old), &keys(&stdout(&mut command(cluster, "export"))), true), None);
 }
 
@@ -111,29 +111,29 @@ fn assert_has_the_users(cluster: &Cluster) {
 
 #[test]
 fn data_directories_open_and_json_keeps_its_fields() {
-    for folder in folders() {
+    for dir in directories() {
         let mut cluster = blank(1);
-        unpack(&folder.join("data"), &cluster.data(0));
-        std::os::unix::fs::symlink(folder.join("archive"), cluster.root.path().join("archive")).unwrap();
+        unpack(&dir.join("data"), &cluster.data(0));
+        std::os::unix::fs::symlink(dir.join("archive"), cluster.root.path().join("archive")).unwrap();
         assert_success(&command(&cluster, "fsck").arg(cluster.data(0)).output().unwrap());
         cluster.start_member(0);
-        assert_has_the_keys(&cluster, &folder);
+        assert_has_the_keys(&cluster, &dir);
         assert_has_the_users(&cluster);
-        replay(&cluster, &folder.join("state.txt"), true);
-        replay(&cluster, &folder.join("output.txt"), false);
+        replay(&cluster, &dir.join("state.txt"), true);
+        replay(&cluster, &dir.join("output.txt"), false);
     }
 }
 
 #[test]
 fn backups_and_archives_are_restored() {
-    for folder in folders() {
+    for dir in directories() {
         let encrypted = cfg!(feature = "backup-extras").then_some("backup.age --identity age-identity");
         for source in ["backup", "archive"].into_iter().chain(encrypted) {
             let mut cluster = blank(1);
             let mut restore = command(&cluster, &format!("restore {source}"));
-            stdout(restore.arg("--data").arg(cluster.data(0)).current_dir(&folder));
+            stdout(restore.arg("--data").arg(cluster.data(0)).current_dir(&dir));
             cluster.start_member(0);
-            assert_has_the_keys(&cluster, &folder);
+            assert_has_the_keys(&cluster, &dir);
             assert_has_the_users(&cluster);
         }
     }
@@ -142,7 +142,7 @@ fn backups_and_archives_are_restored() {
 /// The files in `unreleased/` have the formats that preceded the first release.
 #[test]
 fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
-    let (cluster, folder) = (blank(1), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased"));
+    let (cluster, dir) = (blank(1), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased"));
     let refuses = |line: &str, path: &Path, why: &str| {
         let words: Vec<_> = line.split(' ').chain(path.to_str()).collect();
         let (code, text) = code_and_text(cluster.command(&words).current_dir(&cluster.root));
@@ -150,14 +150,14 @@ fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
     };
     for line in ["restore --data restored", "backup inspect"] {
         for source in ["backup", "archive"] {
-            refuses(line, &folder.join(source), "has format ios-backup-2");
+            refuses(line, &dir.join(source), "has format ios-backup-2");
         }
     }
     let data = cluster.data(0);
     let old = cluster.root.path().join("old");
-    unpack(&folder.join("data"), &old);
+    unpack(&dir.join("data"), &old);
     refuses("serve --init --data", &old, "`ios export` of that version");
-    unpack(&folder.join("data"), &cluster.disk(0));
+    unpack(&dir.join("data"), &cluster.disk(0));
     let identity = fs::read(cluster.disk(0).join("identity")).unwrap();
     for line in ["serve --data", "serve --init --data", "fsck", "recover seal"] {
         refuses(line, &data, "has format 8");
@@ -178,18 +178,18 @@ fn a_client_or_peer_with_other_frames_learns_the_version_of_the_member() {
 
 #[test]
 fn exports_are_imported() {
-    for folder in folders() {
+    for dir in directories() {
         let cluster = Cluster::start(1, "");
         cluster.leader();
-        cluster.ios(&["import", folder.join("export.jsonl").to_str().unwrap()]);
-        assert_has_the_keys(&cluster, &folder);
+        cluster.ios(&["import", dir.join("export.jsonl").to_str().unwrap()]);
+        assert_has_the_keys(&cluster, &dir);
     }
 }
 
 #[test]
 fn configuration_files_keep_their_meaning() {
-    for folder in folders() {
-        let file = folder.join("ios.toml");
+    for dir in directories() {
+        let file = dir.join("ios.toml");
         let mut show = Command::new(IOS);
         clean(&mut show);
         let shown = stdout(show.args(["config", "show"]).arg(&file));

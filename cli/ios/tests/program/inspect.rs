@@ -99,12 +99,12 @@ fn corrupted_files_beside_the_journal_are_reported_until_a_start_rewrites_them()
 
 #[test]
 fn a_directory_without_data_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let (code, text) = ios(&["fsck"], folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (code, text) = ios(&["fsck"], dir.path());
     assert!(code == 2 && text.contains("is empty"), "{code} {text}");
-    let (code, text) = ios(&["inspect"], &folder.path().join("absent"));
+    let (code, text) = ios(&["inspect"], &dir.path().join("absent"));
     assert!(code == 2 && text.contains("does not exist"), "{code} {text}");
-    let data = folder.path().join("data");
+    let data = dir.path().join("data");
     let (code, text) = ios(&["init", "--data"], &data);
     assert_eq!(code, 0, "{text}");
     assert_eq!(ios(&["fsck"], &data).0, 0);

@@ -200,7 +200,7 @@ fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
 }
 
 #[test]
-fn the_tab_key_completes_keys_folder_by_folder() {
+fn the_tab_key_completes_keys_directory_by_directory() {
     let cluster = one_member_cluster();
     let many: String = (0..300).map(|number| format!("put conf/many/a{number:03} x; ")).collect();
     cluster.ios(&["txn", &format!("{many}put conf/many/b y; put 'conf/two words' 2; put conf/zone z")]);

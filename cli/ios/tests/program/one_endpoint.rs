@@ -82,11 +82,11 @@ fn commands_work_although_no_stored_address_does() {
     let learner = join(&mut cluster);
     let [at_learner, at_any] =
         [&[learner][..], &[0, 1, 2]].map(|ids| balancer(ids.iter().map(|id| cluster.client_address(*id)).collect()));
-    let folder = cluster.root.path().to_owned();
+    let dir = cluster.root.path().to_owned();
     let run = |endpoint: &str, line: &str| {
         let mut command = Command::new(IOS);
         clean(&mut command);
-        command.current_dir(&folder).args(["--timeout", "15s", "--endpoints", endpoint]);
+        command.current_dir(&dir).args(["--timeout", "15s", "--endpoints", endpoint]);
         let output = command.args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()

@@ -67,14 +67,14 @@ fn call(cluster: &Cluster, id: u8, method: &str, body: &str) -> Value {
 
 #[test]
 fn the_layouts_of_the_page_survive_what_it_says() {
-    let (blocks, folder) = (claimed::<6>(PAGE), tempfile::tempdir().unwrap());
+    let (blocks, dir) = (claimed::<6>(PAGE), tempfile::tempdir().unwrap());
     for pair in blocks.chunks(2) {
-        fs::write(folder.path().join("ios.toml"), &pair[0]).unwrap();
+        fs::write(dir.path().join("ios.toml"), &pair[0]).unwrap();
         let transcript = pair[1].replace("\\\n", "");
         let (line, expected) = transcript.strip_prefix("$ ios ").unwrap().split_once('\n').unwrap();
         let mut command = Command::new(IOS);
         clean(&mut command);
-        assert_eq!(code_and_text(command.args(line.split_whitespace()).current_dir(&folder)), (0, expected.to_owned()));
+        assert_eq!(code_and_text(command.args(line.split_whitespace()).current_dir(&dir)), (0, expected.to_owned()));
     }
 }
 

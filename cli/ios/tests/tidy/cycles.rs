@@ -10,7 +10,7 @@ type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (root, root_text) in tree.files_with_suffix("/src/lib.rs").chain(tree.files_with_suffix("/src/main.rs")) {
-        let src_dir = &root[..=root.rfind('/').expect("a crate root is in a folder")];
+        let src_dir = &root[..=root.rfind('/').expect("a crate root is in a directory")];
         let imports = imports(tree, src_dir, root_text);
         let cycles = imports.keys().filter_map(|module| shortest_cycle(&imports, module));
         // Reports each cycle once, at its alphabetically first module.

@@ -67,8 +67,8 @@ pub fn exists(tree: &Tree, test: &str) -> bool {
 fn named_after_faults(tree: &Tree) -> Vec<(String, String)> {
     let mut named = Vec::new();
     for (path, text) in &tree.files {
-        let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-        if matches!(folder, "scenarios/prototype" | "core/node/tests/golden") {
+        let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+        if matches!(dir, "scenarios/prototype" | "core/node/tests/golden") {
             named.extend(fault_number(name).map(|number| (number, path.clone())));
         }
         for line in text.lines().filter(|_| path.ends_with(".rs")) {

@@ -1,7 +1,7 @@
 //! The rules for the directory tree, which ARCHITECTURE.md draws.
 
 use crate::{
-    pages::{folder_of, resolve},
+    pages::{directory_of, resolve},
     rules::dependencies,
     tree::Tree,
 };
@@ -30,7 +30,7 @@ pub fn foreign_source_files(tree: &Tree) -> Vec<String> {
                 continue;
             };
             for source in sources {
-                if !resolve(folder_of(path), source).starts_with(directory) {
+                if !resolve(directory_of(path), source).starts_with(directory) {
                     problems.push(format!("{path}: compiles {source}, which is outside of its crate"));
                 }
             }
@@ -76,7 +76,7 @@ pub fn module_files(tree: &Tree) -> Vec<String> {
 
 /// The directory of each package, with a final slash.
 fn crate_directories(tree: &Tree) -> impl Iterator<Item = &str> {
-    tree.files_with_suffix("/Cargo.toml").map(|(path, _)| folder_of(path))
+    tree.files_with_suffix("/Cargo.toml").map(|(path, _)| directory_of(path))
 }
 
 /// The file that a line of Rust compiles through a `path` attribute or through `include!`.

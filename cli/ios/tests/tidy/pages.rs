@@ -1,6 +1,6 @@
 //! The rules for documentation pages: every file and section that they mention exists, and the site lists each page.
 
-use crate::tree::{GENERATED_FOLDERS, Tree};
+use crate::tree::{GENERATED_DIRECTORIES, Tree};
 
 /// The heading of the section of ARCHITECTURE.md that says where to add new code.
 const RECIPES_HEADING: &str = "\n## Recipes";
@@ -8,18 +8,18 @@ const RECIPES_HEADING: &str = "\n## Recipes";
 /// The table of contents of the site.
 pub const SUMMARY: &str = "docs/SUMMARY.md";
 
-/// Every file or folder that a page mentions or links to exists.
+/// Every file or directory that a page mentions or links to exists.
 pub fn referenced_files(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (page, text) in tree.files_with_suffix(".md") {
-        let folder = folder_of(page);
+        let dir = directory_of(page);
         for mentioned in backticked(text).filter(|mentioned| is_path(tree, mentioned)) {
-            if !exists(tree, mentioned) && !exists(tree, &format!("{folder}{mentioned}")) {
+            if !exists(tree, mentioned) && !exists(tree, &format!("{dir}{mentioned}")) {
                 problems.push(format!("{page}: mentions {mentioned}, which does not exist"));
             }
         }
         for (target, _) in link_targets(text).filter(|(target, _)| !target.is_empty()) {
-            if !exists(tree, &resolve(folder, target)) {
+            if !exists(tree, &resolve(dir, target)) {
                 problems.push(format!("{page}: links to {target}, which does not exist"));
             }
         }
@@ -32,7 +32,7 @@ pub fn anchors(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (page, text) in tree.files_with_suffix(".md") {
         for (target, anchor) in link_targets(text).filter(|(_, anchor)| !anchor.is_empty()) {
-            let linked = if target.is_empty() { page.to_owned() } else { resolve(folder_of(page), target) };
+            let linked = if target.is_empty() { page.to_owned() } else { resolve(directory_of(page), target) };
             if tree.files.get(&linked).is_some_and(|text| !heading_anchors(text).any(|heading| heading == anchor)) {
                 problems.push(format!("{page}: links to #{anchor}, which is not a heading of {linked}"));
             }
@@ -78,23 +78,23 @@ pub fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// Whether a text is meant as a path in this tree: it begins with a top-level folder. Paths in generated folders do
+/// Whether a text is meant as a path in this tree: it begins with a top-level directory. Paths in generated directories do
 /// not count.
 fn is_path(tree: &Tree, text: &str) -> bool {
-    let Some((folder, rest)) = text.split_once('/') else { return false };
-    let is_generated = text.split('/').any(|part| GENERATED_FOLDERS.contains(&part));
-    !rest.contains(|c: char| "*<>{}: \n".contains(c)) && !is_generated && exists(tree, &format!("{folder}/"))
+    let Some((dir, rest)) = text.split_once('/') else { return false };
+    let is_generated = text.split('/').any(|part| GENERATED_DIRECTORIES.contains(&part));
+    !rest.contains(|c: char| "*<>{}: \n".contains(c)) && !is_generated && exists(tree, &format!("{dir}/"))
 }
 
-/// Whether `path` is a file or a folder in the tree.
+/// Whether `path` is a file or a directory in the tree.
 fn exists(tree: &Tree, path: &str) -> bool {
-    let folder = format!("{}/", path.trim_end_matches('/'));
+    let dir = format!("{}/", path.trim_end_matches('/'));
     tree.files.contains_key(path)
-        || tree.files.range(folder.clone()..).next().is_some_and(|(key, _)| key.starts_with(&folder))
+        || tree.files.range(dir.clone()..).next().is_some_and(|(key, _)| key.starts_with(&dir))
 }
 
-/// The folder of a page, with a final slash unless it is the root.
-pub fn folder_of(page: &str) -> &str {
+/// The directory of a page, with a final slash unless it is the root.
+pub fn directory_of(page: &str) -> &str {
     &page[..page.rfind('/').map_or(0, |slash| slash + 1)]
 }
 
@@ -116,9 +116,9 @@ fn link_targets(text: &str) -> impl Iterator<Item = (&str, &str)> {
     internal.map(|target| target.split_once('#').unwrap_or((target, "")))
 }
 
-/// Resolves the link `target` of a page in `folder` to a path relative to the root.
-pub fn resolve(folder: &str, target: &str) -> String {
-    let mut path: Vec<&str> = folder.split_terminator('/').collect();
+/// Resolves the link `target` of a page in `dir` to a path relative to the root.
+pub fn resolve(dir: &str, target: &str) -> String {
+    let mut path: Vec<&str> = dir.split_terminator('/').collect();
     for part in target.split('/') {
         if part == ".." {
             path.pop();

@@ -156,7 +156,7 @@ pub fn std_in_core(tree: &Tree) -> Vec<String> {
 
 /// The protocol treats batches as opaque bytes: only `Node` is generic over a service.
 pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
-    const PROTOCOL_FOLDERS: [&str; 5] = [
+    const PROTOCOL_DIRECTORIES: [&str; 5] = [
         "core/node/src/paxos/",
         "core/node/src/replica/",
         "core/node/src/journal/",
@@ -166,7 +166,7 @@ pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
     const PATTERNS: [&str; 5] = [": Service", "+ Service", "<S>", "<S:", "dyn Service"];
     let mut problems = Vec::new();
     for (path, text) in
-        tree.files_with_suffix(".rs").filter(|(path, _)| PROTOCOL_FOLDERS.iter().any(|folder| path.starts_with(folder)))
+        tree.files_with_suffix(".rs").filter(|(path, _)| PROTOCOL_DIRECTORIES.iter().any(|dir| path.starts_with(dir)))
     {
         let code = text.lines().zip(1..).filter(|(line, _)| !line.trim_start().starts_with("//"));
         let violations = code.filter(|(line, _)| PATTERNS.iter().any(|pattern| line.contains(pattern)));

@@ -10,8 +10,8 @@ pub struct Tree {
     pub files: BTreeMap<String, String>,
 }
 
-/// Generated folders, which the rules ignore.
-pub const GENERATED_FOLDERS: [&str; 6] = [".git", "target", "failing", "artifacts", "corpus", "coverage"];
+/// Generated directories, which the rules ignore.
+pub const GENERATED_DIRECTORIES: [&str; 6] = [".git", "target", "failing", "artifacts", "corpus", "coverage"];
 
 impl Tree {
     /// The tree this test was built from.
@@ -22,13 +22,13 @@ impl Tree {
         tree
     }
 
-    fn read(&mut self, folder: &Path, prefix: &str) {
-        for entry in fs::read_dir(folder).expect("a folder of the workspace can be listed") {
-            let entry = entry.expect("a folder of the workspace can be listed");
+    fn read(&mut self, dir: &Path, prefix: &str) {
+        for entry in fs::read_dir(dir).expect("a directory of the workspace can be listed") {
+            let entry = entry.expect("a directory of the workspace can be listed");
             let name = entry.file_name().into_string().expect("file names in the workspace are UTF-8");
             let path = format!("{prefix}{name}");
             if entry.path().is_dir() {
-                if !GENERATED_FOLDERS.contains(&name.as_str()) {
+                if !GENERATED_DIRECTORIES.contains(&name.as_str()) {
                     self.read(&entry.path(), &format!("{path}/"));
                 }
             } else {

@@ -13,7 +13,7 @@
 //! Its size then limits neither state nor history, and it stops before they outgrow it. The quota keeps the state
 //! within each voter that counts, so growth alone leaves nobody out.
 
-use crate::{configuration::program::Program, ids::NodeId};
+use crate::{configuration::binary::BinaryInfo, ids::NodeId};
 use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -116,7 +116,7 @@ impl From<Encoded> for Capacity {
 
 /// The capacity of each voter that has announced one, and the program of each member that has.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Capacities(pub BTreeMap<NodeId, Capacity>, pub BTreeMap<NodeId, Program>);
+pub struct Capacities(pub BTreeMap<NodeId, Capacity>, pub BTreeMap<NodeId, BinaryInfo>);
 
 impl Capacities {
     pub(crate) fn is_empty(&self) -> bool {

@@ -8,7 +8,7 @@
 use crate::{
     configuration::{
         Change, Configuration, ConfigurationSpec, ConfigurationError, Lease, Reservation,
-        program::Versions,
+        binary::Versions,
         role::{Placement, Role},
     },
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},

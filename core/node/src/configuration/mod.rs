@@ -5,7 +5,7 @@ pub(crate) mod address;
 pub(crate) mod capacity;
 pub(crate) mod layout;
 pub(crate) mod feature_level;
-pub(crate) mod program;
+pub(crate) mod binary;
 pub(crate) mod role;
 pub(crate) mod membership;
 pub mod units;

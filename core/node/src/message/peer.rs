@@ -3,7 +3,7 @@
 use crate::{
     batch::Batch,
     caller::Caller,
-    configuration::{Change, capacity::Capacity, feature_level, program::Program, membership::Addresses},
+    configuration::{Change, capacity::Capacity, feature_level, binary::BinaryInfo, membership::Addresses},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     message::{
         StartupOptions, SnapshotMeta,
@@ -575,7 +575,7 @@ pub struct Hello {
     pub prefix: Prefix,
     /// The addresses of a sender that has a [name](Addresses::name). etcd's flags tell its peers only its peer URLs.
     pub addresses: Option<Box<Addresses>>,
-    pub program: Option<Program>,
+    pub program: Option<BinaryInfo>,
 }
 
 impl Hello {

@@ -259,7 +259,7 @@ impl<S: Service> Node<S> {
         let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
         let mut replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
-        replica.set_program(machine.service().program());
+        replica.set_binary(machine.service().program());
         let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.read_snapshots_back());
         let mut node = Self {
             scrubber,
@@ -603,7 +603,7 @@ impl<S: Service> Node<S> {
             lagging: self.replica.lagging(self.now).iter().collect(),
             heartbeat: options.heartbeat,
             election_timeout: options.election_timeout,
-            program: self.replica.member.program_version(),
+            program: self.replica.member.binary_version(),
             host: Host::default(),
         }
     }

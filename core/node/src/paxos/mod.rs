@@ -1,6 +1,6 @@
 //! The rules on which safety rests: Multi-Paxos with flexible quorums, on disks that may be damaged.
 //!
-//! This folder says what *may* happen. It knows no time, no options and no queues of requests. [`crate::replica`]
+//! This directory says what *may* happen. It knows no time, no options and no queues of requests. [`crate::replica`]
 //! decides *when* something happens and to whom it is sent, and can change this state only by these functions.
 //! Read this page, then [`acceptor`], [`durable`], [`proposer`], [`choice`] and [`learner`].
 //!

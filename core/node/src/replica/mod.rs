@@ -1,7 +1,7 @@
 //! One replica of a replicated log, as a state machine. [`crate::paxos`] says what may happen, so read it first. This
-//! folder decides when it happens, and to whom it is sent. `docs/internals/protocol.md` describes both.
+//! directory decides when it happens, and to whom it is sent. `docs/internals/protocol.md` describes both.
 //!
-//! | folder | state | purpose |
+//! | directory | state | purpose |
 //! | --- | --- | --- |
 //! | [`election`] | [`Election`] | failure detection, heartbeats, pre-vote, phase 1, leadership transfer |
 //! | [`replication`] | [`Replication`] | phase 2: whom to ask, retransmissions, delegates |
@@ -12,7 +12,7 @@
 //! | [`identity`] | [`Links`], [`Witness`] | the handshake and the bootstrap; copied disks, forks and diverged states |
 //!
 //! A part changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the *handlers*: they
-//! connect the parts, and they alone change the member, and so Paxos. Each is in the folder of its message.
+//! connect the parts, and they alone change the member, and so Paxos. Each is in the directory of its message.
 //!
 //! ```text
 //!              leader silent                  no leader is heard by a      phase 1 quorum promised,

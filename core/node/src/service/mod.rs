@@ -34,7 +34,7 @@ pub use sweep::{Scrubbed, Sweep};
 
 use crate::{
     caller::CallerRef,
-    configuration::program::{Program, Programs},
+    configuration::binary::{BinaryInfo, MemberBinaries},
     ids::{Index, Revision},
     message::{AlarmKind, Rejection},
     time::Time,
@@ -179,7 +179,7 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
     /// What this program can execute. `None` if members never differ in that.
-    fn program(&self) -> Option<Program> {
+    fn program(&self) -> Option<BinaryInfo> {
         None
     }
 
@@ -190,7 +190,7 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
 
     /// For a service with a [program](Service::program): the leader's check that all members can execute a write. A
     /// member with another program may have [checked](Service::check) it. The error is the reason for the client.
-    fn admit(&self, _request: &[u8], _programs: &Programs) -> Result<(), String> {
+    fn admit(&self, _request: &[u8], _programs: &MemberBinaries) -> Result<(), String> {
         Ok(())
     }
 

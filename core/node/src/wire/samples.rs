@@ -99,7 +99,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         recovered: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
         has_syncs: true,
         addresses: None,
-        program: Some(crate::Program { version: 2, names: [9].into() }),
+        program: Some(crate::BinaryInfo { version: 2, names: [9].into() }),
         prefix: PREFIX,
     };
     let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };

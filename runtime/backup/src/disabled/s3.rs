@@ -1,4 +1,4 @@
-//! Takes the place of the folder `s3` in a build without S3. Every path is refused, so these types have no values.
+//! Takes the place of the directory `s3` in a build without S3. Every path is refused, so these types have no values.
 
 use crate::error::Mistake;
 use std::{convert::Infallible, fmt, io};

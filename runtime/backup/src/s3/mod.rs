@@ -21,7 +21,7 @@ use ureq::{Body, http::Response};
 /// thousand parts, because S3 accepts only 10,000 parts.
 const PART_BYTES: usize = 5 << 20;
 
-/// Either the object `key`, or the folder of all objects whose keys begin with `key` and a slash.
+/// Either the object `key`, or the directory of all objects whose keys begin with `key` and a slash.
 #[derive(Clone)]
 pub struct S3Path {
     client: Arc<Client>,
@@ -59,7 +59,7 @@ impl S3Path {
         Self { client: self.client.clone(), key }
     }
 
-    /// The names of the objects in this folder.
+    /// The names of the objects in this directory.
     pub fn list(&self) -> io::Result<Vec<String>> {
         let (client, prefix, mut names, mut token) = (&self.client, self.join("").key, Vec::new(), None::<String>);
         loop {

@@ -13,7 +13,7 @@ use iosdb_embed::{Config, Error, Member, Start, StateMachine};
 use iosdb_harness::{Addresses, configuration, unique_loopback_address};
 use std::{fs, path::PathBuf, thread, time::Duration};
 
-/// A folder with an `ios.toml`.
+/// A directory with an `ios.toml`.
 struct Site {
     root: tempfile::TempDir,
     config: Config,

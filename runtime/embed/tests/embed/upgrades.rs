@@ -281,7 +281,7 @@ impl<C: Serialize + DeserializeOwned> StateMachine for Sink<C> {
 }
 
 #[test]
-fn the_leader_admits_what_the_old_program_can_read_without_a_loss() {
+fn the_leader_admits_what_the_old_version_can_read_without_a_loss() {
     #[derive(Serialize, Deserialize)]
     enum Old {
         Say(String),
@@ -343,7 +343,7 @@ fn members_of_a_type_with_very_many_names_reach_each_other() {
         c: T,
     }
     type Huge = Option<Wide<Fields<Wide<Fields<Wide<Fields<Result<u8, u8>>>>>>>>;
-    assert_eq!(Typed::<Sink<Huge>>::default().program().unwrap().names.len(), iosdb_core::Program::NAMES_MAX);
+    assert_eq!(Typed::<Sink<Huge>>::default().program().unwrap().names.len(), iosdb_core::ServerBinary::NAMES_MAX);
     let site = Site::new(2, "");
     let members = [0, 1].map(|id| site.start::<Sink<Huge>>(id, Start::Bootstrap).unwrap());
     members[0].propose(None).unwrap();

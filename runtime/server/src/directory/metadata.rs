@@ -1,6 +1,6 @@
 //! The files that hold a member's [`Metadata`]. The first copy is written first, so it is never the older one.
 
-use super::{DirectoryError, Folder, retry_on_shortage};
+use super::{DirectoryError, DirectoryHandle, retry_on_shortage};
 use iosdb_core::{lifecycle::Metadata, message::Quarantine};
 use std::{
     io,
@@ -14,7 +14,7 @@ pub(super) const COPIES: [&str; 2] = ["metadata", "metadata.copy"];
 const RESUMED: &str = "resumed";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Folder {
+impl DirectoryHandle {
     pub(super) fn metadata_copies(&self) -> [Option<Metadata>; 2] {
         COPIES.map(|name| Metadata::decode(&retry_on_shortage(|| self.read(name)).ok()?))
     }
@@ -58,12 +58,12 @@ fn cause_of(metadata: &Metadata) -> Option<String> {
 pub(crate) struct MetadataWriter(Option<(Sender<Metadata>, JoinHandle<()>)>);
 
 impl MetadataWriter {
-    pub(crate) fn start(folder: Folder) -> io::Result<Self> {
+    pub(crate) fn start(directory_handle: DirectoryHandle) -> io::Result<Self> {
         let (sender, updates) = channel::<Metadata>();
         let write = move || {
             while let Ok(mut metadata) = updates.recv() {
                 let mut has_warned = false;
-                while let Err(error) = folder.store_metadata(&metadata) {
+                while let Err(error) = directory_handle.store_metadata(&metadata) {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!("{error}");
                     }

@@ -1,4 +1,4 @@
-//! The *disk* of a member: the folder `member/ios/` of its data directory. [`member`] has the folder around it.
+//! The *disk* of a member: the directory `member/ios/` of its data directory. [`member`] has the directory around it.
 //!
 //! ```text
 //! identity                  which node, disk and cluster this is, in several copies
@@ -15,7 +15,7 @@
 //! directory, the member uses it but logs a warning. Root may work in the directory of another user:
 //! see [`GuardedPath`].
 
-mod folder;
+mod directory_handle;
 mod member;
 mod metadata;
 mod guarded;
@@ -24,9 +24,9 @@ mod space;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use folder::Folder;
+pub(crate) use directory_handle::DirectoryHandle;
 pub use guarded::GuardedPath;
-pub use member::{Found, MemberFolder};
+pub use member::{Found, MemberDirectory};
 pub(crate) use metadata::MetadataWriter;
 pub use owner::Owner;
 
@@ -68,8 +68,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A data directory that this process has locked. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct Directory {
-    pub(crate) member: MemberFolder,
-    folder: Folder,
+    pub(crate) member: MemberDirectory,
+    directory_handle: DirectoryHandle,
     /// The file that was read last. It stays open because the kernel tracks read-ahead for each open file.
     last_read: Option<(FileId, File)>,
 }
@@ -143,7 +143,7 @@ fn hint_for(path: &Path, error: &io::Error) -> Option<String> {
 }
 
 impl Directory {
-    /// The folder with the files of the member, in the data directory `data`.
+    /// The directory with the files of the member, in the data directory `data`.
     pub fn disk_path(data: &Path) -> PathBuf {
         data.join(member::MEMBER).join(member::DISK)
     }
@@ -155,15 +155,15 @@ impl Directory {
 
     /// Takes no lock, so the member may be running.
     pub fn inspect(data: &Path) -> Result<Found, DirectoryError> {
-        MemberFolder::find(data)?.map_or(Ok(Found::Nothing), |member| member.contents())
+        MemberDirectory::find(data)?.map_or(Ok(Found::Nothing), |member| member.contents())
     }
 
     /// Opens and locks the disk in `data`.
     pub fn open(data: &Path) -> Result<Self, DirectoryError> {
         let directory = Self::of(data, with_disk(data)?.lock(LOCK_TIMEOUT)?, Access::READ_OK | Access::WRITE_OK)?;
-        // A copy may lack empty folders. This also syncs what a process has renamed just before it was killed.
+        // A copy may lack empty directories. This also syncs what a process has renamed just before it was killed.
         directory.member.keep_etcd_out()?;
-        directory.folder.create_child(LOG).and(directory.folder.create_child(SNAPSHOTS)).and(Ok(directory))
+        directory.directory_handle.create_child(LOG).and(directory.directory_handle.create_child(SNAPSHOTS)).and(Ok(directory))
     }
 
     /// Opens a disk without changing it, even on a read-only file system. Its member cannot run meanwhile.
@@ -172,11 +172,11 @@ impl Directory {
     }
 
     /// Checks permissions and links up front, because the journal would treat a file that it may not open as damaged.
-    fn of(data: &Path, member: MemberFolder, access: Access) -> Result<Self, DirectoryError> {
-        let folder = member.disk()?.ok_or_else(|| DirectoryError::Blank(data.to_owned()))?;
+    fn of(data: &Path, member: MemberDirectory, access: Access) -> Result<Self, DirectoryError> {
+        let directory_handle = member.disk()?.ok_or_else(|| DirectoryError::Blank(data.to_owned()))?;
         let check = |name: &str, access| {
-            folder.attempt("open", name, |place| {
-                match accessat(CWD, folder.path.join(name), access, AtFlags::EACCESS) {
+            directory_handle.attempt("open", name, |place| {
+                match accessat(CWD, directory_handle.path.join(name), access, AtFlags::EACCESS) {
                     Err(error @ Errno::ACCESS) => Err(error.into()),
                     _ => place.check(),
                 }
@@ -187,19 +187,19 @@ impl Directory {
         [SPACE, EVENTS].iter().try_for_each(|name| check(name, Access::EXISTS))?;
         for directory in [LOG, SNAPSHOTS] {
             let mut files =
-                folder.names_in(directory)?.into_iter().filter_map(|name| parse_file_name(directory, &name));
+                directory_handle.names_in(directory)?.into_iter().filter_map(|name| parse_file_name(directory, &name));
             files.try_for_each(|file| check(&file.to_string(), access))?;
         }
-        Ok(Self { member, folder, last_read: None })
+        Ok(Self { member, directory_handle, last_read: None })
     }
 
     pub fn metadata(&self) -> Metadata {
-        self.folder.metadata()
+        self.directory_handle.metadata()
     }
 
     /// Lifts a quarantine that is stored in the metadata, and returns it. The member may be running.
     pub fn resume(data: &Path) -> Result<Option<Quarantine>, DirectoryError> {
-        Self::of(data, with_disk(data)?, Access::READ_OK)?.folder.request_resume()
+        Self::of(data, with_disk(data)?, Access::READ_OK)?.directory_handle.request_resume()
     }
 
     /// The genesis configuration of this directory's cluster. `configured` is the configuration that the member was
@@ -227,14 +227,14 @@ impl Directory {
         if self.recorded_genesis().as_ref() == Some(genesis) {
             Ok(())
         } else {
-            self.folder.replace(GENESIS, &genesis.encode())
+            self.directory_handle.replace(GENESIS, &genesis.encode())
         }
     }
 
     /// The damaged files beside the journal. The next start rewrites them, as it does missing ones.
     pub fn corrupted_files(&self, identity: &Identity) -> Vec<&'static str> {
         let has_genesis = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
-        let copies = metadata::COPIES.into_iter().zip(self.folder.metadata_copies().map(|copy| copy.is_some()));
+        let copies = metadata::COPIES.into_iter().zip(self.directory_handle.metadata_copies().map(|copy| copy.is_some()));
         let corrupted = copies
             .chain([(GENESIS, has_genesis)])
             .filter(|(name, is_intact)| !is_intact && self.path().join(name).exists());
@@ -242,12 +242,12 @@ impl Directory {
     }
 
     fn recorded_genesis(&self) -> Option<Configuration> {
-        Configuration::decode(&retry_on_shortage(|| self.folder.read(GENESIS)).ok()?)
+        Configuration::decode(&retry_on_shortage(|| self.directory_handle.read(GENESIS)).ok()?)
     }
 
     /// Reads the identity without the lock, so the member may be running.
     pub fn peek_identity(data: &Path) -> Option<Identity> {
-        identity_of(&MemberFolder::find(data).ok()??.disk().ok()??.read(IDENTITY).ok()?).ok()
+        identity_of(&MemberDirectory::find(data).ok()??.disk().ok()??.read(IDENTITY).ok()?).ok()
     }
 
     /// Whether the disk has joined a running cluster, and has had no vote yet.
@@ -257,7 +257,7 @@ impl Directory {
 
     /// Marks the disk for good. A disk that replaces it, as in a restore, has no mark.
     pub fn mark_for_tests(&self) -> Result<(), DirectoryError> {
-        self.folder.replace(FOR_TESTS, b"")
+        self.directory_handle.replace(FOR_TESTS, b"")
     }
 
     pub fn is_for_tests(data: &Path) -> bool {
@@ -270,8 +270,8 @@ impl Directory {
     }
 
     /// Locks the directory regardless of its contents. Fails at once if another process uses it.
-    pub fn lock_for_removal(data: &Path) -> Result<Option<MemberFolder>, DirectoryError> {
-        MemberFolder::find(data)?.map(|member| member.lock(Duration::ZERO)).transpose()
+    pub fn lock_for_removal(data: &Path) -> Result<Option<MemberDirectory>, DirectoryError> {
+        MemberDirectory::find(data)?.map(|member| member.lock(Duration::ZERO)).transpose()
     }
 
     /// Whether all users may access the directory. Group permissions do not count, because container orchestrators
@@ -281,26 +281,26 @@ impl Directory {
     }
 
     pub fn path(&self) -> &Path {
-        &self.folder.path
+        &self.directory_handle.path
     }
 
     /// When the journal was last written, as far as the file system tells.
     pub(crate) fn last_write(&self) -> UnixTime {
-        let names = names_in(&self.folder, LOG).unwrap_or_default();
-        let files = names.iter().filter_map(|name| self.folder.stat(parse_file_name(LOG, name)?).ok());
+        let names = names_in(&self.directory_handle, LOG).unwrap_or_default();
+        let files = names.iter().filter_map(|name| self.directory_handle.stat(parse_file_name(LOG, name)?).ok());
         let seconds = files.filter_map(|file| u64::try_from(file.st_mtime).ok()).max();
         UnixTime(seconds.unwrap_or(0).saturating_mul(1000))
     }
 
     /// The handle through which the directory's files are opened.
-    pub(crate) fn folder(&self) -> &Folder {
-        &self.folder
+    pub(crate) fn directory_handle(&self) -> &DirectoryHandle {
+        &self.directory_handle
     }
 }
 
-fn with_disk(data: &Path) -> Result<MemberFolder, DirectoryError> {
-    let (path, member) = (data.to_owned(), MemberFolder::find(data)?);
-    match (member.as_ref().map(MemberFolder::contents).transpose()?, member) {
+fn with_disk(data: &Path) -> Result<MemberDirectory, DirectoryError> {
+    let (path, member) = (data.to_owned(), MemberDirectory::find(data)?);
+    match (member.as_ref().map(MemberDirectory::contents).transpose()?, member) {
         (Some(Found::Disk), Some(member)) => Ok(member),
         (Some(Found::Backup | Found::Etcd), _) => Err(DirectoryError::OfEtcd(path)),
         _ if data.exists() => Err(DirectoryError::Blank(path)),
@@ -358,8 +358,8 @@ fn unusable(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> D
     move |error| DirectoryError::Unusable { path, operation, error }
 }
 
-fn names_in(folder: &Folder, directory: &str) -> io::Result<Vec<String>> {
-    retry_on_shortage(|| folder.locate(directory)?.list())
+fn names_in(directory_handle: &DirectoryHandle, directory: &str) -> io::Result<Vec<String>> {
+    retry_on_shortage(|| directory_handle.locate(directory)?.list())
 }
 
 impl Directory {
@@ -371,7 +371,7 @@ impl Directory {
     fn open_for_reading(&mut self, id: FileId) -> io::Result<&File> {
         let file = match self.last_read.take().filter(|(last, _)| *last == id) {
             Some((_, file)) => file,
-            None => retry_on_shortage(|| self.folder.file(id, OFlags::RDONLY))?,
+            None => retry_on_shortage(|| self.directory_handle.file(id, OFlags::RDONLY))?,
         };
         Ok(&self.last_read.insert((id, file)).1)
     }
@@ -380,16 +380,16 @@ impl Directory {
 impl ReadDisk for Directory {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
         let mut files = Vec::new();
-        if let Ok(stat) = retry_on_shortage(|| self.folder.stat(FileId::Identity)) {
+        if let Ok(stat) = retry_on_shortage(|| self.directory_handle.stat(FileId::Identity)) {
             files.push((FileId::Identity, stat.st_size as u64));
         }
         for directory in [LOG, SNAPSHOTS] {
-            let names = match names_in(&self.folder, directory) {
+            let names = match names_in(&self.directory_handle, directory) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 names => names.map_err(|error| disk_error(&error))?,
             };
             for file in names.iter().filter_map(|name| parse_file_name(directory, name)) {
-                let stat = retry_on_shortage(|| self.folder.stat(file)).map_err(|error| disk_error(&error))?;
+                let stat = retry_on_shortage(|| self.directory_handle.stat(file)).map_err(|error| disk_error(&error))?;
                 files.push((file, stat.st_size as u64));
             }
         }

@@ -10,19 +10,19 @@ use std::io;
 impl Directory {
     /// The space in bytes, which is recorded for later starts. `None` if the file system reports no size.
     pub fn measure_space(&mut self) -> Result<Option<u64>, DirectoryError> {
-        let system = rustix::fs::fstatvfs(self.folder.handle()).map_err(io::Error::from);
-        let system = system.map_err(unusable(&self.folder.path, "measure"))?;
+        let system = rustix::fs::fstatvfs(self.directory_handle.handle()).map_err(io::Error::from);
+        let system = system.map_err(unusable(&self.directory_handle.path, "measure"))?;
         if system.f_blocks == 0 {
             return Ok(None);
         }
-        let files = self.files().map_err(io::Error::other).map_err(unusable(&self.folder.path, "list"))?;
+        let files = self.files().map_err(io::Error::other).map_err(unusable(&self.directory_handle.path, "list"))?;
         let [free, total] = [system.f_bavail, system.f_blocks].map(|blocks| blocks.saturating_mul(system.f_frsize));
         let current = files.iter().fold(free, |sum, (_, bytes)| sum.saturating_add(*bytes));
 
-        let recorded = self.folder.read_text(SPACE).ok().and_then(|text| text.trim().parse().ok());
+        let recorded = self.directory_handle.read_text(SPACE).ok().and_then(|text| text.trim().parse().ok());
         let space = round_down(current.max(recorded.unwrap_or(0)).min(total));
         if recorded != Some(space)
-            && let Err(error) = self.folder.replace(SPACE, format!("{space}\n").as_bytes())
+            && let Err(error) = self.directory_handle.replace(SPACE, format!("{space}\n").as_bytes())
         {
             tracing::warn!("the next start measures the disk space anew: {error}");
             // A volume that has no room for this file says nothing about the member's usual space.

@@ -74,7 +74,7 @@ fn the_first_configuration_survives_the_corruption_of_any_file() {
         let root = with_files(&[]);
         format(root.path()).unwrap();
         let mut directory = Directory::open(root.path()).unwrap();
-        directory.folder.store_metadata(&metadata).unwrap();
+        directory.directory_handle.store_metadata(&metadata).unwrap();
         fs::write(directory.path().join(name), "nonsense").unwrap();
         assert_eq!((directory.genesis(&edited), &directory.metadata()), (configuration(), &metadata));
         assert_eq!(directory.corrupted_files(&Directory::peek_identity(root.path()).unwrap()), [name]);
@@ -85,7 +85,7 @@ fn the_first_configuration_survives_the_corruption_of_any_file() {
 #[expect(clippy::disallowed_methods, reason = "another process holds the lock meanwhile")]
 fn opening_waits_for_the_lock_of_an_exiting_process() {
     let root = with_files(&[]);
-    let lock_holder = MemberFolder::create(root.path()).unwrap();
+    let lock_holder = MemberDirectory::create(root.path()).unwrap();
     let exiting_thread = thread::spawn(move || {
         thread::sleep(LOCK_TIMEOUT / 15);
         drop(lock_holder);
@@ -132,7 +132,7 @@ fn opening_to_read_changes_nothing_and_locks_out_writers() {
     crate::format(root.path(), N0, &configuration()).unwrap();
     fs::remove_dir(root.path().join("member/ios/snap")).unwrap();
     fs::remove_file(root.path().join("member/LOCK")).unwrap();
-    let names = || ["member", "member/ios"].map(|name| Folder::open(root.path()).unwrap().names_in(name).unwrap());
+    let names = || ["member", "member/ios"].map(|name| DirectoryHandle::open(root.path()).unwrap().names_in(name).unwrap());
     let before = (names(), fs::metadata(root.path()).unwrap().modified().unwrap());
     let mut reader = Directory::open_to_read(root.path()).unwrap();
     assert_eq!(reader.files().unwrap().len(), 1);

@@ -1,6 +1,6 @@
 //! Reads that bypass the page cache (`O_DIRECT`), and so test the device. They read whole blocks into aligned memory.
 
-use crate::directory::Folder;
+use crate::directory::DirectoryHandle;
 use bytes::Bytes;
 use iosdb_core::FileId;
 use std::{fs::File, io, os::unix::fs::FileExt};
@@ -9,19 +9,19 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 const BLOCK_BYTES: usize = 4096;
 
 #[cfg(target_os = "linux")]
-fn open(folder: &Folder, id: FileId) -> io::Result<File> {
+fn open(directory_handle: &DirectoryHandle, id: FileId) -> io::Result<File> {
     use rustix::fs::OFlags;
-    folder.file(id, OFlags::RDWR | OFlags::DIRECT)
+    directory_handle.file(id, OFlags::RDWR | OFlags::DIRECT)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn open(_: &Folder, _: FileId) -> io::Result<File> {
+fn open(_: &DirectoryHandle, _: FileId) -> io::Result<File> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "O_DIRECT is only used on Linux"))
 }
 
 /// Waits until the device has answered a read.
-pub(super) fn read_first_block(folder: &Folder, id: FileId) -> io::Result<()> {
-    open(folder, id)?.read_at(AlignedBuffer::new(BLOCK_BYTES).bytes(), 0).map(drop)
+pub(super) fn read_first_block(directory_handle: &DirectoryHandle, id: FileId) -> io::Result<()> {
+    open(directory_handle, id)?.read_at(AlignedBuffer::new(BLOCK_BYTES).bytes(), 0).map(drop)
 }
 
 /// Reads past the page cache. The result is shorter than `length` only at the end of the file.

@@ -102,7 +102,7 @@ impl Disk {
         let (completion_sender, completions) = channel();
         let files = directory.files().map_err(|error| io::Error::other(error.to_string()))?;
         let existing_files = files.into_iter().map(|(file, _)| file).collect();
-        let files = Files::in_folder(directory.folder().clone(), persistence, existing_files);
+        let files = Files::in_directory(directory.directory_handle().clone(), persistence, existing_files);
         let worker = |name: &str| Worker::start(name, files.clone(), completion_sender.clone(), waker.clone());
         let mut scrub = worker("disk-scrub")?;
         // It writes nothing, so a shutdown need not wait for it.

@@ -3,7 +3,7 @@
 use super::EventLoop;
 use crate::{
     conditions::{QUARANTINED, REFUSED},
-    directory::{Folder, MetadataWriter},
+    directory::{DirectoryHandle, MetadataWriter},
     links::peers::Greeter,
 };
 use iosdb_core::{
@@ -20,16 +20,16 @@ pub(crate) struct GateDriver {
     /// What the writer and the node have been given.
     published: Option<Metadata>,
     writer: MetadataWriter,
-    folder: Folder,
+    directory_handle: DirectoryHandle,
     /// The problem whose way back was logged last.
     advised: Option<&'static str>,
     is_joining: bool,
 }
 
 impl GateDriver {
-    pub(crate) fn start(folder: Folder, metadata: Metadata, is_joining: bool) -> io::Result<Self> {
-        let writer = MetadataWriter::start(folder.clone())?;
-        Ok(Self { gate: Gate::new(metadata), published: None, writer, folder, advised: None, is_joining })
+    pub(crate) fn start(directory_handle: DirectoryHandle, metadata: Metadata, is_joining: bool) -> io::Result<Self> {
+        let writer = MetadataWriter::start(directory_handle.clone())?;
+        Ok(Self { gate: Gate::new(metadata), published: None, writer, directory_handle, advised: None, is_joining })
     }
 }
 
@@ -50,9 +50,9 @@ impl<S: Service> Greeter for (&mut Gate, &Node<S>) {
 impl<S: Service> EventLoop<S> {
     /// Called at the start, when the members change, and once a second.
     pub(super) fn update_gate(&mut self, now: Time) {
-        let GateDriver { gate, folder, .. } = &mut self.gate;
+        let GateDriver { gate, directory_handle, .. } = &mut self.gate;
         let refuser = gate.observe(&self.node, UnixTime::from_nanos(unix_ns()));
-        folder.resume_if_requested(&mut gate.metadata);
+        directory_handle.resume_if_requested(&mut gate.metadata);
         self.peers.close_links(now, |peer| Some(peer) == refuser, &mut self.state.inputs);
         self.publish_metadata();
         self.log_way_back();

@@ -7,7 +7,7 @@
 //! because the disk may hang. It never syncs: nothing depends on events, and a damaged slot is reported and cleared.
 
 use crate::{
-    directory::{EVENTS, Folder},
+    directory::{EVENTS, DirectoryHandle},
     protobuf::MemberEvent,
 };
 use prost::Message;
@@ -44,9 +44,9 @@ pub(super) struct EventFile {
 }
 
 impl EventFile {
-    pub(super) fn open(folder: Folder) -> io::Result<Self> {
+    pub(super) fn open(directory_handle: DirectoryHandle) -> io::Result<Self> {
         let (mut image, mut was_corrupted) = (Vec::new(), false);
-        let file = folder.named_file(EVENTS, OFlags::RDONLY);
+        let file = directory_handle.named_file(EVENTS, OFlags::RDONLY);
         if let Err(error) = file.and_then(|file| file.take((SLOTS * SLOT_BYTES) as u64).read_to_end(&mut image))
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -70,7 +70,7 @@ impl EventFile {
         let image = Arc::new(Mutex::new(image));
         let ((wake_writer, wakes), (ended, writer_ended), shared) = (sync_channel(1), sync_channel(1), image.clone());
         thread::Builder::new().name("events".to_owned()).spawn(move || {
-            write_changes(folder, stored, &shared, wakes);
+            write_changes(directory_handle, stored, &shared, wakes);
             _ = ended.send(());
         })?;
         Ok(Self { events, free_slots, was_corrupted, image, wake_writer: Some(wake_writer), writer_ended })
@@ -114,12 +114,12 @@ impl Drop for EventFile {
 }
 
 /// At each wake, writes the blocks in which `image` differs from `stored`. So a failed write is repeated with the next.
-fn write_changes(folder: Folder, mut stored: Vec<u8>, image: &Mutex<Vec<u8>>, wakes: Receiver<()>) {
+fn write_changes(directory_handle: DirectoryHandle, mut stored: Vec<u8>, image: &Mutex<Vec<u8>>, wakes: Receiver<()>) {
     const BLOCK_BYTES: usize = 16 << 10;
     let (mut file, mut has_warned) = (Err(io::ErrorKind::NotFound.into()), false);
     for () in wakes {
         let wanted = image.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        file = file.or_else(|_| folder.named_file(EVENTS, OFlags::WRONLY | OFlags::CREATE)).and_then(|file| {
+        file = file.or_else(|_| directory_handle.named_file(EVENTS, OFlags::WRONLY | OFlags::CREATE)).and_then(|file| {
             let blocks = (0..).step_by(BLOCK_BYTES).zip(wanted.chunks(BLOCK_BYTES));
             let mut changed = blocks.filter(|(at, block)| stored.get(*at..at + BLOCK_BYTES) != Some(block));
             changed.try_for_each(|(at, block)| file.write_all_at(block, at as u64)).map(|()| file)
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_rare_event_survives_a_flood_a_restart_and_corruption_to_another_slot() {
         let root = tempfile::tempdir().unwrap();
-        let open = || EventFile::open(Folder::open(root.path()).unwrap()).unwrap();
+        let open = || EventFile::open(DirectoryHandle::open(root.path()).unwrap()).unwrap();
         let event = |kind: &str, time_ms| MemberEvent {
             kind: kind.into(),
             time_ms,

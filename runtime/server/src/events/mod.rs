@@ -61,7 +61,7 @@ struct Vacancy {
 impl EventLog {
     /// Call this before the node writes to `directory`.
     pub(crate) fn open(now: Time, directory: &Directory, membership: Membership) -> io::Result<Self> {
-        let file = EventFile::open(directory.folder().clone())?;
+        let file = EventFile::open(directory.directory_handle().clone())?;
         let age = |time| rounded(UnixTime::from_nanos(unix_ns()).since(time));
         let (level, after) = match file.events().next_back() {
             None => (INFO, String::new()),

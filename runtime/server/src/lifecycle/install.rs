@@ -1,7 +1,7 @@
 //! Puts a new disk into a data directory, or seals one.
 
 use crate::{
-    Directory, DirectoryError, Files, Found, MemberFolder, Persistence, ServerConfig, ServerError, directory::Folder,
+    Directory, DirectoryError, Files, Found, MemberDirectory, Persistence, ServerConfig, ServerError, directory::DirectoryHandle,
     server::system_error,
 };
 use iosdb_core::{
@@ -111,7 +111,7 @@ fn install(
     };
     // The first check leaves the directory untouched, and only the second has the lock.
     is_needed()?;
-    let member = MemberFolder::create(data)?;
+    let member = MemberDirectory::create(data)?;
     if is_needed()? {
         perform(&member.begin_installation(metadata)?, actions)?;
         member.commit()?;
@@ -127,7 +127,7 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
 pub(super) fn seal_open(data: &Path, disk: &mut Directory) -> Result<(), ServerError> {
     let action = journal::seal(disk)
         .map_err(|error| ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) })?;
-    perform(disk.folder(), action)
+    perform(disk.directory_handle(), action)
 }
 
 fn random() -> Result<u128, ServerError> {
@@ -135,10 +135,10 @@ fn random() -> Result<u128, ServerError> {
 }
 
 /// Performs the operations that format or seal a disk.
-pub(super) fn perform(folder: &Folder, actions: impl IntoIterator<Item = DiskAction>) -> Result<(), ServerError> {
-    let files = Files::in_folder(folder.clone(), Persistence::Dsync, Default::default());
+pub(super) fn perform(directory_handle: &DirectoryHandle, actions: impl IntoIterator<Item = DiskAction>) -> Result<(), ServerError> {
+    let files = Files::in_directory(directory_handle.clone(), Persistence::Dsync, Default::default());
     actions.into_iter().try_for_each(|action| match action {
-        DiskAction::Create { file: file @ FileId::Identity, head, .. } => Ok(folder.replace(&file.to_string(), &head)?),
+        DiskAction::Create { file: file @ FileId::Identity, head, .. } => Ok(directory_handle.replace(&file.to_string(), &head)?),
         action => files.try_perform(&action).map(drop).map_err(system_error("write the snapshot")),
     })
 }

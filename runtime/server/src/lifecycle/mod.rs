@@ -28,7 +28,7 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 pub type JoinTarget = Result<(NodeId, Membership), String>;
 
 /// What differs between the programs: their settings, whom they ask, and their words.
-pub trait Program: Send {
+pub trait ServerBinary: Send {
     type Service: Service + Default + Send;
     type Error: Send;
 
@@ -56,7 +56,7 @@ pub trait Program: Send {
 
 /// Makes `data` ready for [`Server::start`](crate::Server::start), and returns what it then holds. Blocks, and
 /// answers health checks meanwhile.
-pub fn prepare<P: Program>(program: &mut P, data: &Path, intent: Intent) -> Result<Contents, P::Error> {
+pub fn prepare<P: ServerBinary>(program: &mut P, data: &Path, intent: Intent) -> Result<Contents, P::Error> {
     let mut driver =
         Driver { program, data, startup: Startup::new(intent), found: Found::Nothing, waits_for: String::new() };
     let mut next = driver.decide()?;
@@ -84,7 +84,7 @@ struct Driver<'a, P> {
     waits_for: String,
 }
 
-impl<P: Program> Driver<'_, P> {
+impl<P: ServerBinary> Driver<'_, P> {
     fn decide(&mut self) -> Result<(Contents, Step), P::Error> {
         let contents = self.read().map_err(|error| self.program.failed(error))?;
         let step = self.startup.next_step(&contents, UnixTime::from_nanos(unix_ns()));
@@ -164,7 +164,7 @@ impl<P: Program> Driver<'_, P> {
                 .and_then(|sockets| Callers::meet(&config, sockets, None, [].into()))
                 .map(|callers| self.startup.heard(callers.into_heard())),
             Step::Store(metadata) => {
-                Directory::open(data).and_then(|disk| disk.folder().store_metadata(&metadata)).map_err(Into::into)
+                Directory::open(data).and_then(|disk| disk.directory_handle().store_metadata(&metadata)).map_err(Into::into)
             }
             Step::Start => Ok(()),
         };
@@ -173,7 +173,7 @@ impl<P: Program> Driver<'_, P> {
     }
 }
 
-fn force_new_cluster<P: Program>(config: &ServerConfig) -> Result<(), ServerError> {
+fn force_new_cluster<P: ServerBinary>(config: &ServerConfig) -> Result<(), ServerError> {
     let attempt = || {
         let takeover = Takeover::<P::Service>::begin(config, bind_peers(config)?)?;
         let dead = takeover.survivor.missing;

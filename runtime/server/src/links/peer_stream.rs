@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Maximum number of bytes queued for the socket. At most one send window of these bytes is bulk data.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// A connection that has sent more bytes than this without completing a Hello is closed.
-const HELLO_BYTES_MAX: usize = (10 << 10) + 10 * iosdb_core::Program::NAMES_MAX;
+const HELLO_BYTES_MAX: usize = (10 << 10) + 10 * iosdb_core::BinaryInfo::NAMES_MAX;
 
 /// An event for the node.
 pub(super) enum LinkEvent {

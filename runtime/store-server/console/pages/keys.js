@@ -93,7 +93,7 @@ class Tree {
     const target = href("keys", { ...this.parameters, prefix: key });
     return [
       h("button.icon-button.toggle", { ...state, onclick: () => this.#toggle(key) }, icon("chevron")),
-      h("span.folder", icon("folder")),
+      h("span.directory", icon("directory")),
       h("a.key", { href: target }, show(key.slice(parent.length, parent.length + 300))),
     ];
   }

@@ -16,7 +16,7 @@ pub(super) enum Treatment {
 #[rustfmt::skip]
 pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "name=default data-dir", "The directory is `NAME.etcd` by default"),
-    (Honoured, "wal-dir", "The journal stays in `--data-dir`. A WAL of etcd in this folder counts as the data of etcd"),
+    (Honoured, "wal-dir", "The journal stays in `--data-dir`. A WAL of etcd in this directory counts as the data of etcd"),
     (Honoured, "initial-cluster-token=etcd-cluster",
         "Stored at a bootstrap or restore, and inherited by joiners. Members with another token are ignored"),
     (Honoured, "force-new-cluster=false",

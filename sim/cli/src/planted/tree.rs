@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Directories that are not copied, because they contain no sources.
-const SKIPPED_FOLDERS: [&str; 4] = ["target", "corpus", "artifacts", "mutants"];
+const SKIPPED_DIRECTORIES: [&str; 4] = ["target", "corpus", "artifacts", "mutants"];
 
 /// Files that the root of a workspace must contain. They are copied too.
 const MANIFESTS: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
@@ -48,26 +48,26 @@ impl Tree {
         }
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
-            if is_source_folder(&entry.file_name().to_string_lossy()) && is_parent_of_crates(&entry.path()) {
-                self.copy_folder(Path::new(&entry.file_name()), edited)?;
+            if is_source_directory(&entry.file_name().to_string_lossy()) && is_parent_of_crates(&entry.path()) {
+                self.copy_directory(Path::new(&entry.file_name()), edited)?;
             }
         }
         Ok(())
     }
 
-    fn copy_folder(&self, folder: &Path, edited: &BTreeMap<String, String>) -> io::Result<()> {
-        let copy = self.scratch.join(folder);
+    fn copy_directory(&self, dir: &Path, edited: &BTreeMap<String, String>) -> io::Result<()> {
+        let copy = self.scratch.join(dir);
         fs::create_dir_all(&copy)?;
         let mut workspace_names = Vec::new();
-        for entry in fs::read_dir(self.root.join(folder))? {
+        for entry in fs::read_dir(self.root.join(dir))? {
             let entry = entry?;
             let (name, kind) = (entry.file_name(), entry.file_type()?);
-            // Every subdirectory of `src` is a module, so it is copied even if its name is in `SKIPPED_FOLDERS`.
-            let holds_modules = folder.ends_with("src");
-            if kind.is_dir() && (holds_modules || is_source_folder(&name.to_string_lossy())) {
-                self.copy_folder(&folder.join(&name), edited)?;
+            // Every subdirectory of `src` is a module, so it is copied even if its name is in `SKIPPED_DIRECTORIES`.
+            let holds_modules = dir.ends_with("src");
+            if kind.is_dir() && (holds_modules || is_source_directory(&name.to_string_lossy())) {
+                self.copy_directory(&dir.join(&name), edited)?;
             } else if kind.is_file() {
-                self.copy_file(&folder.join(&name), edited)?;
+                self.copy_file(&dir.join(&name), edited)?;
             }
             workspace_names.push(name);
         }
@@ -100,8 +100,8 @@ fn is_parent_of_crates(directory: &Path) -> bool {
     entries.flatten().any(|entry| entry.path().join("Cargo.toml").is_file())
 }
 
-fn is_source_folder(folder: &str) -> bool {
-    !folder.starts_with('.') && !SKIPPED_FOLDERS.contains(&folder)
+fn is_source_directory(dir: &str) -> bool {
+    !dir.starts_with('.') && !SKIPPED_DIRECTORIES.contains(&dir)
 }
 
 #[cfg(test)]

@@ -21,14 +21,14 @@ const GENERATED_SEEDS: u64 = 10_000;
 
 /// The committed scenario files below `root`, by name.
 pub fn scenario_files(root: &Path) -> Result<BTreeMap<String, PathBuf>, String> {
-    let list = |folder: &Path| {
-        let paths = fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-        paths.map_err(|error| format!("cannot read {}: {error}", folder.display()))
+    let list = |dir: &Path| {
+        let paths = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        paths.map_err(|error| format!("cannot read {}: {error}", dir.display()))
     };
-    let folders: Vec<PathBuf> = list(&root.join("scenarios"))?;
+    let directories: Vec<PathBuf> = list(&root.join("scenarios"))?;
     let mut files = BTreeMap::new();
-    for folder in folders.iter().filter(|path| path.is_dir() && !path.ends_with("failing")) {
-        for file in list(folder)? {
+    for dir in directories.iter().filter(|path| path.is_dir() && !path.ends_with("failing")) {
+        for file in list(dir)? {
             files.insert(file.file_stem().unwrap_or_default().to_string_lossy().into_owned(), file);
         }
     }
@@ -113,7 +113,7 @@ mod tests {
         let files = scenario_files(root).unwrap();
         let mut problems = Vec::new();
         for (name, file) in &files {
-            let is_exempt = ["gallery", "prototype"].iter().any(|folder| file.parent().unwrap().ends_with(folder));
+            let is_exempt = ["gallery", "prototype"].iter().any(|dir| file.parent().unwrap().ends_with(dir));
             if !is_exempt && !is_witness_or_script(name, &crate::read(file).unwrap(), &specs) {
                 problems.push(format!("{} needs a planted bug of its name, or an assertion", file.display()));
             }

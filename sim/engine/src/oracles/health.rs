@@ -14,7 +14,7 @@ pub struct Injected {
     /// The member leads, and some members have reported wrong state hashes.
     pub miscount: bool,
     /// The member runs the old program, and a client has asked for a version that it lacks.
-    pub old_program: bool,
+    pub old_binary: bool,
 }
 
 pub struct Health;
@@ -49,8 +49,8 @@ fn is_justified(event: &Event<'_>, id: NodeId, fault: &Fault, injected: Injected
     match fault {
         Fault::Disk { .. } => injected.disk_error,
         Fault::Superseded { .. } => injected.rollback,
-        Fault::Memory => event.member(id).has_flipped_bit || injected.old_program,
-        Fault::Outdated { .. } => injected.old_program,
+        Fault::Memory => event.member(id).has_flipped_bit || injected.old_binary,
+        Fault::Outdated { .. } => injected.old_binary,
         // The ghost checks the removal.
         Fault::Removed { .. } => true,
         // The leader stops itself if the members that do not contradict its own hash are too few for a majority.

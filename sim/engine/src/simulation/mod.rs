@@ -12,7 +12,7 @@ use crate::{
     shrink::{self, Runner, Shrunk},
     story,
     subject::{
-        Actor, AnyService, Applied, Checked, Model, News, Notation, OldProgram, OldType, Part, Random, Request,
+        Actor, AnyService, Applied, Checked, Model, News, Notation, OldBinary, OldType, Part, Random, Request,
         ServiceUnderTest, TypedActor, TypedModel,
     },
     sweep::{FailedRun, ScenarioSource, Shard, Sweep},
@@ -121,7 +121,7 @@ impl Simulation {
     pub fn upgrading_from<Old: StateMachine + Send + Sync + 'static>(self) -> Self {
         let subject = Arc::into_inner(self.subject).expect("a simulation gets its old type before it is used");
         let service = subject.service_as.as_ref().expect("only a type is upgraded")(Part::New(OldType::of::<Old>()));
-        let old = Some(OldProgram { service: Checked::<Old>::service(None, Part::Old), version: Old::VERSION });
+        let old = Some(OldBinary { service: Checked::<Old>::service(None, Part::Old), version: Old::VERSION });
         Self { subject: Arc::new(ServiceUnderTest { service, old, ..subject }) }
     }
 

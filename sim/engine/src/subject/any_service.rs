@@ -4,7 +4,7 @@
 #![deny(clippy::missing_trait_methods)]
 
 use iosdb_core::{
-    CallerRef, Configuration, Program, Programs, Revision, Nanos, Time, UnixTime,
+    CallerRef, Configuration, BinaryInfo, Programs, Revision, Nanos, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
@@ -95,7 +95,7 @@ impl Service for AnyService {
         delegate!(self, service => service.query_at(leader_time, request, reply));
     }
 
-    fn program(&self) -> Option<Program> {
+    fn program(&self) -> Option<BinaryInfo> {
         delegate!(self, service => service.program())
     }
 

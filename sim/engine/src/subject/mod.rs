@@ -14,7 +14,7 @@ pub(crate) use any_service::AnyService;
 pub(crate) use checked::{Checked, Part, duplicate};
 pub(crate) use model_check::{ClientOperation, Model, Step};
 pub(crate) use notation::Notation;
-pub(crate) use upgrade::{OldProgram, OldType, RAISE};
+pub(crate) use upgrade::{OldBinary, OldType, RAISE};
 
 use crate::choice::{Chooser, Stream};
 
@@ -67,7 +67,7 @@ pub(crate) struct ServiceUnderTest {
     pub service: AnyService,
     /// Makes the service of a type for another part. `None` for a service without types.
     pub service_as: Option<Box<dyn Fn(Part) -> AnyService + Send + Sync>>,
-    pub old: Option<OldProgram>,
+    pub old: Option<OldBinary>,
     pub notation: Notation,
     pub actor: Box<dyn Fn() -> Box<dyn Actor> + Send + Sync>,
     /// Creates the model in its initial state. The model is a sequential implementation that the replies must match.

@@ -11,7 +11,7 @@ use iosdb_typed::{Context, StateMachine, decode, encode_reply};
 pub(crate) const RAISE: &str = "raise_version";
 
 /// The program that members run before an upgrade.
-pub(crate) struct OldProgram {
+pub(crate) struct OldBinary {
     pub service: AnyService,
     pub version: u32,
 }

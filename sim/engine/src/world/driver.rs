@@ -647,11 +647,11 @@ impl World {
             disk_error: restart_after_disk_error.is_some(),
             rollback: self.is_rolled_back(id),
             miscount: self.leads_after_miscount(id),
-            old_program: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
-                && self.may_old_program_be_rejected(),
+            old_binary: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
+                && self.may_old_binary_be_rejected(),
         };
-        if injected.old_program {
-            self.processes[usize::from(id.0)].has_old_program = Some(false);
+        if injected.old_binary {
+            self.processes[usize::from(id.0)].has_old_binary = Some(false);
         }
         if !self.passes(Kind::Fenced { id, fault, injected }) && !self.scenario.cluster.is_unsafe {
             return;

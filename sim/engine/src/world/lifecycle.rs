@@ -236,13 +236,13 @@ impl World {
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let (is_random, is_healed) = (self.scenario.cluster.upgrades, self.is_healed(id));
         let capacity = self.scenario.cluster.capacities.then(|| self.draw_capacity(id));
-        let (service, may_be_rejected) = (self.empty_service(), self.may_old_program_be_rejected());
+        let (service, may_be_rejected) = (self.empty_service(), self.may_old_binary_be_rejected());
         let old_service = self.subject.as_ref().and_then(|subject| Some(subject.old.as_ref()?.service.clone()));
         let (has_syncs, config) = (self.has_witnesses(id), self.config_of(id));
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = !is_healed
-            && process.has_old_program.unwrap_or_else(|| match is_random {
+            && process.has_old_binary.unwrap_or_else(|| match is_random {
                 true => self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key),
                 false => old_service.is_some(),
             });

@@ -32,7 +32,7 @@ pub struct Process {
     /// The highest feature level that the member's binary supports (see `core/node/src/configuration/feature_level.rs`).
     pub level: u32,
     /// What the next start runs, once an operator has installed a program.
-    pub has_old_program: Option<bool>,
+    pub has_old_binary: Option<bool>,
     /// Whether the process is paused.
     pub paused: bool,
     /// Whether a bit has flipped in the memory of the running node.
@@ -112,7 +112,7 @@ impl Process {
         Self {
             id,
             level: iosdb_core::SYNTHETIC_FEATURE_LEVEL,
-            has_old_program: None,
+            has_old_binary: None,
             node: None,
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),

@@ -43,7 +43,7 @@ impl World {
     }
 
     /// Whether a client has asked for a version that the old program lacks.
-    pub(super) fn may_old_program_be_rejected(&self) -> bool {
+    pub(super) fn may_old_binary_be_rejected(&self) -> bool {
         let Some(subject) = &self.subject else { return false };
         let Some(old) = &subject.old else { return false };
         let is_too_new = |request: &[u8]| (subject.notation.raised_version)(request) > Some(old.version);

@@ -142,7 +142,7 @@ fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, f
         let reserve = format!("{ios} member reserve {} --peer {peer} --promote{place} --endpoints {endpoint}", id.0);
         notice(match name {
             Some(name) => format!(
-                "to bring {name} back, stop it, move its folder `member` away, run this, and start it with the \
+                "to bring {name} back, stop it, move its directory `member` away, run this, and start it with the \
                  settings that are printed:\n  etcdctl --endpoints={endpoint} member add {} --peer-urls={}",
                 quoted(name),
                 quoted(&peer_urls.join(","))

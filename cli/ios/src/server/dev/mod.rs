@@ -420,8 +420,8 @@ mod tests {
 
     #[test]
     fn missing_etcd_ports_are_added_and_another_clusters_config_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ios.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ios.toml");
         let dev = |nodes: u8| {
             let (settings, command, addresses, _reserved) = Default::default();
             let cluster =

@@ -13,7 +13,7 @@ use iosdb_net::{
     child::{self, Purpose},
     clock::Clock,
 };
-use iosdb_server::{Directory, DirectoryError, MemberFolder};
+use iosdb_server::{Directory, DirectoryError, MemberDirectory};
 use std::{
     ffi::OsStr,
     fs,
@@ -54,7 +54,7 @@ impl Drop for Scratch {
 }
 
 /// Keeps all members from starting in `root`. Fails while one runs there.
-pub fn lock(root: &Path) -> Result<Vec<Option<MemberFolder>>, DirectoryError> {
+pub fn lock(root: &Path) -> Result<Vec<Option<MemberDirectory>>, DirectoryError> {
     (0..NodeId::LIMIT).map(|id| Directory::lock_for_removal(&root.join(format!("n{id}")))).collect()
 }
 

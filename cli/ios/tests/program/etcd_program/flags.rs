@@ -253,7 +253,7 @@ fn rules_for_http_apply_and_one_port_serves_two_schemes() {
 }
 
 #[test]
-fn a_wal_in_its_own_folder_counts_as_the_data_of_etcd() {
+fn a_wal_in_its_own_directory_counts_as_the_data_of_etcd() {
     let hosts = Hosts::new();
     drop((hosts.start(0, &[], "--wal-dir wal"), hosts.write(0)));
     fs::create_dir(hosts.path("wal")).and_then(|()| fs::write(hosts.path("wal/0.wal"), "")).unwrap();

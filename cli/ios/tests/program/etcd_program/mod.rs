@@ -339,25 +339,25 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
 fn a_member_with_its_name_in_its_certificate_moves_and_then_updates_its_own_url() {
     let (mut hosts, new_host) = (Hosts::new(), unique_loopback_address());
     // A connection to any loopback address comes from 127.0.0.1.
-    for (folder, names) in
+    for (dir, names) in
         [("other-name", ["m0", "127.0.0.1"]), ("other-address", ["m1", "10.0.0.1"]), ("own", ["m1", "127.0.0.1"])]
     {
-        let folder = hosts.path(folder);
-        fs::create_dir(&folder).unwrap();
-        write_certificates(&folder, names.into_iter().map(String::from).chain([new_host.to_string()]).collect());
+        let dir = hosts.path(dir);
+        fs::create_dir(&dir).unwrap();
+        write_certificates(&dir, names.into_iter().map(String::from).chain([new_host.to_string()]).collect());
         let mut authorities = File::options().append(true).open(hosts.path("ca")).unwrap();
-        authorities.write_all(&fs::read(folder.join("ca")).unwrap()).unwrap();
+        authorities.write_all(&fs::read(dir.join("ca")).unwrap()).unwrap();
     }
     let [mut first, second] = [0, 1].map(|member| hosts.start(member, &[0, 1], ""));
     hosts.write(1);
     drop(second);
 
     hosts.hosts[1] = new_host;
-    let start = |folder| hosts.start(1, &[1], &format!("--peer-cert-file {folder}/cert --peer-key-file {folder}/key"));
-    for folder in ["other-name", "other-address"] {
+    let start = |dir| hosts.start(1, &[1], &format!("--peer-cert-file {dir}/cert --peer-key-file {dir}/key"));
+    for dir in ["other-name", "other-address"] {
         // The log of a new process has no earlier refusals.
         drop(first);
-        let _moved = start(folder);
+        let _moved = start(dir);
         first = hosts.start(0, &[0], "");
         hosts.await_log(0, "If n1 has moved");
     }
@@ -481,7 +481,7 @@ fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
 }
 
 #[test]
-fn other_files_stay_beside_the_folder_member_which_can_be_swapped() {
+fn other_files_stay_beside_the_directory_member_which_can_be_swapped() {
     let (hosts, neighbours) = (Hosts::new(), [".profile", "identity", "log", "snap", "snapshot.db"]);
     let path = |name: &str| hosts.path("m0.etcd").join(name);
     fs::create_dir_all(path("lost+found")).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::{
     batch::Batch,
-    configuration::{Configuration, ConfigurationSpec, program::Program, role::Role, membership::Edit},
+    configuration::{Configuration, ConfigurationSpec, binary::BinaryInfo, role::Role, membership::Edit},
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Input, Output},
     journal::{JournalOptions, SnapshotMeta},
@@ -140,7 +140,7 @@ fn only_a_voter_stops_a_member_by_rejecting_its_hello() {
     for why in harmless.into_iter().chain([Why::OldCopy, Why::Clone, Why::Incarnation, Why::Outdated(9)]) {
         let accusers = successful_accusers(|cluster, accuser| {
             let node = cluster.member(VICTIM).node.as_mut().unwrap();
-            node.with_context(|replica, _| replica.set_program(Some(Program { version: 1, names: [].into() })));
+            node.with_context(|replica, _| replica.set_binary(Some(BinaryInfo { version: 1, names: [].into() })));
             accuser.reject(cluster, why);
             has_stopped(cluster)
         });

@@ -37,7 +37,7 @@ impl Replica {
             }
         };
         let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
-        let programs = self.member.programs().into_iter().filter_map(|(id, program)| Some((id, program?.clone())));
+        let programs = self.member.binaries().into_iter().filter_map(|(id, program)| Some((id, program?.clone())));
         let current = leave_out_small_voters(&self.member, Capacities(rows.collect(), programs.collect()));
         self.member.role.leader_mut().pending_capacities = (current != *logged).then_some(current);
     }

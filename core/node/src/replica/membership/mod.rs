@@ -74,7 +74,7 @@
 mod capacities;
 pub(super) mod changes;
 pub(super) mod learners;
-mod programs;
+mod binaries;
 
 use super::{
     Replica,

@@ -10,7 +10,7 @@
 //! change has specified them. The head is followed by the sessions with their replies, and then by the service's parts.
 //!
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
-//! same bytes, and a transfer started by one of them can be finished by another. Two [programs](crate::Program) may
+//! same bytes, and a transfer started by one of them can be finished by another. Two [programs](crate::BinaryInfo) may
 //! encode a state differently. The checksums of their snapshots then differ, so no transfer mixes them.
 //!
 //! A received stream may come from a damaged disk or a faulty peer. A part is processed only once it is complete, and

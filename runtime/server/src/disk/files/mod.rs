@@ -6,7 +6,7 @@ use super::{
     persistence::Persistence,
     watch::{inode_of, is_linked, is_not_found},
 };
-use crate::directory::{Folder, disk_error, is_shortage};
+use crate::directory::{DirectoryHandle, disk_error, is_shortage};
 use bytes::Bytes;
 use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Nanos, Time, message::Storage};
 use iosdb_net::clock::Clock;
@@ -52,7 +52,7 @@ const OPEN_FILES_MAX: usize = 4;
 /// that list while it uses the file, so several threads can work on different files.
 #[derive(Clone, Debug)]
 pub struct Files {
-    folder: Folder,
+    directory_handle: DirectoryHandle,
     persistence: Persistence,
     health: Arc<DiskHealth>,
 }
@@ -68,12 +68,12 @@ pub(super) struct OpenFile {
 impl Files {
     /// The files of the directory at `root`.
     pub fn new(root: &Path, persistence: Persistence) -> io::Result<Self> {
-        Folder::open(root).map(|folder| Self::in_folder(folder, persistence, BTreeSet::new()))
+        DirectoryHandle::open(root).map(|directory_handle| Self::in_directory(directory_handle, persistence, BTreeSet::new()))
     }
 
     /// The files of a data directory. `expected_files` lists the files that already exist.
-    pub(crate) fn in_folder(folder: Folder, persistence: Persistence, expected_files: BTreeSet<FileId>) -> Self {
-        Self { folder, persistence, health: Arc::new(DiskHealth::new(expected_files)) }
+    pub(crate) fn in_directory(directory_handle: DirectoryHandle, persistence: Persistence, expected_files: BTreeSet<FileId>) -> Self {
+        Self { directory_handle, persistence, health: Arc::new(DiskHealth::new(expected_files)) }
     }
 
     pub(super) fn health(&self) -> &Arc<DiskHealth> {
@@ -184,7 +184,7 @@ impl Files {
     }
 
     fn discard(&self, id: FileId) {
-        match self.folder.remove(id) {
+        match self.directory_handle.remove(id) {
             Err(error) if !is_not_found(&error) => {
                 tracing::debug!(file = %id, %error, "cannot remove an incomplete file");
             }
@@ -195,7 +195,7 @@ impl Files {
     fn fill(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
         // A file left by an earlier process under this name is overwritten in place. The file's space is not released
         // first, because another program might take that space, and then the node could not start again on a full disk.
-        let mut file = self.folder.file(id, OFlags::WRONLY | OFlags::CREATE)?;
+        let mut file = self.directory_handle.file(id, OFlags::WRONLY | OFlags::CREATE)?;
         match file.metadata()?.len() {
             0 => preallocate(&file, size)?,
             length if length > size => file.set_len(size)?,
@@ -261,7 +261,7 @@ impl Files {
         self.evict(id);
         self.evict(old);
         if let Err(error) = self.check_readable(old) {
-            let size = self.folder.stat(old)?.st_size as u64;
+            let size = self.directory_handle.stat(old)?.st_size as u64;
             if is_shortage(&error) {
                 return Err(error);
             }
@@ -269,14 +269,14 @@ impl Files {
             self.remove(old)?;
             return self.create(id, size, head);
         }
-        self.folder.rename(old, id)?;
+        self.directory_handle.rename(old, id)?;
         let write_head = || {
-            let (mut file, mut clock) = (self.folder.file(id, OFlags::WRONLY)?, Clock::default());
+            let (mut file, mut clock) = (self.directory_handle.file(id, OFlags::WRONLY)?, Clock::default());
             self.write_in_chunks(&mut file, head, head.len() as u64, allocate_zeros, || clock.now())?;
             self.sync_directory(id)
         };
         if let Err(error) = write_head() {
-            self.folder.rename(id, old)?;
+            self.directory_handle.rename(id, old)?;
             return Err(error);
         }
         self.health.state().expected_files.insert(id);
@@ -289,7 +289,7 @@ impl Files {
             write_run(&mut file.file, run)?;
         }
         self.persistence.sync(&file.file)?;
-        if !is_linked(&self.folder, id, &file.file)? {
+        if !is_linked(&self.directory_handle, id, &file.file)? {
             return Err(io::ErrorKind::NotFound.into());
         }
         let mut state = self.health.state();
@@ -310,7 +310,7 @@ impl Files {
 
     fn remove(&self, id: FileId) -> io::Result<()> {
         self.evict(id);
-        match self.folder.remove(id) {
+        match self.directory_handle.remove(id) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => self.sync_directory(id),
         }
@@ -319,7 +319,7 @@ impl Files {
     fn read(&self, id: FileId, offset: u64, length: u64, from_device: bool) -> Result<DiskResult, Storage> {
         let read = || {
             let mut bytes = Vec::new();
-            let mut file = self.folder.file(id, OFlags::RDONLY)?;
+            let mut file = self.directory_handle.file(id, OFlags::RDONLY)?;
             if from_device {
                 return direct::read(&file, offset, length as usize);
             }
@@ -343,11 +343,11 @@ impl Files {
     /// space, which leaves more processor time for serving clients.
     fn check_readable(&self, id: FileId) -> io::Result<()> {
         let mut null = File::options().write(true).open("/dev/null")?;
-        io::copy(&mut self.folder.file(id, OFlags::RDONLY)?, &mut null).map(drop)
+        io::copy(&mut self.directory_handle.file(id, OFlags::RDONLY)?, &mut null).map(drop)
     }
 
     fn sync_directory(&self, id: FileId) -> io::Result<()> {
-        self.persistence.sync_directory(&self.folder.parent_of(id)?)
+        self.persistence.sync_directory(&self.directory_handle.parent_of(id)?)
     }
 
     /// Takes the open file out of the shared list, or opens it.
@@ -357,7 +357,7 @@ impl Files {
             return Ok(state.open_files.remove(index).1);
         }
         drop(state);
-        let file = self.folder.file(id, OFlags::RDWR)?;
+        let file = self.directory_handle.file(id, OFlags::RDWR)?;
         let inode = inode_of(&fstat(&file)?);
         Ok(OpenFile { file, inode })
     }

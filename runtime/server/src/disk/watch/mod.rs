@@ -27,7 +27,7 @@
 //! while the file system hangs.
 
 use super::{STALL_TIMEOUT, direct, health::DiskHealth};
-use crate::directory::{Directory, Folder};
+use crate::directory::{Directory, DirectoryHandle};
 use iosdb_core::{FileId, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use mio::Waker;
@@ -62,7 +62,7 @@ pub(super) struct Watch {
 struct Watcher {
     /// The absolute path, which stays valid if the process changes its working directory.
     path: PathBuf,
-    folder: Folder,
+    directory_handle: DirectoryHandle,
     health: Arc<DiskHealth>,
     clock: Clock,
     check_count: u64,
@@ -77,7 +77,7 @@ impl Watch {
         let path = std::path::absolute(directory.path())?;
         let mut watcher = Watcher {
             path,
-            folder: directory.folder().clone(),
+            directory_handle: directory.directory_handle().clone(),
             health,
             clock: Clock::default(),
             check_count: 0,
@@ -101,19 +101,19 @@ impl Watcher {
         // An error of the probe is ignored, because the checks below or the real writes will report its cause.
         let _ = self.probe();
         let has_missing_files = self.report_missing_files();
-        let gone = describe_lost_file(&self.folder, &self.health)
-            .or_else(|| describe_lost_directory(&self.path, self.folder.handle()));
+        let gone = describe_lost_file(&self.directory_handle, &self.health)
+            .or_else(|| describe_lost_directory(&self.path, self.directory_handle.handle()));
         let is_read_only =
-            || fstatvfs(self.folder.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY));
+            || fstatvfs(self.directory_handle.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY));
         let block_reason = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
         self.health.record_check(self.clock.now(), block_reason) || has_missing_files
     }
 
     /// Leaves the deleted files to the node, if it can replace all of them. Returns whether there were any.
     fn report_missing_files(&self) -> bool {
-        let is_deleted = |id: &FileId| self.folder.stat(*id).is_err_and(|error| is_not_found(&error));
+        let is_deleted = |id: &FileId| self.directory_handle.stat(*id).is_err_and(|error| is_not_found(&error));
         let deleted: Vec<FileId> = self.health.files().into_iter().map(|(id, _)| id).filter(is_deleted).collect();
-        if !deleted.iter().all(|id| self.health.is_replaceable(*id) && self.folder.parent_of(*id).is_ok()) {
+        if !deleted.iter().all(|id| self.health.is_replaceable(*id) && self.directory_handle.parent_of(*id).is_ok()) {
             return false;
         }
         // The journal may have removed a file itself in the meantime.
@@ -124,25 +124,25 @@ impl Watcher {
     /// Blocks while the disk hangs, which is how a hang is noticed.
     fn probe(&mut self) -> io::Result<()> {
         self.check_count += 1;
-        let _ = unlinkat(self.folder.handle(), ".disk-probe", AtFlags::REMOVEDIR);
+        let _ = unlinkat(self.directory_handle.handle(), ".disk-probe", AtFlags::REMOVEDIR);
         if !self.check_count.is_multiple_of(CHECKS_PER_SYNC) {
             return Ok(());
         }
         // Open a separate handle, because the system reports a failed sync only once for each handle.
-        let directory = self.folder.parent_of(FileId::Identity)?;
+        let directory = self.directory_handle.parent_of(FileId::Identity)?;
         if self.check_count.is_multiple_of(CHECKS_PER_WRITE) {
             let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
             futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
         }
         // A file system may lack either of the two.
-        directory.sync_all().and(direct::read_first_block(&self.folder, FileId::Identity))
+        directory.sync_all().and(direct::read_first_block(&self.directory_handle, FileId::Identity))
     }
 }
 
 /// Describes the first file that was deleted or replaced, if any.
-fn describe_lost_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
+fn describe_lost_file(directory_handle: &DirectoryHandle, health: &DiskHealth) -> Option<String> {
     health.files().into_iter().find_map(|(id, inode)| {
-        let problem = match folder.stat(id) {
+        let problem = match directory_handle.stat(id) {
             Ok(stat) => {
                 inode.filter(|inode| *inode != inode_of(&stat)).map(|_| format!("{id} was replaced by another file"))
             }
@@ -189,13 +189,13 @@ pub(super) fn is_not_found(error: &io::Error) -> bool {
 }
 
 /// Whether an open file still has its name. Checked after each write, before the write is acknowledged.
-pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<bool> {
+pub(super) fn is_linked(directory_handle: &DirectoryHandle, id: FileId, file: &File) -> io::Result<bool> {
     if link_count(file).is_some_and(|links| links > 0) {
         return Ok(true);
     }
     let stat = fstat(file)?;
     // Some file systems do not count links. So a link count of zero only means that the name has to be checked.
-    Ok(stat.st_nlink > 0 || folder.stat(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
+    Ok(stat.st_nlink > 0 || directory_handle.stat(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
 }
 
 /// Reads the link count without reading the file's timestamps, if the system supports that. Since Linux 6.13, reading a

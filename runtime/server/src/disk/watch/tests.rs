@@ -11,7 +11,7 @@ const SECOND: FileId = FileId::Segment(2);
 struct Fixture {
     root: tempfile::TempDir,
     path: PathBuf,
-    folder: Folder,
+    directory_handle: DirectoryHandle,
     files: Files,
 }
 
@@ -20,9 +20,9 @@ fn fixture() -> Fixture {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("data/n0");
     fs::create_dir_all(path.join("log")).unwrap();
-    let folder = Folder::open(&path).unwrap();
-    let files = Files::in_folder(folder.clone(), Persistence::Dsync, Default::default());
-    let fixture = Fixture { root, path, folder, files };
+    let directory_handle = DirectoryHandle::open(&path).unwrap();
+    let files = Files::in_directory(directory_handle.clone(), Persistence::Dsync, Default::default());
+    let fixture = Fixture { root, path, directory_handle, files };
     for file in [FIRST, SECOND] {
         fixture.perform(DiskAction::Create { file, size: 8, head: Bytes::new() });
     }
@@ -37,8 +37,8 @@ impl Fixture {
     }
 
     fn problem(&self) -> Option<String> {
-        let missing = describe_lost_file(&self.folder, self.files.health());
-        missing.or_else(|| describe_lost_directory(&self.path, self.folder.handle()))
+        let missing = describe_lost_file(&self.directory_handle, self.files.health());
+        missing.or_else(|| describe_lost_directory(&self.path, self.directory_handle.handle()))
     }
 
     fn parent_dir(&self) -> PathBuf {
@@ -52,11 +52,11 @@ fn a_deleted_or_replaced_directory_is_reported_as_lost() {
     fs::remove_dir_all(&fixture.path).unwrap();
     assert_eq!(fixture.problem().unwrap(), "log/00000001.seg was deleted");
     assert_eq!(
-        describe_lost_directory(&fixture.path, fixture.folder.handle()).unwrap(),
+        describe_lost_directory(&fixture.path, fixture.directory_handle.handle()).unwrap(),
         format!("nothing is at {}", fixture.path.display())
     );
     fs::create_dir(&fixture.path).unwrap();
-    let found = describe_lost_directory(&fixture.path, fixture.folder.handle()).unwrap();
+    let found = describe_lost_directory(&fixture.path, fixture.directory_handle.handle()).unwrap();
     assert_eq!(found, format!("another directory is at {}", fixture.path.display()));
 }
 
@@ -102,10 +102,10 @@ fn a_renamed_directory_is_not_reported_as_lost() {
 
 #[test]
 fn probes_write_only_once_in_ten_minutes() {
-    let Fixture { root: _root, path, folder, files } = fixture();
+    let Fixture { root: _root, path, directory_handle, files } = fixture();
     let (health, long_ago) = (files.health().clone(), std::time::UNIX_EPOCH);
-    folder.handle().set_modified(long_ago).unwrap();
-    let mut watcher = Watcher { path, folder, health, clock: Clock::default(), check_count: 0, missing: channel().0 };
+    directory_handle.handle().set_modified(long_ago).unwrap();
+    let mut watcher = Watcher { path, directory_handle, health, clock: Clock::default(), check_count: 0, missing: channel().0 };
     let first_write = (1..1000).find(|_| {
         watcher.check();
         fs::metadata(&watcher.path).unwrap().modified().unwrap() != long_ago
@@ -115,11 +115,11 @@ fn probes_write_only_once_in_ten_minutes() {
 
 #[test]
 fn only_the_segment_that_is_written_cannot_be_replaced() {
-    let Fixture { root: _root, path, folder, files } = fixture();
+    let Fixture { root: _root, path, directory_handle, files } = fixture();
     let (health, (missing, reported)) = (files.health().clone(), channel());
-    let mut watcher = Watcher { path, folder, health, clock: Clock::default(), check_count: 0, missing };
+    let mut watcher = Watcher { path, directory_handle, health, clock: Clock::default(), check_count: 0, missing };
     for (file, expected) in [(FIRST, (Some(FIRST), false)), (SECOND, (None, true))] {
-        watcher.folder.remove(file).unwrap();
+        watcher.directory_handle.remove(file).unwrap();
         assert!(watcher.check());
         assert_eq!((reported.try_recv().ok(), watcher.health.is_blocked()), expected);
     }

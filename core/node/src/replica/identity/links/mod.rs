@@ -40,7 +40,7 @@
 
 use super::{Witness, copies::judge_sender};
 use crate::{
-    configuration::{capacity::Capacity, feature_level, program::Program, membership::Addresses},
+    configuration::{capacity::Capacity, feature_level, binary::BinaryInfo, membership::Addresses},
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, NodeEvent},
@@ -68,7 +68,7 @@ pub(crate) struct Links {
     nonce: DiskNonce,
     /// The highest [feature_level] that this node supports.
     level: u32,
-    pub(crate) program: Option<Program>,
+    pub(crate) program: Option<BinaryInfo>,
     /// The [version](crate::service::Service::version) of this node's state.
     pub(crate) version: u32,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
@@ -111,7 +111,7 @@ struct Peer {
     went_down_at: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
-    program: Option<Program>,
+    program: Option<BinaryInfo>,
     /// The capacity in the latest `Hello`, with the disk that sent it.
     capacity: Option<(DiskNonce, Capacity)>,
     /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
@@ -390,7 +390,7 @@ impl Links {
     }
 
     /// The program in the latest valid `Hello` under this id.
-    pub(crate) fn program_of(&self, id: NodeId) -> Option<&Program> {
+    pub(crate) fn binary_of(&self, id: NodeId) -> Option<&BinaryInfo> {
         self.peer(id).program.as_ref()
     }
 

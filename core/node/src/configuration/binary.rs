@@ -2,7 +2,7 @@
 //! Ios itself.
 //!
 //! A member that cannot execute a committed command has to stop. So such a command must stay out of the log:
-//! 1. Each member announces its [`Program`] in `Hello`.
+//! 1. Each member announces its [`BinaryInfo`] in `Hello`.
 //! 2. The leader logs the programs with the [capacities](super::capacity). So a later leader knows the program of a
 //!    member that is down, and such a member blocks only what it lacks.
 //! 3. Before the leader proposes a command, the service [compares](crate::service::Service::admit) it with all
@@ -22,20 +22,20 @@ use serde::{Deserialize, Serialize};
 
 /// What the program of a member can execute.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Program {
+pub struct BinaryInfo {
     /// The newest version of the service that it knows.
     pub version: u32,
     /// Hashes of the names that its commands may contain. Only the service knows their meaning.
     pub names: BTreeSet<u64>,
 }
 
-impl Program {
+impl BinaryInfo {
     /// A `Hello` must be small, because its sender is not known yet. A name takes up to 10 bytes.
     pub const NAMES_MAX: usize = 2048;
 }
 
 /// The last known program of each voter and learner. `None` for a voter that no leader has ever heard.
-pub type Programs<'a> = BTreeMap<NodeId, Option<&'a Program>>;
+pub type MemberBinaries<'a> = BTreeMap<NodeId, Option<&'a BinaryInfo>>;
 
 /// The versions of a service in a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -14,16 +14,16 @@ use std::{
     sync::Arc,
 };
 
-/// A handle to a data directory, or to a folder in it. Clones share it.
+/// A handle to a data directory, or to a directory in it. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
-    /// The data directory first, and this folder last. Whoever controls one of them controls this folder.
+pub(crate) struct DirectoryHandle {
+    /// The data directory first, and this directory last. Whoever controls one of them controls this directory.
     chain: Vec<Arc<File>>,
     /// Only for messages.
     pub(super) path: PathBuf,
 }
 
-impl Folder {
+impl DirectoryHandle {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         GuardedPath::plain(None, path)
             .open_directory()
@@ -79,7 +79,7 @@ impl Folder {
 }
 
 /// The operations of a start. They wait while the system lacks resources, and their errors name the file.
-impl Folder {
+impl DirectoryHandle {
     pub(super) fn attempt<T>(
         &self,
         operation: &'static str,
@@ -100,7 +100,7 @@ impl Folder {
         })
     }
 
-    /// Creates a private folder unless it exists. It syncs in both cases, because an earlier process may not have.
+    /// Creates a private directory unless it exists. It syncs in both cases, because an earlier process may not have.
     pub(super) fn create_child(&self, name: &str) -> Result<Self, DirectoryError> {
         let created = self.attempt("make", name, |place| place.create_directory(Mode::RWXU));
         let gone = || unusable(&self.path.join(name), "open")(io::ErrorKind::NotFound.into());
@@ -108,9 +108,9 @@ impl Folder {
         self.sync().map(|()| child)
     }
 
-    /// The entries of the folder `name`, sorted. There are none if it does not exist.
+    /// The entries of the directory `name`, sorted. There are none if it does not exist.
     pub(super) fn names_in(&self, name: &str) -> Result<Vec<String>, DirectoryError> {
-        self.child(name)?.map_or(Ok(Vec::new()), |folder| folder.attempt("read", ".", |place| place.list()))
+        self.child(name)?.map_or(Ok(Vec::new()), |directory_handle| directory_handle.attempt("read", ".", |place| place.list()))
     }
 
     pub(super) fn has(&self, name: &str) -> Result<bool, DirectoryError> {
@@ -142,15 +142,15 @@ impl Folder {
         self.sync()
     }
 
-    /// Removes a folder with all that it holds, if it exists. No link is followed.
+    /// Removes a directory with all that it holds, if it exists. No link is followed.
     pub(super) fn remove_tree(&self, name: &str) -> Result<(), DirectoryError> {
         let remove = |flags| self.attempt("remove", name, |place| place.remove(flags));
-        // An empty folder cannot be opened if root was killed before it could hand that over.
+        // An empty directory cannot be opened if root was killed before it could hand that over.
         if remove(AtFlags::empty()).or_else(|_| remove(AtFlags::REMOVEDIR)).is_ok() {
             return Ok(());
         }
-        let Some(folder) = self.child(name)? else { return Ok(()) };
-        folder.names_in(".")?.iter().try_for_each(|entry| folder.remove_tree(entry))?;
+        let Some(directory_handle) = self.child(name)? else { return Ok(()) };
+        directory_handle.names_in(".")?.iter().try_for_each(|entry| directory_handle.remove_tree(entry))?;
         remove(AtFlags::REMOVEDIR)
     }
 }
