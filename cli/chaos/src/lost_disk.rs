@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_client::driver::send_request;
 use iosdb_core::{
-    DiskNonce, NodeId, Nanos,
+    DataDirectoryId, NodeId, Nanos,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_harness::MemberProcess;
@@ -62,7 +62,7 @@ fn lose_and_replace(
 
 /// Waits until member `id` is a voter, and all members agree on which disk it votes with. That disk must differ from
 /// `lost_disk`. Returns the disk's nonce.
-fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
+fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DataDirectoryId>) -> Result<DataDirectoryId, RunError> {
     let (mut agreed_disk, mut exit_error) = (None, None);
     let which_disk = if lost_disk.is_some() { "a new disk" } else { "one disk" };
     cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {which_disk} votes for n{id}"), |cluster| {
@@ -79,7 +79,7 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) 
 }
 
 /// Asks `observer` which disk member `id` votes with; `None` if `observer` does not answer.
-fn disk_of(observer: &MemberProcess, id: u8) -> Option<DiskNonce> {
+fn disk_of(observer: &MemberProcess, id: u8) -> Option<DataDirectoryId> {
     match send_request(observer.target(), &ClientRequest::new(0, Admin::Membership), Nanos::millis(500)).ok()? {
         ClientResponse::Membership { membership, .. } => membership.voters.get(&NodeId(id)).map(|disk| disk.nonce),
         _ => None,

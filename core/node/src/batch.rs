@@ -558,7 +558,7 @@ mod tests {
     use super::*;
     use crate::{
         configuration::ConfigurationSpec,
-        ids::{DiskNonce, Epoch},
+        ids::{DataDirectoryId, Epoch},
     };
     use alloc::{string::ToString, vec};
 
@@ -614,7 +614,7 @@ mod tests {
     /// Two changes: one at the first level, and one at a higher level.
     fn changes() -> [Change; 2] {
         let draft = ConfigurationSpec { window: 7, ..Default::default() };
-        let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
+        let (disks, addresses) = (vec![DataDirectoryId(9)], vec![Default::default()]);
         let first = Change::of_settings(Epoch(3), draft);
         [first.clone(), Change { level: feature_level::SYNTHETIC_FEATURE_LEVEL, disks, addresses, ..first }]
     }

@@ -3,7 +3,7 @@
 use crate::{
     batch::Batch,
     configuration::{Change, Configuration, Reservation, address::Addresses, feature_level},
-    ids::{DiskNonce, Epoch, Index, NodeId},
+    ids::{DataDirectoryId, Epoch, Index, NodeId},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -30,7 +30,7 @@ pub struct EpochConfiguration {
     pub configuration: Configuration,
     /// For each member, the disk with which that member votes, in the order of the members. Empty as long as all
     /// members vote with the disks that the cluster was bootstrapped with.
-    pub disks: Vec<DiskNonce>,
+    pub disks: Vec<DataDirectoryId>,
     /// The addresses of each member, in the order of the members. Empty until a change sets them.
     pub addresses: Vec<Addresses>,
     /// No member has one.
@@ -222,7 +222,7 @@ mod tests {
     fn invalid_specs_and_a_foreign_genesis_are_rejected() {
         let genesis = Configuration::new(ConfigurationSpec::default()).unwrap();
         let error = |draft, disks: &[u128]| {
-            let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();
+            let disks: Vec<DataDirectoryId> = disks.iter().copied().map(DataDirectoryId).collect();
             genesis.with_spec(draft, &disks).unwrap_err().to_string()
         };
         assert!(error(ConfigurationSpec { window: 0, ..Default::default() }, &[1]).contains("window 0"));
@@ -240,14 +240,14 @@ mod tests {
         let mut history = history(&[], 4);
         for (epoch, disks, expected) in [(1, vec![], vec![]), (2, vec![7], vec![7]), (3, vec![], vec![7])] {
             let last = history.epoch_after(Index(u64::MAX - 1)).first.0 + 9 * epoch;
-            let disks = disks.into_iter().map(DiskNonce).collect();
+            let disks = disks.into_iter().map(DataDirectoryId).collect();
             let draft = ConfigurationSpec { window: 4, ..Default::default() };
             let level = if epoch == 2 { 2 } else { 1 };
             history.observe(
                 Index(last),
                 &Batch::change(&Change { level, disks, ..Change::of_settings(Epoch(epoch as u32), draft) }),
             );
-            let expected: Vec<DiskNonce> = expected.into_iter().map(DiskNonce).collect();
+            let expected: Vec<DataDirectoryId> = expected.into_iter().map(DataDirectoryId).collect();
             let level = if epoch > 1 { 2 } else { 1 };
             assert_eq!((&history.epoch_after(Index(last + 3)).disks, history.feature_level()), (&expected, level));
         }
@@ -257,7 +257,7 @@ mod tests {
     fn a_membership_change_needs_disks_and_addresses_and_later_changes_keep_them() {
         let mut history = history(&[], 4);
         let draft = ConfigurationSpec { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
-        let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);
+        let (disks, addresses) = (vec![DataDirectoryId(3), DataDirectoryId(5)], vec![Addresses::default(); 2]);
         let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
         let error = |change: Change| history.latest().with_change(&change).unwrap_err();
         assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::FeatureLevel(9));

@@ -253,7 +253,7 @@ impl Incarnation {
 
 /// A random id of a disk, drawn when the data directory is formatted. It distinguishes disks with the same node id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct DiskNonce(pub u128);
+pub struct DataDirectoryId(pub u128);
 
 /// The id of a cluster: a hash of the initial configuration and of all initial members' disk nonces.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -362,7 +362,7 @@ text_form! {
     Index: index => ("{}", index.0);
     Digest: digest => ("{:016x}", digest.0);
     Incarnation: incarnation => ("{}", incarnation.0);
-    DiskNonce: nonce => ("{:032x}", nonce.0);
+    DataDirectoryId: nonce => ("{:032x}", nonce.0);
     ClusterId: cluster => ("{:032x}", cluster.0);
     ConnectionId: connection => ("#{}", connection.0);
     SessionId: session => ("{}/{}", session.index, session.position);

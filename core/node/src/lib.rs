@@ -71,7 +71,7 @@ pub use configuration::{
 };
 pub use history::{ConfigurationHistory, EpochConfiguration};
 pub use ids::{
-    ClusterId, ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
+    ClusterId, ConnectionId, Digest, DataDirectoryId, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
     ParseNodeIdError, Revision, Sequence, SessionId, View, member_id,
 };
 pub use interface::{

@@ -35,7 +35,7 @@ use crate::{
     batch::Batch,
     configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
-    ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{ClusterId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
     journal::{Identity, Journal, JournalError, Recovered, RecoveredEntry, UnsealedDisk, identity_of, salvage},
     message::PromiseEntry,
@@ -144,7 +144,7 @@ impl<S: Service> SurvivingDisk<S> {
         answer.has_lost_state = state.0.applied() < answer.compacted_through;
         if is_identity_lost {
             let disks =
-                genesis.members().iter().map(|id| if *id == identity.node { identity.nonce } else { DiskNonce(0) });
+                genesis.members().iter().map(|id| if *id == identity.node { identity.nonce } else { DataDirectoryId(0) });
             identity.bootstrapped = Some((ClusterId(identity.nonce.0), disks.collect()));
         }
         let is_retired = identity.incarnation.is_retired();
@@ -256,11 +256,11 @@ pub enum RecoveryError {
 #[derive(Clone, Debug)]
 pub struct Recovery<S> {
     /// The cluster's id, and the disks that voted in its first epoch, ordered by member.
-    bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
+    bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
     /// The disks that the added identities name as voters.
-    known_disks: Vec<DiskNonce>,
+    known_disks: Vec<DataDirectoryId>,
     /// The phase 1 answer of every added disk, whether or not it votes.
-    disks: BTreeMap<DiskNonce, PromiseReply>,
+    disks: BTreeMap<DataDirectoryId, PromiseReply>,
     covered: BTreeMap<Index, Batch>,
     logs: Vec<(NodeId, CommittedLog)>,
     /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
@@ -375,7 +375,7 @@ impl<S: Service> Recovery<S> {
             return;
         }
         let disks = if disks.is_empty() { initial_disks } else { disks };
-        let answer = |(node, disk): (&NodeId, &DiskNonce)| {
+        let answer = |(node, disk): (&NodeId, &DataDirectoryId)| {
             let is_declared_lost = self.declared_lost.is_some_and(|lost| lost.contains(*node));
             let empty = || is_declared_lost.then(|| PromiseReply { complete: true, ..PromiseReply::default() });
             let mut answer = self.disks.get(disk).cloned().or_else(empty)?;
@@ -455,7 +455,7 @@ impl<S: Service> Recovery<S> {
 /// batch of a higher view at this or a later index, because the leader of that view might have decided otherwise. A
 /// committed batch that was fetched has no recorded view, so its view might be higher. A damaged record of the
 /// committed batch settles the question.
-fn is_uncontested(disks: &BTreeMap<DiskNonce, PromiseReply>, index: Index, digest: Digest) -> bool {
+fn is_uncontested(disks: &BTreeMap<DataDirectoryId, PromiseReply>, index: Index, digest: Digest) -> bool {
     let entries_at_index = || disks.values().filter_map(|answer| answer.entries.get(&index));
     let acceptances = entries_at_index().filter_map(|entry| entry.accepted.as_ref());
     let Some(view) = acceptances.filter(|(_, batch)| batch.digest() == digest).map(|(view, _)| *view).max() else {
@@ -493,7 +493,7 @@ mod tests {
             entries: entries.iter().map(|entry| (entry.index, entry.clone())).collect(),
             ..PromiseReply::default()
         };
-        let disks = [(DiskNonce(1), answer(&[entry(1, view(1), false)])), (DiskNonce(2), answer(others))];
+        let disks = [(DataDirectoryId(1), answer(&[entry(1, view(1), false)])), (DataDirectoryId(2), answer(others))];
         !is_uncontested(&disks.into(), Index(1), Batch::noop().digest())
     }
 

@@ -1,7 +1,7 @@
 //! Three nodes agree on a command. This loop is their network, their disks and their clock.
 
 use iosdb_core::{
-    Configuration, ConfigurationSpec, ConnectionId, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Output,
+    Configuration, ConfigurationSpec, ConnectionId, DataDirectoryId, Input, Node, NodeConfig, NodeId, Options, Output,
     RamDisk, Sequence, Nanos, Time, journal,
     message::{Body, ClientRequest, ClientResponse},
 };
@@ -35,7 +35,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (mut now, mut members, mut inputs) = (Time::ZERO, Vec::new(), VecDeque::new());
     for id in ids {
         // A real driver takes the nonce and the seed from a source of random numbers.
-        let (mut disk, nonce, seed) = (RamDisk::default(), DiskNonce(u128::from(id.0) + 1), u64::from(id.0));
+        let (mut disk, nonce, seed) = (RamDisk::default(), DataDirectoryId(u128::from(id.0) + 1), u64::from(id.0));
         journal::format(id, nonce, &configuration).iter().for_each(|action| drop(disk.perform(action)));
         let config = NodeConfig { node: id, configuration: configuration.clone(), options: Options::default() };
         members.push((Node::open(config, Typed::new(Sum(0)), seed, now, &mut disk)?, disk));

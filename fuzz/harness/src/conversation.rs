@@ -18,7 +18,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Change, ConfigurationSpec, ConnectionId, DiskNonce, Epoch, Input, NodeId, Revision, Seal, Sequence, SessionId,
+    Change, ConfigurationSpec, ConnectionId, DataDirectoryId, Epoch, Input, NodeId, Revision, Seal, Sequence, SessionId,
     Nanos,
     message::{Admin, Body, ClientRequest, ReadMode},
     wire::{Encoder, Framed, decode_frame},
@@ -159,7 +159,7 @@ fn client_requests() -> Vec<u8> {
     let (sequence, acked) = (Sequence(3), Sequence(2));
     let bootstrapped = config(0, MEMBERS, Seal::Lazy).configuration;
     let draft = ConfigurationSpec { window: 2, ..bootstrapped.spec().clone() };
-    let disks: Vec<DiskNonce> = (1..=bootstrapped.members().len() as u128).map(DiskNonce).collect();
+    let disks: Vec<DataDirectoryId> = (1..=bootstrapped.members().len() as u128).map(DataDirectoryId).collect();
     let addresses = vec![Default::default(); disks.len()];
     let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) };
     let requests = [

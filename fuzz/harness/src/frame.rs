@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, BatchBuilder, ClusterId, Command, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence,
+    Batch, BatchBuilder, ClusterId, Command, Digest, DataDirectoryId, Incarnation, Index, NodeId, Revision, Sequence,
     SessionId, Nanos, Timestamp, Time, View,
     lifecycle::Metadata,
     message::{
@@ -127,8 +127,8 @@ fn batch() -> Batch {
 }
 
 fn handshake() -> Box<Handshake> {
-    let ancestry = Ancestry { token: Some("token".into()), ancestors: vec![(ClusterId(8), DiskNonce(1))] };
-    let expected = Some((NodeId(2), DiskNonce(2), Default::default()));
+    let ancestry = Ancestry { token: Some("token".into()), ancestors: vec![(ClusterId(8), DataDirectoryId(1))] };
+    let expected = Some((NodeId(2), DataDirectoryId(2), Default::default()));
     Box::new(Handshake { cluster: Some(ClusterId(9)), ancestry, expected, ..Handshake::default() })
 }
 
@@ -140,11 +140,11 @@ fn metadata() -> Metadata {
 
 /// Sample inputs from peers: single frames with messages of different shapes, and one input with two frames.
 pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
-    let nonces = vec![DiskNonce(1), DiskNonce(u128::MAX)];
+    let nonces = vec![DataDirectoryId(1), DataDirectoryId(u128::MAX)];
     let hello = Hello {
         levels: (1, 2),
         node: NodeId(1),
-        nonce: DiskNonce(1),
+        nonce: DataDirectoryId(1),
         incarnation: Incarnation(3),
         bootstrapped: Some((ClusterId(9), nonces)),
         complete: true,

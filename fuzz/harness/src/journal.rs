@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, DiskNonce, DiskResult, FileId, Index, NodeConfig, NodeId, OpenError, Output, Seal,
+    Batch, BatchBuilder, Command, DataDirectoryId, DiskResult, FileId, Index, NodeConfig, NodeId, OpenError, Output, Seal,
     Sequence, SessionId, Nanos, Timestamp, Time, View,
     journal::{self, Journal, JournalError, Record, Recovered},
     message::{Body, ClientRequest},
@@ -208,11 +208,11 @@ fn commit_index(index: usize) -> Record {
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut fresh = Directory::default();
     let configuration = node_config(Seal::Lazy).configuration;
-    for action in journal::format(NodeId(0), DiskNonce(7), &configuration) {
+    for action in journal::format(NodeId(0), DataDirectoryId(7), &configuration) {
         fresh.perform(&action);
     }
     let first = run_incarnation(fresh.clone(), |opened| {
-        opened.journal.record_bootstrap(configuration.cluster_id(&[DiskNonce(7)]), vec![DiskNonce(7)]);
+        opened.journal.record_bootstrap(configuration.cluster_id(&[DataDirectoryId(7)]), vec![DataDirectoryId(7)]);
         opened.journal.promise(View { round: 1, node: NodeId(0) });
         (1..=5).for_each(|index| opened.accept(index));
         opened.append(commit_index(3));

@@ -1,6 +1,6 @@
 //! Describes what an edit of the configuration has done to the members.
 
-use iosdb_core::{DiskNonce, Edit, NodeId, Placement, MembershipEntry};
+use iosdb_core::{DataDirectoryId, Edit, NodeId, Placement, MembershipEntry};
 use iosdb_engine_client::EditOutcome;
 
 /// One line of output for each member that `edit` affects.
@@ -40,7 +40,7 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
 
 /// The last eight hexadecimal digits of a disk's nonce (its random id). The first digits would not do, because they are
 /// the same on all disks of a restored cluster.
-pub fn short_nonce(nonce: DiskNonce) -> String {
+pub fn short_nonce(nonce: DataDirectoryId) -> String {
     format!("{:08x}", nonce.0 as u32)
 }
 
@@ -51,6 +51,6 @@ mod tests {
     #[test]
     fn short_nonces_differ_in_a_restored_cluster() {
         let origin = 0xff29_80ec_0000_0000 << 64;
-        assert_eq!([1, 0xabc].map(|random| short_nonce(DiskNonce(origin | random))), ["00000001", "00000abc"]);
+        assert_eq!([1, 0xabc].map(|random| short_nonce(DataDirectoryId(origin | random))), ["00000001", "00000abc"]);
     }
 }

@@ -37,7 +37,7 @@ pub enum Stream {
     /// The random seed that a node gets at its start.
     NodeSeed,
     /// The random id of a disk.
-    DiskNonce,
+    DataDirectoryId,
     /// The member that a client contacts first.
     Endpoint,
     /// The contents of a generated client operation.

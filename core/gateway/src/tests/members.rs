@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Addresses, Change, ConfigurationSpec, DiskNonce, Epoch, Index, NodeId, Membership, MembershipEntry, Nanos, message::InForce,
+    Addresses, Change, ConfigurationSpec, DataDirectoryId, Epoch, Index, NodeId, Membership, MembershipEntry, Nanos, message::InForce,
 };
 
 /// A membership (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
@@ -22,7 +22,7 @@ pub(super) fn membership() -> Membership {
             etcd,
             ..Addresses::default()
         };
-        (NodeId(id), MembershipEntry { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
+        (NodeId(id), MembershipEntry { nonce: DataDirectoryId(id.into()), addresses, silent: None, commit_index: None })
     };
     let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     Membership {

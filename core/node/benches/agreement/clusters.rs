@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Command, Configuration, ConfigurationSpec, ConfigurationHistory, ConnectionId, DiskNonce, DiskResult,
+    Command, Configuration, ConfigurationSpec, ConfigurationHistory, ConnectionId, DataDirectoryId, DiskResult,
     EpochConfiguration, Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk, Replica,
     Request, Sequence, SessionId, Nanos, StepObserver, Time, StepContext, Waiter,
     journal::{self, Journal},
@@ -26,7 +26,7 @@ fn config(node: u8, batch_size: usize) -> NodeConfig {
 
 fn formatted_disk(node: u8, config: &NodeConfig) -> RamDisk {
     let mut disk = RamDisk::default();
-    for action in journal::format(NodeId(node), DiskNonce(u128::from(node) + 1), &config.configuration) {
+    for action in journal::format(NodeId(node), DataDirectoryId(u128::from(node) + 1), &config.configuration) {
         disk.perform(&action);
     }
     disk

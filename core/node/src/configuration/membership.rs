@@ -11,7 +11,7 @@ use crate::{
         binary::Versions,
         role::{Placement, Role},
     },
-    ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
+    ids::{ClusterId, DataDirectoryId, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
     time::Nanos,
 };
@@ -37,7 +37,7 @@ pub struct InForce {
 pub struct BootstrapInfo {
     pub cluster: ClusterId,
     /// The disks of the cluster's initial members, in member order.
-    pub disks: Vec<DiskNonce>,
+    pub disks: Vec<DataDirectoryId>,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub genesis: u64,
 }
@@ -69,7 +69,7 @@ pub struct Membership {
 /// One disk of a cluster, as a node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MembershipEntry {
-    pub nonce: DiskNonce,
+    pub nonce: DataDirectoryId,
     pub addresses: Addresses,
     /// The time since the last message from this disk. `None` if none has arrived since the node started.
     pub silent: Option<Nanos>,
@@ -357,7 +357,7 @@ mod tests {
 
     fn disk(nonce: u8, host: u8) -> MembershipEntry {
         let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
-        MembershipEntry { nonce: DiskNonce(nonce.into()), addresses, silent: None, commit_index: None }
+        MembershipEntry { nonce: DataDirectoryId(nonce.into()), addresses, silent: None, commit_index: None }
     }
 
     /// A membership with three voters, n0 to n2, and three learners: n1, n2 and n4. Learner n1 has the same address as
@@ -404,7 +404,7 @@ mod tests {
         let before = membership("majority");
         let change = before.edited(&Edit { add: only(4), remove: only(0), ..Edit::default() }).unwrap().unwrap();
         assert_eq!((change.epoch, &change.draft.members), (Epoch(4), &vec![NodeId(1), NodeId(2), NodeId(4)]));
-        assert_eq!(change.disks, [1, 2, 14].map(DiskNonce));
+        assert_eq!(change.disks, [1, 2, 14].map(DataDirectoryId));
         assert_eq!(change.addresses[2].client.as_deref(), Some("host4:1"));
         assert!(!before.shows(&change));
     }

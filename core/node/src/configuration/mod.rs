@@ -12,7 +12,7 @@ pub mod units;
 
 use crate::{
     configuration::{address::Addresses, role::Role},
-    ids::{ClusterId, DiskNonce, Epoch, NodeId, NodeSet},
+    ids::{ClusterId, DataDirectoryId, Epoch, NodeId, NodeSet},
     quorum::{QuorumError, QuorumSpec, QuorumSystem},
     time::Nanos,
 };
@@ -269,9 +269,9 @@ impl Configuration {
 
     /// Builds the configuration of `draft`, and checks that one or more changes may lead from `self` to that
     /// configuration. `disks` has the id of each member's disk, or is empty if all members keep their disks.
-    pub fn with_spec(&self, draft: ConfigurationSpec, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
+    pub fn with_spec(&self, draft: ConfigurationSpec, disks: &[DataDirectoryId]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
-        let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
+        let is_duplicate = |(position, disk): (usize, &DataDirectoryId)| disks[..position].contains(disk);
         let keeps_disks = disks.is_empty() && changed.members() == self.members();
         if !keeps_disks && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_duplicate) {
             Err(ConfigurationError::Disks)
@@ -331,7 +331,7 @@ impl Configuration {
 
     /// The cluster's id: a hash of this initial configuration and of every initial member's disk nonce, in the members'
     /// order.
-    pub fn cluster_id(&self, nonces: &[DiskNonce]) -> ClusterId {
+    pub fn cluster_id(&self, nonces: &[DataDirectoryId]) -> ClusterId {
         assert!(nonces.len() == self.members().len(), "one nonce per initial member");
         let mut bytes = self.encode();
         for nonce in nonces {
@@ -360,7 +360,7 @@ pub struct Change {
     pub level: u32,
     pub draft: ConfigurationSpec,
     /// For each member, the id of the disk with which it votes, in member order. Empty if the disks stay the same.
-    pub disks: Vec<DiskNonce>,
+    pub disks: Vec<DataDirectoryId>,
     /// The addresses of each member, in member order. Empty if addresses and members are unchanged.
     pub addresses: Vec<Addresses>,
     /// The reservations to make or, with `None`, to cancel. The others stay until their ids become members.
@@ -450,8 +450,8 @@ mod tests {
         let draft = ConfigurationSpec { members: vec![NodeId(1), NodeId(0)], ..Default::default() };
         let configuration = Configuration::new(draft).unwrap();
         assert_eq!(configuration.members(), [NodeId(0), NodeId(1)]);
-        let one = configuration.cluster_id(&[DiskNonce(1), DiskNonce(2)]);
-        let other = configuration.cluster_id(&[DiskNonce(1), DiskNonce(3)]);
+        let one = configuration.cluster_id(&[DataDirectoryId(1), DataDirectoryId(2)]);
+        let other = configuration.cluster_id(&[DataDirectoryId(1), DataDirectoryId(3)]);
         assert_ne!(one, other);
         let renamed = ConfigurationSpec { application: "counter".to_string(), ..configuration.spec().clone() };
         assert_ne!(Configuration::new(renamed).unwrap().genesis_hash(), configuration.genesis_hash());

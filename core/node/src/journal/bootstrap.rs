@@ -9,25 +9,25 @@
 use super::{Identity, identity, snapshot::SnapshotBuilder};
 use crate::{
     configuration::Configuration,
-    ids::{DiskNonce, Index, NodeId},
+    ids::{DataDirectoryId, Index, NodeId},
     interface::DiskAction,
     service::hash_words,
 };
 
 /// The genesis hash of a disk that has this nonce and was restored from a backup.
-fn genesis_hash(configuration_hash: u64, nonce: DiskNonce) -> u64 {
+fn genesis_hash(configuration_hash: u64, nonce: DataDirectoryId) -> u64 {
     hash_words([configuration_hash, (nonce.0 >> 64) as u64])
 }
 
 /// Whether `genesis` is the genesis hash of a restored disk with this configuration and nonce.
-pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DiskNonce) -> bool {
+pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DataDirectoryId) -> bool {
     genesis == genesis_hash(configuration_hash, nonce)
 }
 
 /// The nonce of a disk that joins a restored cluster. Its upper half, the origin, is taken from `initial_nonce`: the
 /// nonce of one of that cluster's initial disks.
-pub(super) fn joining_nonce(initial_nonce: DiskNonce, random: u128) -> DiskNonce {
-    DiskNonce(initial_nonce.0 >> 64 << 64 | random >> 64)
+pub(super) fn joining_nonce(initial_nonce: DataDirectoryId, random: u128) -> DataDirectoryId {
+    DataDirectoryId(initial_nonce.0 >> 64 << 64 | random >> 64)
 }
 
 /// Produces the disk operations that format a data directory with the state of a backup. Call
@@ -50,7 +50,7 @@ impl RestoreFormatter {
         (index, state_hash): (Index, u64),
         block_bytes: u32,
     ) -> (Self, DiskAction) {
-        let nonce = DiskNonce(u128::from(origin) << 64 | u128::from(random));
+        let nonce = DataDirectoryId(u128::from(origin) << 64 | u128::from(random));
         let identity = Identity::blank(node, nonce, genesis_hash(configuration.genesis_hash(), nonce));
         let (draft, create) = SnapshotBuilder::begin(&identity, index, (state_hash, 0), block_bytes, None);
         (Self { identity, draft }, create)

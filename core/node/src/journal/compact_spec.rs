@@ -35,7 +35,7 @@ fn rename(mut draft: ConfigurationSpec, name: fn(NodeSet, NodeId) -> Option<Node
 mod tests {
     use super::*;
     use crate::{
-        ClusterId, DiskNonce, Incarnation, Index, Lineage, Sighting, Start, View,
+        ClusterId, DataDirectoryId, Incarnation, Index, Lineage, Sighting, Start, View,
         configuration::APPLICATION_NAME_MAX,
         journal::{EnteredEpoch, Identity, block::BLOCK_BYTES},
         message::lineage::STARTS_MAX,
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn largest_identity_fits_into_a_block() {
         let members: Vec<NodeId> = (NodeId::LIMIT - MEMBERS_MAX as u8..NodeId::LIMIT).map(NodeId).collect();
-        let (node, disk, incarnation) = (members[0], DiskNonce(u128::MAX), Incarnation(u64::MAX));
+        let (node, disk, incarnation) = (members[0], DataDirectoryId(u128::MAX), Incarnation(u64::MAX));
         let sets = vec![members[1..].iter().copied().collect(); SETS_MAX];
         let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
         let application = "a".repeat(APPLICATION_NAME_MAX);

@@ -6,7 +6,7 @@
 
 use super::{record::Header, segment::SegmentHeader};
 use crate::{
-    ids::{DiskNonce, Index},
+    ids::{DataDirectoryId, Index},
     interface::FileId,
 };
 use alloc::{
@@ -49,7 +49,7 @@ impl SegmentEntry {
     }
 
     /// What marks a record as one of this file on this disk.
-    pub(super) fn tag(&self, nonce: DiskNonce) -> u128 {
+    pub(super) fn tag(&self, nonce: DataDirectoryId) -> u128 {
         nonce.0 ^ u128::from(self.id)
     }
 

@@ -128,7 +128,7 @@ use crate::{
     audit::{self, AuditResult},
     batch::Batch,
     configuration::{Configuration, ConfigurationSpec},
-    ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
+    ids::{ClusterId, DataDirectoryId, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, NodeEvent, Output, ReadDisk},
     message::{BootstrapInfo, Unknown, lineage::Lineage},
     time::{Nanos, Time},
@@ -169,7 +169,7 @@ pub struct Identity {
     /// The node that the disk belongs to.
     pub node: NodeId,
     /// A random id, chosen when the directory was formatted.
-    pub nonce: DiskNonce,
+    pub nonce: DataDirectoryId,
     /// The number of times that the node has started on this disk.
     pub incarnation: Incarnation,
     /// The highest view promised. No batch of a lower view is accepted.
@@ -179,14 +179,14 @@ pub struct Identity {
     pub genesis: u64,
     /// The cluster's id and the disk nonces of its initial members, in member order. Set when the cluster is
     /// bootstrapped.
-    pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
+    pub bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
     /// The epoch in which this disk votes: the epoch of the view `promised`. `None` in the first epoch.
     pub entered: Option<Box<EnteredEpoch>>,
     pub lineage: Lineage,
 }
 
 impl Identity {
-    fn blank(node: NodeId, nonce: DiskNonce, genesis: u64) -> Self {
+    fn blank(node: NodeId, nonce: DataDirectoryId, genesis: u64) -> Self {
         let (incarnation, promised, lineage) = (Incarnation(0), View::ZERO, Lineage::default());
         Self { node, nonce, incarnation, promised, genesis, bootstrapped: None, entered: None, lineage }
     }
@@ -213,7 +213,7 @@ pub struct EnteredEpoch {
     pub draft: ConfigurationSpec,
     /// The disk that votes for each member, in member order. Empty as long as the voters are the disks with which the
     /// cluster was bootstrapped.
-    pub disks: Vec<DiskNonce>,
+    pub disks: Vec<DataDirectoryId>,
     /// Whether this disk had a vote in an earlier epoch, and has none now.
     pub is_removed: bool,
 }
@@ -302,7 +302,7 @@ pub struct RecoveredEntry {
 }
 
 /// The disk operations that format a data directory of a new cluster. `nonce` must be random.
-pub fn format(node: NodeId, nonce: DiskNonce, configuration: &Configuration) -> Vec<DiskAction> {
+pub fn format(node: NodeId, nonce: DataDirectoryId, configuration: &Configuration) -> Vec<DiskAction> {
     format_actions(node, nonce, configuration.genesis_hash(), None)
 }
 
@@ -316,16 +316,16 @@ pub fn format_to_join(
     BootstrapInfo { cluster, disks, genesis }: BootstrapInfo,
 ) -> Option<Vec<DiskAction>> {
     let is_unrestored = genesis == configuration.genesis_hash();
-    let nonce = if is_unrestored { DiskNonce(random) } else { bootstrap::joining_nonce(*disks.first()?, random) };
+    let nonce = if is_unrestored { DataDirectoryId(random) } else { bootstrap::joining_nonce(*disks.first()?, random) };
     let is_same_genesis = is_unrestored || bootstrap::is_restored(genesis, configuration.genesis_hash(), nonce);
     is_same_genesis.then(|| format_actions(node, nonce, genesis, Some((cluster, disks))))
 }
 
 fn format_actions(
     node: NodeId,
-    nonce: DiskNonce,
+    nonce: DataDirectoryId,
     genesis: u64,
-    bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
+    bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
 ) -> Vec<DiskAction> {
     let identity = Identity { bootstrapped, ..Identity::blank(node, nonce, genesis) };
     Vec::from([identity::create(identity, None)])
@@ -564,7 +564,7 @@ impl Journal {
     }
 
     /// Records the bootstrap of the cluster.
-    pub fn record_bootstrap(&mut self, cluster: ClusterId, nonces: Vec<DiskNonce>) {
+    pub fn record_bootstrap(&mut self, cluster: ClusterId, nonces: Vec<DataDirectoryId>) {
         self.identity.stored.identity.bootstrapped = Some((cluster, nonces));
         self.identity.record_change();
     }

@@ -19,7 +19,7 @@ use super::{
     segment::{HEADER_COPIES, SegmentHeader, blank_slot, data_offset, slot_offset},
 };
 use crate::{
-    ids::{DiskNonce, Index},
+    ids::{DataDirectoryId, Index},
     interface::{FileId, ReadDisk},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -130,7 +130,7 @@ enum Slot {
 /// Reads one segment. A missing file is read as an empty one.
 struct SegmentReader<'a> {
     image: Image<'a>,
-    nonce: DiskNonce,
+    nonce: DataDirectoryId,
     entry: SegmentEntry,
     slots: Vec<Slot>,
     headers: BTreeMap<u32, Header>,
@@ -141,7 +141,7 @@ struct SegmentReader<'a> {
 }
 
 impl<'a> SegmentReader<'a> {
-    fn new(disk: &'a mut dyn ReadDisk, nonce: DiskNonce, entry: SegmentEntry, length: u64) -> Self {
+    fn new(disk: &'a mut dyn ReadDisk, nonce: DataDirectoryId, entry: SegmentEntry, length: u64) -> Self {
         let image = Image::new(disk, entry.file(), length);
         Self { image, nonce, entry, slots: Vec::new(), headers: BTreeMap::new(), durable: 0, has_broken_header: false }
     }

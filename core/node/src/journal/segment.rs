@@ -19,7 +19,7 @@ use super::{
     record::SLOT_BYTES,
 };
 use crate::{
-    ids::{DiskNonce, NodeId},
+    ids::{DataDirectoryId, NodeId},
     interface::{DiskAction, FileId},
     journal::JournalOptions,
 };
@@ -49,7 +49,7 @@ pub(super) fn slot_offset(ordinal: u32) -> u64 {
     TABLE_OFFSET + u64::from(ordinal) * SLOT_BYTES as u64
 }
 
-pub(super) fn blank_slot(nonce: DiskNonce, entry: &SegmentEntry, ordinal: u32) -> [u8; SLOT_BYTES] {
+pub(super) fn blank_slot(nonce: DataDirectoryId, entry: &SegmentEntry, ordinal: u32) -> [u8; SLOT_BYTES] {
     let mut slot = [0; SLOT_BYTES];
     slot[..4].copy_from_slice(&BLANK_MAGIC);
     slot[4..8].copy_from_slice(&ordinal.to_le_bytes());
@@ -72,7 +72,7 @@ pub(super) fn number_of(bytes: &[u8]) -> u64 {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct SegmentHeader {
     pub(super) node: NodeId,
-    pub(super) nonce: DiskNonce,
+    pub(super) nonce: DataDirectoryId,
     /// The entry of this segment when it was empty.
     pub(super) entry: SegmentEntry,
     /// The final entries that the identity held when this segment was created.

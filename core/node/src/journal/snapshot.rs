@@ -36,7 +36,7 @@ use super::{
 use crate::{
     audit::{self, AuditResult},
     flow_control::pipeline::Pipeline,
-    ids::{DiskNonce, Index, NodeId, OpId},
+    ids::{DataDirectoryId, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     limits::Limit,
     message::{SNAPSHOT_BLOCK_MAX, SnapshotMeta},
@@ -80,7 +80,7 @@ pub enum BlockRead {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Header {
     node: NodeId,
-    nonce: DiskNonce,
+    nonce: DataDirectoryId,
     index: Index,
     /// Those of the state and of the log, in case the identity is lost.
     hashes: (u64, u64),
@@ -602,7 +602,7 @@ pub(super) fn describe(
     disk: &mut dyn ReadDisk,
     file: FileId,
     bytes: u64,
-) -> Option<((NodeId, DiskNonce), SnapshotMeta)> {
+) -> Option<((NodeId, DataDirectoryId), SnapshotMeta)> {
     let header = super::block::decode(MAGIC, &disk.read(file, 0, BLOCK_BYTES).ok()?);
     let Block::Good(Header { node, nonce, index, hashes: (state_hash, log_hash), block }) = header else { return None };
     let mut meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };

@@ -8,7 +8,7 @@
 use super::Metadata;
 use crate::{
     configuration::address::Addresses,
-    ids::{DiskNonce, NodeId},
+    ids::{DataDirectoryId, NodeId},
     interface::Input,
     message::{Ancestry, Hello, Handshake, MemberState, Quarantine, Relation, Report, Role},
     node::Node,
@@ -66,7 +66,7 @@ impl Gate {
         let has_begun = node.is_bootstrap_complete();
         let voters = voters.into_iter().map(|(id, disk)| (id, disk.nonce, disk.addresses));
         // An empty member must not serve at the address of one that a takeover has left behind either.
-        let former = self.metadata.former_members.iter().map(|(id, addresses)| (*id, DiskNonce(0), addresses.clone()));
+        let former = self.metadata.former_members.iter().map(|(id, addresses)| (*id, DataDirectoryId(0), addresses.clone()));
         let expected = voters.chain(former).find(|(id, _, addresses)| has_begun && is_receiver(*id, addresses));
         Handshake {
             node: status.node,

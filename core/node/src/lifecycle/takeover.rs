@@ -6,7 +6,7 @@
 use super::Metadata;
 use crate::{
     configuration::{Configuration, ConfigurationSpec, address::Addresses, role::Role},
-    ids::{ClusterId, DiskNonce, Index, NodeId, NodeSet, View},
+    ids::{ClusterId, DataDirectoryId, Index, NodeId, NodeSet, View},
     message::{Ancestry, Handshake, MemberState, Quarantine},
     quorum::{QuorumSpec, QuorumSystem},
     recover::{Recovery, RecoveryError, SurvivingDisk},
@@ -26,7 +26,7 @@ pub struct Survivor<S> {
     pub written: Option<UnixTime>,
     /// Whether the disk has lost records or a snapshot.
     pub is_corrupted: bool,
-    disk: (ClusterId, DiskNonce),
+    disk: (ClusterId, DataDirectoryId),
     is_cluster_known: bool,
     may_vote: bool,
     quorums: QuorumSystem,

@@ -2,7 +2,7 @@
 
 use crate::{
     configuration::address::Addresses,
-    ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, NodeSet, Revision},
+    ids::{ClusterId, DataDirectoryId, Incarnation, Index, NodeId, NodeSet, Revision},
 };
 use alloc::{boxed::Box, string::String, vec::Vec};
 use core::fmt;
@@ -25,7 +25,7 @@ pub struct Handshake {
     /// The members whose committed logs differ from that of the sender.
     pub forks: NodeSet,
     /// The voter that the sender's cluster has at the receiver's address. After a takeover, its disk is zero.
-    pub expected: Option<(NodeId, DiskNonce, Addresses)>,
+    pub expected: Option<(NodeId, DataDirectoryId, Addresses)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub struct Ancestry {
     /// etcd's `--initial-cluster-token`. An unknown token equals every token.
     pub token: Option<String>,
     /// The clusters that were taken over, newest first, each with the disk that took over.
-    pub ancestors: Vec<(ClusterId, DiskNonce)>,
+    pub ancestors: Vec<(ClusterId, DataDirectoryId)>,
 }
 
 impl Ancestry {

@@ -1,7 +1,7 @@
 //! The evidence that tells a restart of a disk from a copy of it. `replica/identity/copies.rs` has the protocol.
 
 use crate::{
-    ids::{DiskNonce, Incarnation, Index, NodeId, View},
+    ids::{DataDirectoryId, Incarnation, Index, NodeId, View},
     quorum::MEMBERS_MAX,
 };
 use alloc::vec::Vec;
@@ -21,7 +21,7 @@ pub struct Start {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sighting {
     pub node: NodeId,
-    pub disk: DiskNonce,
+    pub disk: DataDirectoryId,
     pub start: Start,
     pub promised: View,
     pub accepted: Index,
@@ -63,7 +63,7 @@ impl Lineage {
         Start { incarnation, token: self.tokens.first().copied().unwrap_or_default() }
     }
 
-    pub(crate) fn sighting(&self, node: NodeId, disk: DiskNonce) -> Option<&Sighting> {
+    pub(crate) fn sighting(&self, node: NodeId, disk: DataDirectoryId) -> Option<&Sighting> {
         self.sightings.iter().find(|seen| (seen.node, seen.disk) == (node, disk))
     }
 
@@ -125,7 +125,7 @@ mod tests {
         ] {
             let start = Start { incarnation: Incarnation(incarnation), token };
             let (promised, accepted) = (View { round, node }, Index(accepted));
-            let seen = Sighting { node, disk: DiskNonce(1), start, promised, accepted };
+            let seen = Sighting { node, disk: DataDirectoryId(1), start, promised, accepted };
             let votes = RecoveredVotes { promised: View { round: 5, node }, last: Index(last) };
             assert_eq!(lineage.conflict(Incarnation(100), votes, &seen), expected, "{seen:?}");
         }

@@ -4,7 +4,7 @@ use crate::{
     batch::Batch,
     caller::Caller,
     configuration::{Change, capacity::Capacity, feature_level, binary::BinaryInfo, membership::Addresses},
-    ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
+    ids::{ClusterId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, View},
     message::{
         StartupOptions, SnapshotMeta,
         lineage::{Lineage, RecoveredVotes, Sighting, Start},
@@ -22,7 +22,7 @@ pub enum PeerMessage<P = Batch> {
     /// The first message on every link, repeated until answered: the sender's id, disk and incarnation.
     Hello(Box<Hello>),
     /// The sender refuses a link to the node with this disk and incarnation.
-    Refused { nonce: DiskNonce, incarnation: Incarnation, why: LinkRejection },
+    Refused { nonce: DataDirectoryId, incarnation: Incarnation, why: LinkRejection },
     /// Pre-vote: asks whether the receiver would promise `view`. Changes no state.
     PreVote {
         /// The view for which the sender will be a candidate if the pre-vote succeeds.
@@ -347,7 +347,7 @@ pub struct ForwardOptions {
 /// a disk (a data directory), not just to a member id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PeerStatus {
-    pub disk: DiskNonce,
+    pub disk: DataDirectoryId,
     /// The epoch that the disk has entered.
     pub epoch: Epoch,
     /// The disk holds everything up to here.
@@ -556,11 +556,11 @@ pub struct Hello {
     pub levels: (u32, u32),
     pub node: NodeId,
     /// The nonce of the sender's disk.
-    pub nonce: DiskNonce,
+    pub nonce: DataDirectoryId,
     pub incarnation: Incarnation,
     /// The cluster id, and the disk nonces of the initial members in member order. `None` until the sender has stored
     /// them durably.
-    pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
+    pub bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
     /// Whether the sender knows that the bootstrap is durable at every initial member.
     pub complete: bool,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.

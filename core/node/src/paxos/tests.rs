@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     batch::Batch,
     configuration::ConfigurationSpec,
-    ids::{DiskNonce, NodeSet},
+    ids::{DataDirectoryId, NodeSet},
     interface::{Ignored, Learned, Output},
     journal,
     message::{Promise, Unknown},
@@ -51,7 +51,7 @@ pub(crate) struct Voter {
 impl Voter {
     pub(crate) fn new(id: u8) -> Self {
         let mut disk = RamDisk::default();
-        journal::format(NodeId(id), DiskNonce(1), &configuration()).iter().for_each(|it| drop(disk.perform(it)));
+        journal::format(NodeId(id), DataDirectoryId(1), &configuration()).iter().for_each(|it| drop(disk.perform(it)));
         Self::open(NodeId(id), disk, |_| {})
     }
 

@@ -10,7 +10,7 @@
 use crate::{
     Node, NodeConfig, OpenError,
     configuration::{Configuration, ConfigurationSpec},
-    ids::{ConnectionId, DiskNonce, NodeId, NodeSet, OpId, Sequence, SessionId},
+    ids::{ConnectionId, DataDirectoryId, NodeId, NodeSet, OpId, Sequence, SessionId},
     interface::{DiskAction, Input, Output, Timer},
     journal,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Role},
@@ -133,7 +133,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             outputs: Vec::new(),
         };
         for id in cluster.configuration.members().to_vec() {
-            cluster.replace_disk(id, journal::format(id, DiskNonce(u128::from(id.0) + 1), &cluster.configuration));
+            cluster.replace_disk(id, journal::format(id, DataDirectoryId(u128::from(id.0) + 1), &cluster.configuration));
         }
         cluster
     }

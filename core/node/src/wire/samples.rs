@@ -7,7 +7,7 @@ use crate::{
         Change, ConfigurationSpec,
         membership::{Addresses, Membership, MembershipEntry},
     },
-    ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
+    ids::{ClusterId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotMeta,
     message::*,
     time::{Nanos, Time},
@@ -61,7 +61,7 @@ const PING: Ping = Ping { incarnation: Incarnation(2), sent: Time(7), is_candida
 
 fn sighting() -> crate::Sighting {
     let start = crate::Start { incarnation: Incarnation(3), token: 9 };
-    crate::Sighting { node: NodeId(2), disk: DiskNonce(1), start, promised: VIEW, accepted: Index(5) }
+    crate::Sighting { node: NodeId(2), disk: DataDirectoryId(1), start, promised: VIEW, accepted: Index(5) }
 }
 
 /// The metadata that identifies a complete snapshot.
@@ -78,13 +78,13 @@ fn meta() -> SnapshotMeta {
 
 /// At least one message of each variant, in the order of the enum. The samples include empty, small and large payloads.
 pub(super) fn peer_messages() -> Vec<PeerMessage> {
-    let (nonce, incarnation) = (DiskNonce(7 << 100), Incarnation(4));
+    let (nonce, incarnation) = (DataDirectoryId(7 << 100), Incarnation(4));
     let hello = Hello {
         levels: (1, 1),
         node: NodeId(63),
         nonce,
         incarnation,
-        bootstrapped: Some((ClusterId(u128::MAX), vec![nonce, DiskNonce(1)])),
+        bootstrapped: Some((ClusterId(u128::MAX), vec![nonce, DataDirectoryId(1)])),
         complete: true,
         genesis: u64::MAX,
         answer: true,
@@ -267,7 +267,7 @@ fn change() -> Change {
         epoch: Epoch(3),
         level: 2,
         draft: ConfigurationSpec::default(),
-        disks: vec![DiskNonce(8)],
+        disks: vec![DataDirectoryId(8)],
         addresses: vec![addresses()],
         reservations: [(NodeId(4), None), (NodeId(5), Some(reservation()))].into(),
     }
@@ -285,7 +285,7 @@ fn reservation() -> crate::Reservation {
 
 fn peer_status() -> PeerStatus {
     PeerStatus {
-        disk: DiskNonce(4),
+        disk: DataDirectoryId(4),
         epoch: Epoch(2),
         commit_index: Index(9),
         request: VoteRequest::Waiting,
@@ -295,7 +295,7 @@ fn peer_status() -> PeerStatus {
 
 fn membership() -> Membership {
     let disk = |nonce, commit_index| MembershipEntry {
-        nonce: DiskNonce(nonce),
+        nonce: DataDirectoryId(nonce),
         addresses: addresses(),
         silent: Some(Nanos::millis(3)),
         commit_index,
@@ -310,7 +310,7 @@ fn membership() -> Membership {
         voters: [(NodeId(0), disk(8, None))].into(),
         learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
         reservations: [(NodeId(5), reservation())].into(),
-        bootstrapped: Some(BootstrapInfo { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
+        bootstrapped: Some(BootstrapInfo { cluster: ClusterId(7), disks: vec![DataDirectoryId(6)], genesis: 5 }),
         genesis: ConfigurationSpec::default(),
     }
 }

@@ -3,7 +3,7 @@
 use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationSpec, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
+    Configuration, ConfigurationSpec, ConnectionId, DiskError, DataDirectoryId, DiskResult, Envelope, Input, JournalOptions,
     Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Nanos,
     StepObserver, journal,
     message::{Admin, Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
@@ -173,7 +173,7 @@ impl Cluster {
         let actions = match bootstrapped {
             Some(bootstrapped) => journal::format_to_join(id, nonce, &self.configuration, bootstrapped)
                 .expect("the bootstrap data belongs to this cluster"),
-            None => journal::format(id, DiskNonce(nonce), &self.configuration),
+            None => journal::format(id, DataDirectoryId(nonce), &self.configuration),
         };
         self.replace_disk(id, actions);
     }

@@ -62,7 +62,7 @@
 
 use super::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
-    Addresses, DiskError, DiskNonce, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
+    Addresses, DiskError, DataDirectoryId, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
     RamMember, MembershipEntry, Sequence, Setting, Nanos,
     message::{Admin, Body, ClientRequest, ReadMode},
     service::Access,
@@ -311,7 +311,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
     let mut membership = cluster.node(id)?.membership();
     for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
         // This is the nonce that `replace_directory` gives to a new disk.
-        let nonce = DiskNonce(u128::from(learner.0) + 101);
+        let nonce = DataDirectoryId(u128::from(learner.0) + 101);
         let disk = MembershipEntry { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
         membership.learners.insert(learner, disk);
     }

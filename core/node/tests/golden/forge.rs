@@ -1,7 +1,7 @@
 //! Forged messages, like those that could come from a non-member, a faulty member or a damaged link.
 
 use iosdb_core::{
-    Addresses, Batch, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Time, View,
+    Addresses, Batch, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, Time, View,
     message::{ForwardOptions, LinkRejection, PeerMessage, PeerStatus, Probe, Promise, SnapshotMeta},
 };
 
@@ -97,14 +97,14 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
         "Diverged" => PeerMessage::Diverged { index, state_hash: words.number("state") },
         "ProbeAck" => PeerMessage::ProbeAck(Probe { incarnation, sent: Time::ZERO, chosen: index }),
         "Standing" => PeerMessage::Standing(Box::new(PeerStatus {
-            disk: DiskNonce(0),
+            disk: DataDirectoryId(0),
             epoch: Epoch::ZERO,
             commit_index: words.index("commit"),
             request: iosdb_core::message::VoteRequest::None,
             addresses: Addresses::default(),
         })),
         "Refused" => PeerMessage::Refused {
-            nonce: DiskNonce(u128::from(words.number("nonce"))),
+            nonce: DataDirectoryId(u128::from(words.number("nonce"))),
             incarnation,
             why: LinkRejection::Disk,
         },

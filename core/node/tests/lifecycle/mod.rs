@@ -1,7 +1,7 @@
 //! What a member believes of other clusters. Each case changes one fact of a caller that would be believed.
 
 use iosdb_core::{
-    Addresses, ClusterId, DiskNonce, NodeId, RamCluster, Nanos, UnixTime,
+    Addresses, ClusterId, DataDirectoryId, NodeId, RamCluster, Nanos, UnixTime,
     lifecycle::{Gate, Metadata},
     message::{Ancestry, Handshake, MemberState},
 };
@@ -40,7 +40,7 @@ fn cluster_and_call(size: u8) -> (RamCluster<Store>, Call) {
         cluster: Some(ClusterId(7)),
         ancestry,
         state: MemberState::Voter,
-        expected: Some((N0, DiskNonce(99), addresses(N0))),
+        expected: Some((N0, DataDirectoryId(99), addresses(N0))),
         ..Handshake::default()
     };
     (cluster, Call { metadata, other, dialed: None, is_certified: true, now: UnixTime(2) })
@@ -121,7 +121,7 @@ fn a_few_foreign_members_are_reported_for_a_minute() {
 #[test]
 fn the_token_and_the_ancestors_of_a_handshake_are_bounded() {
     let is_valid = |(token_bytes, ancestors)| {
-        let ancestors = vec![(ClusterId(1), DiskNonce(1)); ancestors];
+        let ancestors = vec![(ClusterId(1), DataDirectoryId(1)); ancestors];
         let ancestry = Ancestry { token: Some("t".repeat(token_bytes)), ancestors };
         Handshake { ancestry, ..Handshake::default() }.is_valid()
     };

@@ -10,7 +10,7 @@ use crate::{
 };
 use iosdb_config::shell_commands::{move_aside, quoted};
 use iosdb_core::{
-    Addresses, DiskNonce, NodeId,
+    Addresses, DataDirectoryId, NodeId,
     lifecycle::role_after_takeover,
     message::{Handshake, LinkRejection, Quarantine, Relation, Report},
 };
@@ -90,7 +90,7 @@ fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
 
 /// The member that the cluster of `other` has at this address. One that a takeover has left behind has no disk.
 fn old_id(other: &Handshake) -> Option<NodeId> {
-    other.expected.as_ref().filter(|(_, disk, _)| *disk != DiskNonce(0)).map(|(id, ..)| *id)
+    other.expected.as_ref().filter(|(_, disk, _)| *disk != DataDirectoryId(0)).map(|(id, ..)| *id)
 }
 
 /// Whether another cluster with the same past takes writes.

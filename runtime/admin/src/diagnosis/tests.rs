@@ -6,7 +6,7 @@ use crate::{
     sample::{member, silent},
 };
 use iosdb_core::{
-    ClusterId, DiskNonce, Epoch, Index, NodeId, UnixTime, View,
+    ClusterId, DataDirectoryId, Epoch, Index, NodeId, UnixTime, View,
     message::{Handshake, LastBackup, StartupOptions, LinkRejection, Quarantine, Utilization},
 };
 
@@ -125,7 +125,7 @@ fn all_starts() -> Vec<Option<StartInfo>> {
 /// Reports that reach each branch of the remedies. They all have the fields that some remedies expect.
 fn troubled_reports() -> Vec<Report> {
     let older = |expected| Box::new(Handshake { expected, ..Handshake::default() });
-    let with_old_id = Some((NodeId(1), DiskNonce(1), Default::default()));
+    let with_old_id = Some((NodeId(1), DataDirectoryId(1), Default::default()));
     let mut base = member(1, |_| ()).response.unwrap();
     base.quarantine = Some(Quarantine::OldCopy);
     base.rejection = Some((NodeId(0), LinkRejection::Disk));

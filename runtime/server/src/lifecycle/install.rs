@@ -5,7 +5,7 @@ use crate::{
     server::system_error,
 };
 use iosdb_core::{
-    Configuration, DiskAction, DiskNonce, FileId, NodeId, OpenError, Membership, UnixTime, View,
+    Configuration, DiskAction, DataDirectoryId, FileId, NodeId, OpenError, Membership, UnixTime, View,
     backup::{Origin, Restoration, RestoredLeases},
     journal,
     lifecycle::Metadata,
@@ -27,7 +27,7 @@ pub(super) fn bootstrap(
     configuration: &Configuration,
     metadata: &Metadata,
 ) -> Result<(), ServerError> {
-    let actions = journal::format(node, DiskNonce(random()?), configuration);
+    let actions = journal::format(node, DataDirectoryId(random()?), configuration);
     install(data, replaces, (node, configuration.genesis_hash()), metadata, actions)
 }
 

@@ -11,7 +11,7 @@ use crate::{
     subject::AnyService,
 };
 use iosdb_core::{
-    DiskNonce, Epoch, Index, Input, Node, NodeId, Options, Output, Reservation, Membership, Time,
+    DataDirectoryId, Epoch, Index, Input, Node, NodeId, Options, Output, Reservation, Membership, Time,
     audit::{self, AuditResult, Inconsistency},
     backup::Origin,
     message::{DurableSnapshot, Report},
@@ -25,7 +25,7 @@ pub struct Audit {
     /// The level and the reservations, by commit index.
     settings: BTreeMap<Index, (u32, BTreeMap<NodeId, Reservation>)>,
     /// The disks that vote.
-    disks: BTreeMap<Epoch, Vec<DiskNonce>>,
+    disks: BTreeMap<Epoch, Vec<DataDirectoryId>>,
 }
 
 impl Audit {
@@ -145,7 +145,7 @@ mod tests {
         };
         let mut audit = Audit::default();
         for (level, nonce, agrees) in [(1, 1, true), (1, 1, true), (2, 1, false), (1, 2, false)] {
-            assert_eq!(audit.compare(membership(level, DiskNonce(nonce))).is_ok(), agrees);
+            assert_eq!(audit.compare(membership(level, DataDirectoryId(nonce))).is_ok(), agrees);
         }
     }
 }

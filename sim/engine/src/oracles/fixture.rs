@@ -10,7 +10,7 @@ use crate::{oracle::Oracle, oracles::ghost::Ghost, scenario::Scenario, subject::
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    ConnectionId, DiskNonce, Index, Node, NodeConfig, NodeId, RamDisk, ReadDisk, SYNTHETIC_FEATURE_LEVEL, Sequence, SessionId,
+    ConnectionId, DataDirectoryId, Index, Node, NodeConfig, NodeId, RamDisk, ReadDisk, SYNTHETIC_FEATURE_LEVEL, Sequence, SessionId,
     Time, View, client::Client, journal,
 };
 use std::cell::RefCell;
@@ -42,7 +42,7 @@ impl Fixture {
         let (cluster, configuration) = (&scenario.cluster, scenario.cluster.configuration().unwrap());
         let open = |&node: &NodeId| {
             let mut disk = RamDisk::default();
-            journal::format(node, DiskNonce(1), &configuration).iter().for_each(|action| _ = disk.perform(action));
+            journal::format(node, DataDirectoryId(1), &configuration).iter().for_each(|action| _ = disk.perform(action));
             let config = NodeConfig { node, configuration: configuration.clone(), options: cluster.options.clone() };
             Node::open(config, AnyService::Store(Default::default()), 0, Time::ZERO, &mut disk).unwrap()
         };

@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    CallerRef, Configuration, DiskAction, DiskNonce, Index, LeaseId, NodeId, Revision, Nanos, Time,
+    CallerRef, Configuration, DiskAction, DataDirectoryId, Index, LeaseId, NodeId, Revision, Nanos, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
     service::{ApplyContext, Costs, Machine, Service},
@@ -68,7 +68,7 @@ impl World {
     /// offset is always 1 more than a multiple of `RESTORE_GAP`, so that the checker can remove it from a history.
     pub(super) fn time_of_day(&self, id: NodeId) -> u64 {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
-        let gap_count = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
+        let gap_count = self.choose.between(418_000, 419_000, Stream::DataDirectoryId, &rng_key);
         (gap_count * RESTORE_GAP + 1) * 1000
     }
 
@@ -97,7 +97,7 @@ impl World {
         configuration: &Configuration,
         state: Option<&Machine<AnyService>>,
     ) -> Vec<DiskAction> {
-        let random_word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half]);
+        let random_word = |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half]);
         match state {
             Some(state) => {
                 let restoration =
@@ -105,7 +105,7 @@ impl World {
                 restoration.expect("the counters of a new state cannot overflow").collect()
             }
             None => {
-                let nonce = DiskNonce(u128::from(random_word(0)) << 64 | u128::from(random_word(1)));
+                let nonce = DataDirectoryId(u128::from(random_word(0)) << 64 | u128::from(random_word(1)));
                 journal::format(id, nonce, configuration)
             }
         }

@@ -10,7 +10,7 @@ use crate::{
     scenario::{Cluster, Liveness, Workload, fields::Record},
 };
 use iosdb_core::{
-    ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, NodeSet, Output, QuorumSpec,
+    ClusterId, ConnectionId, DiskError, DataDirectoryId, Fault, FileId, Incarnation, Index, NodeSet, Output, QuorumSpec,
     Revision, Nanos,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
@@ -478,7 +478,7 @@ fn detects_failed_encoding_round_trip() {
     for (disks, expected) in [(3, None), (1 << 20, Some(Oracle::Encoding))] {
         let (mut world, n0) = started_world();
         world.transit.encoder = Some(Encoder::default());
-        let (nonce, incarnation) = (DiskNonce(u128::MAX), Incarnation(1));
+        let (nonce, incarnation) = (DataDirectoryId(u128::MAX), Incarnation(1));
         let bootstrapped = Some((ClusterId(1), vec![nonce; disks]));
         let hello = Hello {
             levels: (1, 1),

@@ -9,7 +9,7 @@ mod whole_cluster;
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, connect};
 use iosdb_core::{
-    DiskNonce, Incarnation, NodeId,
+    DataDirectoryId, Incarnation, NodeId,
     message::{Hello, PeerMessage, ClusterQueryMessage},
     wire::{Encoder, Framed},
 };
@@ -103,7 +103,7 @@ fn peer(id: u8) -> Protocol {
     let hello = Hello {
         levels: (1, 1),
         node: NodeId(id),
-        nonce: DiskNonce(1),
+        nonce: DataDirectoryId(1),
         incarnation: Incarnation(1),
         bootstrapped: None,
         complete: false,

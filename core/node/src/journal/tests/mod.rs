@@ -17,7 +17,7 @@ use super::{Journal, JournalError, Record, Recovered, format, record::footprint}
 use crate::{
     batch::{Batch, BatchBuilder, Command, Timestamp},
     configuration::{Configuration, ConfigurationSpec},
-    ids::{DiskNonce, Index, NodeId, Sequence, SessionId, View},
+    ids::{DataDirectoryId, Index, NodeId, Sequence, SessionId, View},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     journal::{JournalOptions, Seal},
     message::Unknown,
@@ -97,7 +97,7 @@ impl Disk {
 }
 
 const NODE: NodeId = NodeId(1);
-const NONCE: DiskNonce = DiskNonce(0x1234_5678_9abc_def0_0fed_cba9_8765_4321);
+const NONCE: DataDirectoryId = DataDirectoryId(0x1234_5678_9abc_def0_0fed_cba9_8765_4321);
 
 fn configuration() -> Configuration {
     let members = vec![NodeId(0), NodeId(1), NodeId(2)];

@@ -204,7 +204,7 @@ fn enter_next_epoch(harness: &mut Harness) -> View {
 fn bootstrap_survives_restart() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    let nonces: Vec<DiskNonce> = (0..16).map(|member| DiskNonce(u128::MAX - member)).collect();
+    let nonces: Vec<DataDirectoryId> = (0..16).map(|member| DataDirectoryId(u128::MAX - member)).collect();
     harness.journal.record_bootstrap(ClusterId(77), nonces.clone());
     let ticket = harness.journal.ticket();
     harness.settle();
@@ -408,7 +408,7 @@ fn open_errors_state_cause_and_remedy() {
     check_open_error(
         |disk| {
             let mut other = Disk::default();
-            format(NODE, DiskNonce(5), &configuration()).iter().for_each(|action| other.perform(action));
+            format(NODE, DataDirectoryId(5), &configuration()).iter().for_each(|action| other.perform(action));
             let other = Harness::open_until_ready(other, &options(32, 4096)).disk;
             disk.files.insert(FileId::Segment(1), other.files[&FileId::Segment(1)].clone());
         },

@@ -28,7 +28,7 @@
 
 use super::{Witness, links::reason_to_reject};
 use crate::{
-    ids::{DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{DataDirectoryId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, Output},
     message::{
         Hello, LinkRejection, PeerMessage, Quarantine,
@@ -55,7 +55,7 @@ pub(crate) struct Copies {
     unstored_since: Option<Time>,
     /// For each link that owes an echo: the latest newcomer, and how long the link has been silent. The retry timer
     /// counts that time, so a pause of this process is not held against the peer.
-    challenges: BTreeMap<NodeId, ((DiskNonce, Start), Nanos)>,
+    challenges: BTreeMap<NodeId, ((DataDirectoryId, Start), Nanos)>,
 }
 
 impl Copies {
@@ -223,7 +223,7 @@ impl Witness {
         context: &mut StepContext,
         member: &Member,
         peer: NodeId,
-        (nonce, start): (DiskNonce, Start),
+        (nonce, start): (DataDirectoryId, Start),
         why: LinkRejection,
     ) {
         context.emit_event(NodeEvent::LinkRejected { peer, why });

@@ -19,7 +19,7 @@
 
 use super::Witness;
 use crate::{
-    ids::{DiskNonce, NodeId, NodeSet},
+    ids::{DataDirectoryId, NodeId, NodeSet},
     interface::{Ignored, NodeEvent},
     message::{PeerMessage, Prefix, Quarantine},
     quorum::QuorumSystem,
@@ -43,7 +43,7 @@ impl Replica {
         &mut self,
         context: &mut StepContext,
         peer: NodeId,
-        disk: Option<DiskNonce>,
+        disk: Option<DataDirectoryId>,
         Prefix { index, hash }: Prefix,
     ) -> bool {
         let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };

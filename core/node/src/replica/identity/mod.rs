@@ -26,7 +26,7 @@ mod tests;
 
 use super::member::Member;
 use crate::{
-    ids::{DiskNonce, Index, NodeId, NodeSet},
+    ids::{DataDirectoryId, Index, NodeId, NodeSet},
     message::{Prefix, lineage::RecoveredVotes},
 };
 use alloc::collections::BTreeMap;
@@ -51,7 +51,7 @@ pub(crate) struct Witness {
 
 impl Member {
     /// Whether `disk` counts in the quorums of this epoch, as member `id`. The disk of a reader does not.
-    fn is_disk_of_voter(&self, id: NodeId, disk: DiskNonce) -> bool {
+    fn is_disk_of_voter(&self, id: NodeId, disk: DataDirectoryId) -> bool {
         self.links.voter(id) == Some(disk) && self.voters().contains(id)
     }
 

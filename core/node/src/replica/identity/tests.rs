@@ -3,7 +3,7 @@
 use crate::{
     batch::Batch,
     configuration::{Configuration, ConfigurationSpec, binary::BinaryInfo, role::Role, membership::Edit},
-    ids::{ClusterId, DiskNonce, Epoch, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{ClusterId, DataDirectoryId, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Input, Output},
     journal::{JournalOptions, SnapshotMeta},
     message::{
@@ -64,7 +64,7 @@ fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
     assert_eq!(cluster.node(VICTIM).unwrap().leader(), Some(OTHER_VOTER));
 
     let voter = hello_of(&mut cluster, VOTER);
-    let new_disk = |node| Box::new(Hello { node, nonce: DiskNonce(100), ..*voter.clone() });
+    let new_disk = |node| Box::new(Hello { node, nonce: DataDirectoryId(100), ..*voter.clone() });
     let foreign = Box::new(Hello { bootstrapped: Some((ClusterId(1), vec![])), ..*new_disk(VOTER) });
     let accusers = vec![
         Accuser { name: "voter", id: VOTER, hello: Some(voter.clone()) },
@@ -106,7 +106,7 @@ impl Accuser {
     }
 
     fn send_status(&self, cluster: &mut Cluster, epoch: Epoch, commit_index: Index) {
-        let disk = self.hello.as_ref().map_or(DiskNonce(0), |hello| hello.nonce);
+        let disk = self.hello.as_ref().map_or(DataDirectoryId(0), |hello| hello.nonce);
         let status =
             PeerStatus { disk, epoch, commit_index, request: VoteRequest::None, addresses: Default::default() };
         self.send(cluster, PeerMessage::Standing(Box::new(status)));

@@ -20,7 +20,7 @@ use crate::{
     batch::Batch,
     caller::Caller,
     configuration::{Change, Configuration},
-    ids::{ConnectionId, DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{ConnectionId, DataDirectoryId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent},
     message::{Admin, ForwardedChange, PeerMessage, Rejection},
     replica::{
@@ -186,7 +186,7 @@ fn check_voters(
     now: Time,
     leader: &Leader,
     changed: &Configuration,
-    disks: &[DiskNonce],
+    disks: &[DataDirectoryId],
     force: bool,
 ) -> Result<(), String> {
     let members = changed.quorums().members();
@@ -224,7 +224,7 @@ fn is_lagging(member: &Member, leader: &Leader, id: NodeId) -> bool {
 
 /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
 /// longer responds.
-fn check_new_disk(member: &Member, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
+fn check_new_disk(member: &Member, now: Time, leader: &Leader, id: NodeId, disk: DataDirectoryId) -> Result<(), String> {
     if member.links.learners().all(|learner| learner != (id, disk)) {
         return Err(format!("disk {disk} is not connected as {id}"));
     }

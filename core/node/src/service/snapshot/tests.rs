@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     batch::Batch,
-    ids::{DiskNonce, Epoch},
+    ids::{DataDirectoryId, Epoch},
     service::tape::Tape,
     time::Time,
 };
@@ -45,7 +45,7 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
     // disks, addresses and a higher feature level.
     for (at, epoch, case) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
         let draft = ConfigurationSpec { window: 60, ..genesis.spec().clone() };
-        let (disks, addresses) = (vec![DiskNonce(1); case.min(1)], vec![Default::default(); case / 2]);
+        let (disks, addresses) = (vec![DataDirectoryId(1); case.min(1)], vec![Default::default(); case / 2]);
         let change = Change { level: case.max(1) as u32, disks, addresses, ..Change::of_settings(Epoch(epoch), draft) };
         fixture.history.observe(Index(at), &Batch::change(&change));
         let blocks = fixture.snapshot();

@@ -6,7 +6,7 @@ use super::peers::{Greeter, Peers, UNIDENTIFIED_MAX};
 use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
-    DiskNonce, Incarnation, Input, NodeId, NodeSet, Options, Nanos, Time, View,
+    DataDirectoryId, Incarnation, Input, NodeId, NodeSet, Options, Nanos, Time, View,
     message::{Body, ClientRequest, Hello, Handshake, PeerMessage},
     wire::{Encoder, Framed, Chunk},
 };
@@ -143,7 +143,7 @@ fn hello(node: NodeId) -> PeerMessage {
     PeerMessage::Hello(Box::new(Hello {
         levels: (1, 1),
         node,
-        nonce: DiskNonce(u128::from(node.0)),
+        nonce: DataDirectoryId(u128::from(node.0)),
         incarnation: Incarnation(1),
         bootstrapped: None,
         complete: false,

@@ -4,7 +4,7 @@
 
 use super::{PropertyViolation, quorum::Quorums};
 use crate::oracle::Oracle;
-use iosdb_core::{Batch, Change, Configuration, ConfigurationSpec, Digest, DiskNonce, Epoch, Index, Lease};
+use iosdb_core::{Batch, Change, Configuration, ConfigurationSpec, Digest, DataDirectoryId, Epoch, Index, Lease};
 use std::collections::BTreeMap;
 
 /// Epoch 0, and every later epoch that a chosen change begins, even if no member has entered that epoch yet.
@@ -25,14 +25,14 @@ pub struct EpochRange {
     pub draft: ConfigurationSpec,
     /// For each member, in member order, the id of the disk with which it votes. Empty as long as all members vote with
     /// the disks with which the cluster was bootstrapped.
-    pub disks: Vec<DiskNonce>,
+    pub disks: Vec<DataDirectoryId>,
     pub quorums: Quorums,
     /// The digest of the change that has begun the epoch; `None` for the first epoch.
     pub change_digest: Option<Digest>,
 }
 
 impl EpochRange {
-    fn new(first: Index, configuration: &Configuration, disks: Vec<DiskNonce>) -> Self {
+    fn new(first: Index, configuration: &Configuration, disks: Vec<DataDirectoryId>) -> Self {
         let draft = configuration.spec().clone();
         Self { first, last: None, draft, disks, quorums: Quorums::new(configuration), change_digest: None }
     }

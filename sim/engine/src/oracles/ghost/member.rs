@@ -5,7 +5,7 @@
 use super::PropertyViolation;
 use crate::oracle::Oracle;
 use iosdb_core::{
-    ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, SessionId, View,
+    ConnectionId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, SessionId, View,
     message::{ReadMode, Unknown},
 };
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ pub struct MemberModel {
     /// The highest index of a durable acceptance.
     pub accepted: Index,
     /// The disk id that the member has announced.
-    pub nonce: Option<DiskNonce>,
+    pub nonce: Option<DataDirectoryId>,
     /// Whether this disk was added to a running cluster. Such a disk votes only once a configuration change
     /// makes it a voter.
     pub has_joined: bool,

@@ -4,7 +4,7 @@
 use super::*;
 use crate::scenario::Liveness;
 use iosdb_core::{
-    Batch, ConfigurationSpec, DiskNonce, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Nanos, Time,
+    Batch, ConfigurationSpec, DataDirectoryId, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Nanos, Time,
     journal::{self, Journal, Record},
 };
 
@@ -27,7 +27,7 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     budget.reset(&scenario);
     for id in configuration.members().to_vec() {
         let mut disk = crate::world::disk::SimDisk::default();
-        for action in journal::format(id, DiskNonce(u128::from(id.0) + 1), &configuration) {
+        for action in journal::format(id, DataDirectoryId(u128::from(id.0) + 1), &configuration) {
             budget.record_durable(id, &action);
             disk.apply_now(action);
         }
@@ -148,7 +148,7 @@ fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
 fn recovered_state(loss: bool) -> Recovered {
     let mut disk = crate::world::disk::SimDisk::default();
     let configuration = configuration(QuorumSpec::Majority);
-    journal::format(N0, DiskNonce(1), &configuration).into_iter().for_each(|action| disk.apply_now(action));
+    journal::format(N0, DataDirectoryId(1), &configuration).into_iter().for_each(|action| disk.apply_now(action));
     let genesis = configuration.genesis_hash();
     let (_, recovered) = Journal::open(N0, genesis, JournalOptions::default(), &mut disk).unwrap();
     Recovered { lost_through: if loss { Index::MAX } else { Index::ZERO }, ..recovered }

@@ -88,7 +88,7 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
         (process.copied_in, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
-        let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.incarnation)]);
+        let word = |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half, u64::from(process.incarnation)]);
         let nonce_bits = u128::from(word(0)) << 64 | u128::from(word(1));
         self.budget.record_join(id);
         self.processes[usize::from(id.0)].has_joined = true;

@@ -10,7 +10,7 @@
 use super::{machine_at, startup::Stage};
 use crate::{coverage::Mark, oracle::Oracle, subject::AnyService, world::World};
 use iosdb_core::{
-    ClusterId, DiskNonce, Fault, NodeId, Output, Revision, Time, View,
+    ClusterId, DataDirectoryId, Fault, NodeId, Output, Revision, Time, View,
     message::{ClientResponse, Quarantine},
     recover::identity_in,
     service::Machine,
@@ -25,12 +25,12 @@ type Keys = BTreeSet<Vec<u8>>;
 #[derive(Default)]
 pub(super) struct Truth {
     /// The disks that were rolled back or cloned.
-    pub copied_disks: BTreeSet<DiskNonce>,
-    disks: BTreeSet<(ClusterId, DiskNonce)>,
+    pub copied_disks: BTreeSet<DataDirectoryId>,
+    disks: BTreeSet<(ClusterId, DataDirectoryId)>,
     writes: Vec<Write>,
     highest_revision: Revision,
     /// Each cluster that was taken over, with the disk that did it.
-    takeovers: Vec<(ClusterId, DiskNonce)>,
+    takeovers: Vec<(ClusterId, DataDirectoryId)>,
 }
 
 /// An acknowledged write.
@@ -47,7 +47,7 @@ pub(super) struct Past {
     began_empty: bool,
     /// The keys with which the cluster began, and the highest revision of any cluster until then.
     inherited: (Keys, Revision),
-    ancestors: Vec<(ClusterId, DiskNonce)>,
+    ancestors: Vec<(ClusterId, DataDirectoryId)>,
     /// The keys that the member had executed a tick before its last one.
     held: Keys,
     is_retired: bool,
@@ -86,7 +86,7 @@ impl World {
         &self.machine(at).image.directory.past
     }
 
-    pub(super) fn disk_at(&self, at: NodeId) -> DiskNonce {
+    pub(super) fn disk_at(&self, at: NodeId) -> DataDirectoryId {
         identity_in(&mut &self.processes[usize::from(at.0)].disk).expect("the machine has a disk").nonce
     }
 
@@ -246,7 +246,7 @@ impl World {
     }
 
     /// The voter that the node of `from` knows at the address `to`, if nothing keeps it from dialing there.
-    fn dialed_voter(&self, from: NodeId, to: NodeId) -> Option<DiskNonce> {
+    fn dialed_voter(&self, from: NodeId, to: NodeId) -> Option<DataDirectoryId> {
         let (node, driver) = (self.active_node(from)?, self.machine(from).driver.as_ref()?);
         let (id, _) = driver.peers.iter().find(|(id, (at, _))| *at == to && !driver.links.contains_key(id))?;
         let voter = node.membership().voters.remove(id).filter(|it| machine_at(&it.addresses) == Some(to))?;

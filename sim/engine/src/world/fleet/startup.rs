@@ -10,7 +10,7 @@ use crate::{
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    Configuration, ConfigurationSpec, DiskAction, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Membership, Nanos,
+    Configuration, ConfigurationSpec, DiskAction, DataDirectoryId, Input, Node, NodeConfig, NodeId, Options, Membership, Nanos,
     backup::{Restoration, RestoredLeases},
     journal::{self, UnsealedDisk},
     lifecycle::{Contents, Gate, Intent, Joiner, Metadata, Startup, Step, Survivor, WhenEmpty},
@@ -151,7 +151,7 @@ impl World {
     }
 
     fn draw_nonce(&self, at: NodeId) -> u128 {
-        let half = |half| u128::from(self.choose.u64(Stream::DiskNonce, &[at.0.into(), self.now().0, half]));
+        let half = |half| u128::from(self.choose.u64(Stream::DataDirectoryId, &[at.0.into(), self.now().0, half]));
         half(0) << 64 | half(1)
     }
 
@@ -186,7 +186,7 @@ impl World {
         let (past, contents) = (self.past_of_state(backup.as_ref()), backup.as_ref().map_or("no data", |_| "a backup"));
         let actions = match backup {
             Some(state) => self.restoration(at, id, &genesis, state),
-            None => journal::format(id, DiskNonce(self.draw_nonce(at)), &genesis),
+            None => journal::format(id, DataDirectoryId(self.draw_nonce(at)), &genesis),
         };
         self.install(at, actions, metadata.of_cluster(&genesis, addresses), past);
         self.tell(at, "new disk", || format!("installs a disk with {contents}, as member {} of {machines}", id.0));

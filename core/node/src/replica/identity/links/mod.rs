@@ -42,7 +42,7 @@ use super::{Witness, copies::judge_sender};
 use crate::{
     configuration::{capacity::Capacity, feature_level, binary::BinaryInfo, membership::Addresses},
     history::EpochConfiguration,
-    ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
+    ids::{ClusterId, DataDirectoryId, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, NodeEvent},
     journal::Identity,
     message::{BootstrapInfo, Hello, StartupOptions, LinkRejection, PeerMessage, PeerStatus, Quarantine, lineage::Start},
@@ -65,7 +65,7 @@ const DISKS_REMEMBERED_MAX: usize = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct Links {
     me: NodeId,
-    nonce: DiskNonce,
+    nonce: DataDirectoryId,
     /// The highest [feature_level] that this node supports.
     level: u32,
     pub(crate) program: Option<BinaryInfo>,
@@ -74,7 +74,7 @@ pub(crate) struct Links {
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     genesis: u64,
     /// Cluster id and disk nonces, once handed to the journal.
-    bootstrap: Option<(ClusterId, Vec<DiskNonce>)>,
+    bootstrap: Option<(ClusterId, Vec<DataDirectoryId>)>,
     /// Whether `bootstrap` is durable here.
     is_bootstrap_durable: bool,
     is_bootstrap_complete: bool,
@@ -100,11 +100,11 @@ pub(crate) struct Links {
 #[derive(Clone, Debug)]
 struct Peer {
     /// The disk that votes under this id.
-    voter: Option<DiskNonce>,
+    voter: Option<DataDirectoryId>,
     /// The disk that most recently sent a valid `Hello` on the link.
-    linked_disk: Option<DiskNonce>,
+    linked_disk: Option<DataDirectoryId>,
     /// The latest start of each disk that this process has admitted.
-    incarnations: BTreeMap<DiskNonce, Start>,
+    incarnations: BTreeMap<DataDirectoryId, Start>,
     /// The last time that the peer may have been behind: when it connected, or when it fetched old entries.
     lagged_at: Time,
     /// When the link to the voting disk last went down.
@@ -113,12 +113,12 @@ struct Peer {
     level: Option<u32>,
     program: Option<BinaryInfo>,
     /// The capacity in the latest `Hello`, with the disk that sent it.
-    capacity: Option<(DiskNonce, Capacity)>,
+    capacity: Option<(DataDirectoryId, Capacity)>,
     /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
     /// because that is when operators need them.
     startup_options: Option<Box<StartupOptions>>,
     /// The addresses in the latest `Hello`, with the disk that sent it.
-    addresses: Option<(DiskNonce, Box<Addresses>)>,
+    addresses: Option<(DataDirectoryId, Box<Addresses>)>,
     /// The latest status report from the disk on the link, and when it arrived.
     status: Option<(Box<PeerStatus>, Time)>,
 }
@@ -198,17 +198,17 @@ impl Links {
     }
 
     /// The disk that votes for each member, in member order. Empty until all disks are known.
-    pub(crate) fn disks(&self) -> Vec<DiskNonce> {
+    pub(crate) fn disks(&self) -> Vec<DataDirectoryId> {
         self.members.iter().map(|id| self.voter(id)).collect::<Option<_>>().unwrap_or_default()
     }
 
     /// The disk that votes under this id.
-    pub(crate) fn voter(&self, id: NodeId) -> Option<DiskNonce> {
+    pub(crate) fn voter(&self, id: NodeId) -> Option<DataDirectoryId> {
         self.peer(id).voter
     }
 
     /// The nonce of this disk.
-    pub(crate) fn nonce(&self) -> DiskNonce {
+    pub(crate) fn nonce(&self) -> DataDirectoryId {
         self.nonce
     }
 
@@ -218,7 +218,7 @@ impl Links {
     }
 
     /// The connected disks without a vote.
-    pub(crate) fn learners(&self) -> impl Iterator<Item = (NodeId, DiskNonce)> {
+    pub(crate) fn learners(&self) -> impl Iterator<Item = (NodeId, DataDirectoryId)> {
         self.learners.iter().filter_map(|id| Some((id, self.peer(id).linked_disk?)))
     }
 
@@ -253,7 +253,7 @@ impl Links {
 
     /// Enters an epoch in which `disks` vote for `members`. If `disks` is empty, the members and their disks stay the
     /// same.
-    pub(crate) fn enter(&mut self, members: NodeSet, disks: &[DiskNonce]) {
+    pub(crate) fn enter(&mut self, members: NodeSet, disks: &[DataDirectoryId]) {
         if disks.is_empty() {
             return;
         }
@@ -363,23 +363,23 @@ impl Links {
         Some(self.latest_start(peer, self.voter(peer)?)?.incarnation)
     }
 
-    pub(super) fn latest_start(&self, peer: NodeId, disk: DiskNonce) -> Option<Start> {
+    pub(super) fn latest_start(&self, peer: NodeId, disk: DataDirectoryId) -> Option<Start> {
         self.peer(peer).incarnations.get(&disk).copied()
     }
 
     /// The disk at the other end of the link, once it is admitted.
-    pub(crate) fn linked_disk(&self, peer: NodeId) -> Option<DiskNonce> {
+    pub(crate) fn linked_disk(&self, peer: NodeId) -> Option<DataDirectoryId> {
         self.peer(peer).linked_disk
     }
 
     /// The process at the other end of the link, once it is admitted.
-    pub(super) fn linked_start(&self, peer: NodeId) -> Option<(DiskNonce, Start)> {
+    pub(super) fn linked_start(&self, peer: NodeId) -> Option<(DataDirectoryId, Start)> {
         let disk = self.linked_disk(peer)?;
         Some((disk, self.latest_start(peer, disk)?))
     }
 
     /// The capacity that `disk` has announced, if it was the last to use the link to `id`.
-    pub(crate) fn capacity(&self, id: NodeId, disk: DiskNonce) -> Option<Capacity> {
+    pub(crate) fn capacity(&self, id: NodeId, disk: DataDirectoryId) -> Option<Capacity> {
         self.peer(id).capacity.filter(|(sender, _)| *sender == disk).map(|(_, capacity)| capacity)
     }
 
@@ -618,7 +618,7 @@ impl Replica {
 
     /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless all are connected,
     /// or a bootstrapped member has sent the list (`received`).
-    fn bootstrap(&mut self, context: &mut StepContext, received: Option<(ClusterId, Vec<DiskNonce>)>) {
+    fn bootstrap(&mut self, context: &mut StepContext, received: Option<(ClusterId, Vec<DataDirectoryId>)>) {
         if self.member.links.bootstrap.is_some() {
             return;
         }
@@ -667,7 +667,7 @@ impl Replica {
         &mut self,
         context: &mut StepContext,
         by: NodeId,
-        nonce: DiskNonce,
+        nonce: DataDirectoryId,
         incarnation: Incarnation,
         why: LinkRejection,
     ) {

@@ -16,9 +16,9 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
     Hello {
         levels: (1, 2),
         node: N1,
-        nonce: DiskNonce(disk),
+        nonce: DataDirectoryId(disk),
         incarnation: Incarnation(incarnation),
-        bootstrapped: Some((ClusterId(7), vec![DiskNonce(1), DiskNonce(VOTER)])),
+        bootstrapped: Some((ClusterId(7), vec![DataDirectoryId(1), DataDirectoryId(VOTER)])),
         complete: true,
         genesis: 0,
         answer: false,

@@ -4,7 +4,7 @@
 use super::{Checked, StepCounts};
 use crate::oracles::ghost::epochs::Epochs;
 use iosdb_core::{
-    Change, Configuration, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
+    Change, Configuration, Digest, DataDirectoryId, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
 };
 use iosdb_proof::{
     eval::{Interpretation, BinaryInfo, Row, State, Value},
@@ -142,7 +142,7 @@ pub struct Cluster {
     epochs: Epochs,
     voters: Vec<Voters>,
     quorums: Vec<Quorum>,
-    disks: BTreeMap<(NodeId, DiskNonce), Value>,
+    disks: BTreeMap<(NodeId, DataDirectoryId), Value>,
     members: Vec<Value>,
     /// The indexes from `zero` to the highest commit index. No action enumerates higher ones.
     indexes: Vec<Value>,
@@ -239,7 +239,7 @@ impl Cluster {
     }
 
     /// The value that stands for this disk in the model, where each disk is a separate member.
-    pub fn member(&mut self, node: NodeId, disk: DiskNonce) -> Value {
+    pub fn member(&mut self, node: NodeId, disk: DataDirectoryId) -> Value {
         let earlier_disks = self.disks.keys().filter(|(other, _)| *other == node).count() as Value;
         let member = *self.disks.entry((node, disk)).or_insert(earlier_disks * NODE_LIMIT + Value::from(node.0));
         if !self.members.contains(&member) {

@@ -65,7 +65,7 @@ fn detects_message_sent_before_incarnation_is_durable() {
         let mut test = Fixture::new(QuorumSpec::Majority);
         test.opens(N1, View::ZERO, 2);
         test.stores_identity(N1, View::ZERO, durable);
-        let (nonce, incarnation) = (DiskNonce(1), Incarnation(2));
+        let (nonce, incarnation) = (DataDirectoryId(1), Incarnation(2));
         let hello = Hello {
             levels: (1, 1),
             node: N1,

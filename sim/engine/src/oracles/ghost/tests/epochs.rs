@@ -3,8 +3,8 @@
 use super::*;
 use iosdb_core::{Addresses, Change, journal::EnteredEpoch};
 
-fn disks() -> Vec<DiskNonce> {
-    (0..3).map(DiskNonce).collect()
+fn disks() -> Vec<DataDirectoryId> {
+    (0..3).map(DataDirectoryId).collect()
 }
 
 /// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2, which is also chosen.
@@ -92,7 +92,7 @@ fn with_replaced_disk() -> Fixture {
     let (mut test, _) = after_change();
     test.ghost.on_disk_replaced(N2);
     test.opens(N2, View::ZERO, 1);
-    let (nonce, incarnation) = (DiskNonce(7), Incarnation(0));
+    let (nonce, incarnation) = (DataDirectoryId(7), Incarnation(0));
     let (levels, bootstrapped, complete) = ((1, 1), None, true);
     let hello = Hello {
         levels,

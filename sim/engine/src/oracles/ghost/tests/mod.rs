@@ -9,7 +9,7 @@ mod refinement;
 
 use super::*;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, ConfigurationSpec, ConnectionId, Digest, DiskNonce, Incarnation, Learned,
+    Batch, BatchBuilder, Command, ConfigurationSpec, ConnectionId, Digest, DataDirectoryId, Incarnation, Learned,
     QuorumSpec, Nanos, Timestamp, StepDown,
     journal::{Identity, RecoveredEntry},
     message::{Hello, Promise, PromiseEntry, ReadMode, Rejection, RequestKey, Unknown},
@@ -184,7 +184,7 @@ impl Fixture {
 }
 
 fn identity(node: NodeId, promised: View, incarnation: u64) -> Identity {
-    let (nonce, incarnation) = (DiskNonce(u128::from(node.0)), Incarnation(incarnation));
+    let (nonce, incarnation) = (DataDirectoryId(u128::from(node.0)), Incarnation(incarnation));
     Identity {
         node,
         nonce,
