@@ -39,7 +39,7 @@ const CHUNK_SEEDS: u64 = 1000;
 /// minute of CPU time.
 const UNOPTIMIZED_SEEDS_MAX: u64 = 100;
 /// A drawn seed is below this, so that it is easy to type.
-const DRAWN_SEEDS: u64 = 1_000_000;
+const RANDOM_SEEDS: u64 = 1_000_000;
 
 #[derive(Args)]
 pub struct RunArgs {
@@ -99,7 +99,7 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
     if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first {
         return Err("--jobs, --shard, --for and --first only apply to a sweep (--seeds A..B)".into());
     }
-    let seed = args.seed.flatten().unwrap_or_else(draw_seed);
+    let seed = args.seed.flatten().unwrap_or_else(generate_seed);
     match args.json {
         true => run_many(args, seed..seed.checked_add(1).ok_or("--json does not support the largest seed")?),
         false => run_one(args, seed),
@@ -107,8 +107,8 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
 }
 
 /// Prints the seed at once, so that a run which never ends can be repeated too.
-fn draw_seed() -> u64 {
-    let seed = RandomState::new().hash_one(0) % DRAWN_SEEDS;
+fn generate_seed() -> u64 {
+    let seed = RandomState::new().hash_one(0) % RANDOM_SEEDS;
     eprintln!("sim: drew --seed {seed}");
     seed
 }

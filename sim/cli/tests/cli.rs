@@ -415,7 +415,7 @@ fn a_summary_counts_the_operations_of_all_clients() {
 }
 
 #[test]
-fn a_seed_is_drawn_and_repeats_its_run() {
+fn a_seed_is_generated_and_repeats_its_run() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("a.ios"), "run 100ms\nliveness off").unwrap();
     let run = |seed: &[&str]| sim(dir.path(), &[&["--scenario", "a.ios"], seed].concat());

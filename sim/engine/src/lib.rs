@@ -88,7 +88,7 @@ pub mod internals {
     pub mod workloads {
         pub use crate::workloads::{
             locks::oracle::LOCK_NAME,
-            requests::{draw_key_group, users},
+            requests::{generate_key_group, users},
         };
     }
     pub mod world {

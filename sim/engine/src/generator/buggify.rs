@@ -3,7 +3,7 @@
 //!
 //! The core has no hook for this. Each event is a line of the scenario, so the shrinker can remove it.
 
-use super::{draw::Draw, rare::when};
+use super::{sampler::Sampler, rare::when};
 use crate::scenario::{
     Action, ClientId, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target,
     faults::{Blocked, Disconnect, Echo, FillDisk, Pause, Reject, Transfer},
@@ -65,70 +65,70 @@ const REQUESTS: &[Kind] = &[
     Kind::Standing,
 ];
 
-pub(super) fn buggify(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn buggify(rng: &mut Sampler, scenario: &mut Scenario) {
     for add_events in [timeouts, rejections, new_views, late_messages] {
-        if draw.coin() {
-            add_events(draw, scenario);
+        if rng.coin() {
+            add_events(rng, scenario);
         }
     }
 }
 
 /// A member sleeps until its timers are due, or an answer comes about when its receiver gives up.
-fn timeouts(draw: &mut Draw, scenario: &mut Scenario) {
-    at_moments(draw, scenario, 3, |draw, scenario| {
-        Pause { node: Target::It, fault_duration: Some(timeout(draw, scenario)).into() }.into()
+fn timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
+    at_moments(rng, scenario, 3, |rng, scenario| {
+        Pause { node: Target::It, fault_duration: Some(timeout(rng, scenario)).into() }.into()
     });
-    for _ in 0..draw.range(2, 12) {
-        let kind = if draw.one_in(4) { Kind::Response } else { *draw.pick(RESPONSES) };
-        let (nth, effect) = (Some(draw.log_uniform(1, 32) as u32), Delivery::Delay(timeout(draw, scenario)));
+    for _ in 0..rng.range(2, 12) {
+        let kind = if rng.one_in(4) { Kind::Response } else { *rng.pick(RESPONSES) };
+        let (nth, effect) = (Some(rng.log_uniform(1, 32) as u32), Delivery::Delay(timeout(rng, scenario)));
         add_override(scenario, kind, nth, effect);
     }
 }
 
 /// A disk refuses writes, so that its member refuses requests, snapshots and handovers. Or a client hangs up.
-fn rejections(draw: &mut Draw, scenario: &mut Scenario) {
-    at_moments(draw, scenario, 8, |draw, scenario| {
-        if draw.one_in(3) {
-            return Disconnect { client: ClientId(draw.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }
+fn rejections(rng: &mut Sampler, scenario: &mut Scenario) {
+    at_moments(rng, scenario, 8, |rng, scenario| {
+        if rng.one_in(3) {
+            return Disconnect { client: ClientId(rng.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }
                 .into();
         }
-        let fault_duration = Some(Nanos(timeout(draw, scenario).0 / 4)).into();
-        FillDisk { node: Target::It, blocked: Blocked(draw.coin()), fault_duration }.into()
+        let fault_duration = Some(Nanos(timeout(rng, scenario).0 / 4)).into();
+        FillDisk { node: Target::It, blocked: Blocked(rng.coin()), fault_duration }.into()
     });
 }
 
-fn new_views(draw: &mut Draw, scenario: &mut Scenario) {
-    at_moments(draw, scenario, 16, |draw, _| match draw.coin() {
+fn new_views(rng: &mut Sampler, scenario: &mut Scenario) {
+    at_moments(rng, scenario, 16, |rng, _| match rng.coin() {
         true => Reject { node: Target::Leader }.into(),
         false => Transfer { node: Target::Leader, to: None }.into(),
     });
 }
 
-fn late_messages(draw: &mut Draw, scenario: &mut Scenario) {
-    for &kind in RESPONSES.iter().chain(REQUESTS).filter(|_| draw.coin()) {
+fn late_messages(rng: &mut Sampler, scenario: &mut Scenario) {
+    for &kind in RESPONSES.iter().chain(REQUESTS).filter(|_| rng.coin()) {
         scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action: Echo { kind }.into() });
     }
     // These do harm while no other handover is under way, so an echo would come at the wrong time.
     for kind in [Kind::Transfer, Kind::Released] {
-        let effect = Delivery::Duplicate(timeout(draw, scenario));
+        let effect = Delivery::Duplicate(timeout(rng, scenario));
         add_override(scenario, kind, None, effect);
     }
 }
 
 /// Plans up to `count_max` actions, each within a message delay after one of the [`MOMENTS`].
-fn at_moments(draw: &mut Draw, scenario: &mut Scenario, count_max: u64, action: fn(&mut Draw, &Scenario) -> Action) {
-    for _ in 0..draw.range(count_max / 2, count_max) {
-        let (event, occurrences) = *draw.pick(MOMENTS);
-        let (nth, delay) = (draw.range(1, occurrences), draw.log_uniform_nanos(1_000, scenario.network.delay.1.0));
+fn at_moments(rng: &mut Sampler, scenario: &mut Scenario, count_max: u64, action: fn(&mut Sampler, &Scenario) -> Action) {
+    for _ in 0..rng.range(count_max / 2, count_max) {
+        let (event, occurrences) = *rng.pick(MOMENTS);
+        let (nth, delay) = (rng.range(1, occurrences), rng.log_uniform_nanos(1_000, scenario.network.delay.1.0));
         let condition = when(NodeSelector::Any, event, None, nth as u32, delay);
-        scenario.plan.push(Line { condition, action: action(draw, scenario) });
+        scenario.plan.push(Line { condition, action: action(rng, scenario) });
     }
 }
 
 /// A time between the shortest and the longest that a member waits for an answer.
-fn timeout(draw: &mut Draw, scenario: &Scenario) -> Nanos {
+fn timeout(rng: &mut Sampler, scenario: &Scenario) -> Nanos {
     let options = &scenario.cluster.options;
-    Nanos(draw.log_uniform_nanos(options.heartbeat.0, options.election_timeout.0 * 2))
+    Nanos(rng.log_uniform_nanos(options.heartbeat.0, options.election_timeout.0 * 2))
 }
 
 fn add_override(scenario: &mut Scenario, kind: Kind, nth: Option<u32>, effect: Delivery) {

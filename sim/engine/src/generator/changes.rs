@@ -1,7 +1,7 @@
 //! Generates configuration changes. They come at any time, often close to each other or to an election. Some members
 //! crash just when they enter the next epoch, and some learn late that their epoch has ended.
 
-use super::{cluster::has_shipped_modes, draw::Draw, extend_timeouts, rare::has_long_timeouts};
+use super::{cluster::has_shipped_modes, sampler::Sampler, extend_timeouts, rare::has_long_timeouts};
 use crate::{
     scenario::{
         Action, Condition, Delivery, Endpoint, EventKind, FaultDuration, Flap, Line, MessageKind, NodeSelector,
@@ -15,30 +15,30 @@ use iosdb_core::{
 };
 
 /// Adds configuration changes to the plan. A `calm` scenario is one that gets no faults.
-pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
+pub(super) fn changes(rng: &mut Sampler, scenario: &mut Scenario, calm: bool) {
     let has_late_epoch_end =
-        !calm && !has_shipped_modes(scenario.seed) && draw.coin() && late_epoch_end(draw, scenario);
+        !calm && !has_shipped_modes(scenario.seed) && rng.coin() && late_epoch_end(rng, scenario);
     let may_stop_members = !has_long_timeouts(scenario);
-    if !calm && draw.one_in(3) && may_stop_members {
-        crash_on_new_epoch(draw, scenario);
+    if !calm && rng.one_in(3) && may_stop_members {
+        crash_on_new_epoch(rng, scenario);
     }
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let mut time = draw.uniform_nanos(run / 20, run * 8 / 10);
-    for _ in 0..draw.range(1, 3) {
-        let settings = settings(draw, scenario);
-        let action = Change { node: target(draw, scenario), settings }.into();
-        let condition = if draw.one_in(3) { after_election(draw) } else { Condition::At(Time(time)) };
+    let mut time = rng.uniform_nanos(run / 20, run * 8 / 10);
+    for _ in 0..rng.range(1, 3) {
+        let settings = settings(rng, scenario);
+        let action = Change { node: target(rng, scenario), settings }.into();
+        let condition = if rng.one_in(3) { after_election(rng) } else { Condition::At(Time(time)) };
         scenario.plan.push(Line { condition, action });
-        time = (time + draw.log_uniform_nanos(Nanos::millis(1).0, timeout * 4)).min(run * 9 / 10);
+        time = (time + rng.log_uniform_nanos(Nanos::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
     if !has_late_epoch_end {
-        retried_change(draw, scenario);
+        retried_change(rng, scenario);
     }
-    if !calm && draw.coin() && may_stop_members {
-        replace_disk(draw, scenario);
+    if !calm && rng.coin() && may_stop_members {
+        replace_disk(rng, scenario);
     }
-    if scenario.cluster.nodes > 1 && draw.coin() && may_stop_members {
-        resize_cluster(draw, scenario);
+    if scenario.cluster.nodes > 1 && rng.coin() && may_stop_members {
+        resize_cluster(rng, scenario);
     }
     size_timeouts_for_all_epochs(scenario);
 }
@@ -56,20 +56,20 @@ pub(super) fn size_timeouts_for_all_epochs(scenario: &mut Scenario) {
 
 /// A single change request often finds no leader, or is lost when the leader fails. So an operator retries until the
 /// cluster reaches epoch 1 or 2.
-fn retried_change(draw: &mut Draw, scenario: &mut Scenario) {
+fn retried_change(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let condition = Condition::At(Time(draw.uniform_nanos(run / 20, run / 3)));
-    let until = Epoch(if draw.one_in(4) { 2 } else { 1 });
-    let retry = Retry { until, every: Nanos(draw.log_uniform_nanos(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
-    let action = Reconfigure { retry, settings: settings(draw, scenario) }.into();
+    let condition = Condition::At(Time(rng.uniform_nanos(run / 20, run / 3)));
+    let until = Epoch(if rng.one_in(4) { 2 } else { 1 });
+    let retry = Retry { until, every: Nanos(rng.log_uniform_nanos(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
+    let action = Reconfigure { retry, settings: settings(rng, scenario) }.into();
     scenario.plan.push(Line { condition, action });
 }
 
 /// Adds and removes members, possibly replacing all of them. The operator retries each membership change, and several
 /// of these changes can overlap.
-fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
+fn resize_cluster(rng: &mut Sampler, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
-    scenario.cluster.spares = draw.range(0, u64::from(nodes).div_ceil(2).min(u64::from(nodes) - 1)) as u8;
+    scenario.cluster.spares = rng.range(0, u64::from(nodes).div_ceil(2).min(u64::from(nodes) - 1)) as u8;
     if check::first_error(scenario).is_some() {
         // The quorum system or the set of stable members needs all machines from the beginning.
         scenario.cluster.spares = 0;
@@ -77,29 +77,29 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
     let spares = all.difference(scenario.cluster.initial_members().into_iter().collect());
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let mut time = draw.uniform_nanos(run / 20, run / 3);
-    for _ in 0..draw.range(1, 3) {
-        let picked = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
-        let new_members = match draw.range(0, 3) {
+    let mut time = rng.uniform_nanos(run / 20, run / 3);
+    for _ in 0..rng.range(1, 3) {
+        let picked = NodeId(rng.range(0, u64::from(nodes) - 1) as u8);
+        let new_members = match rng.range(0, 3) {
             0 => all,
             1 if !spares.is_empty() => spares,
             2 => all.without(picked),
-            _ => all.iter().filter(|_| draw.coin()).collect::<NodeSet>().with(picked),
+            _ => all.iter().filter(|_| rng.coin()).collect::<NodeSet>().with(picked),
         };
         let flap = Some(Flap {
-            times: draw.range(10, 40) as u32,
-            gap: Nanos(draw.log_uniform_nanos(timeout / 16, timeout / 2)),
+            times: rng.range(10, 40) as u32,
+            gap: Nanos(rng.log_uniform_nanos(timeout / 16, timeout / 2)),
         });
         let action =
             Members { nodes: new_members, fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } }.into();
         scenario.plan.push(Line { condition: Condition::At(Time(time)), action });
-        time = (time + draw.log_uniform_nanos(timeout / 2, timeout * 8)).min(run * 9 / 10);
+        time = (time + rng.log_uniform_nanos(timeout / 2, timeout * 8)).min(run * 9 / 10);
     }
 }
 
 /// A member loses its disk, and gets a new one. The operator retries until the new disk has a vote. The stable members,
 /// which must make progress in the liveness phase, are exempt.
-fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
+fn replace_disk(rng: &mut Sampler, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
     // A member whose disk is copied is exempt, because the copy cannot be restored onto a new disk.
     let is_copied =
@@ -111,25 +111,25 @@ fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
         return;
     }
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
-    let (node, at) = (*draw.pick(&non_stable_members), draw.uniform_nanos(run / 20, run / 2));
+    let (node, at) = (*rng.pick(&non_stable_members), rng.uniform_nanos(run / 20, run / 2));
     let flap = Some(Flap { times: 20, gap: timeout });
     let action =
         Replace { node: Target::Node(node), fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } }
             .into();
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
-    if draw.one_in(3) {
-        replies_to_old_disk(draw, scenario, node, at);
+    if rng.one_in(3) {
+        replies_to_old_disk(rng, scenario, node, at);
     }
 }
 
 /// Replies that `node` got with its old disk arrive a second time, after that disk was replaced. Meanwhile a one-way
 /// partition drops the new requests of `node`.
-fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, lost_at: u64) {
+fn replies_to_old_disk(rng: &mut Sampler, scenario: &mut Scenario, node: NodeId, lost_at: u64) {
     let Scenario { cluster, workload, overrides, plan, .. } = scenario;
     let timeout = cluster.options.election_timeout;
     cluster.options.participant = Participant::Forward;
     workload.reads = Percent(50);
-    let effect = Delivery::Duplicate(Nanos(lost_at + draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
+    let effect = Delivery::Duplicate(Nanos(lost_at + rng.log_uniform_nanos(timeout.0, timeout.0 * 8)));
     let (to, kind) = (Some(Endpoint::Node(node)), Some(MessageKind::ReadIndex));
     overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(Endpoint::Node);
@@ -142,13 +142,13 @@ fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, l
 }
 
 /// A member crashes when it enters an epoch, or soon after. Sometimes all members crash with it.
-fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
-    for _ in 0..draw.range(1, 3) {
-        let delay = if draw.coin() { Nanos::ZERO } else { Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(4).0)) };
-        let condition = when(NodeSelector::Any, EventKind::Enters, draw.range(1, 5) as u32, delay);
-        let restart_after = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
-        let power = Power(!draw.one_in(3));
-        let action = match draw.one_in(3) {
+fn crash_on_new_epoch(rng: &mut Sampler, scenario: &mut Scenario) {
+    for _ in 0..rng.range(1, 3) {
+        let delay = if rng.coin() { Nanos::ZERO } else { Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(4).0)) };
+        let condition = when(NodeSelector::Any, EventKind::Enters, rng.range(1, 5) as u32, delay);
+        let restart_after = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
+        let power = Power(!rng.one_in(3));
+        let action = match rng.one_in(3) {
             true => CrashAll { power, restart_after }.into(),
             false => Crash { node: Target::It, power, restart_after }.into(),
         };
@@ -163,7 +163,7 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
 ///
 /// Returns whether the situation was planned; the cluster's settings may rule it out. If it was planned, the caller
 /// should not add a retried change, because that change could start epoch 1 too early.
-fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
+fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)
         || !is_viable(scenario, &QuorumSpec::Majority)
@@ -178,13 +178,13 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     (workload.ops, workload.think) = (workload.ops.max(200), (Nanos::ZERO, Nanos::millis(4)));
     let (timeout, members) = (cluster.options.election_timeout.0, cluster.members());
     let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], ..Settings::default() };
-    let lagging_member = *draw.pick(&members);
+    let lagging_member = *rng.pick(&members);
     // The change comes while the clients are active, and before delayed heartbeats make the leader time out.
-    let after = Nanos(draw.uniform_nanos(timeout / 4, timeout * 3 / 4));
-    let effect = Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout / 4, timeout / 2)));
-    let by_snapshot = draw.coin();
+    let after = Nanos(rng.uniform_nanos(timeout / 4, timeout * 3 / 4));
+    let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout / 4, timeout / 2)));
+    let by_snapshot = rng.coin();
     if by_snapshot {
-        (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (draw.range(1, 4), 4096);
+        (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (rng.range(1, 4), 4096);
     }
     for leader in members.into_iter().filter(|node| *node != lagging_member) {
         let condition = when(NodeSelector::Node(leader), EventKind::OpensWindow, 1, after);
@@ -214,44 +214,44 @@ fn when(who: NodeSelector, event: EventKind, nth: u32, delay: Nanos) -> Conditio
 }
 
 /// The member that is asked for a change: usually the leader, because other members refuse changes.
-fn target(draw: &mut Draw, scenario: &Scenario) -> Target {
-    if draw.one_in(3) { draw.fault_target(scenario.cluster.nodes) } else { Target::Leader }
+fn target(rng: &mut Sampler, scenario: &Scenario) -> Target {
+    if rng.one_in(3) { rng.fault_target(scenario.cluster.nodes) } else { Target::Leader }
 }
 
 /// A condition that fires soon after a leader has taken over.
-fn after_election(draw: &mut Draw) -> Condition {
-    let delay = Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(20).0));
-    when(NodeSelector::Any, EventKind::OpensWindow, draw.range(1, 4) as u32, delay)
+fn after_election(rng: &mut Sampler) -> Condition {
+    let delay = Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(20).0));
+    when(NodeSelector::Any, EventKind::OpensWindow, rng.range(1, 4) as u32, delay)
 }
 
-pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
+pub(super) fn settings(rng: &mut Sampler, scenario: &Scenario) -> Settings {
     let cluster = &scenario.cluster;
-    let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, 64) });
-    let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
+    let window = rng.coin().then(|| if rng.one_in(4) { 1 } else { rng.log_uniform(1, 64) });
+    let lease = cluster.lease.filter(|_| rng.coin()).map(|lease| rng.coin().then_some(lease));
     let members = cluster.nodes - cluster.spares;
-    let quorum = draw.coin().then(|| quorum(draw, members)).filter(|quorum| is_viable(scenario, quorum));
-    let level = draw.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_FEATURE_LEVEL);
-    let other = draw.one_in(3).then(|| other_setting(draw, scenario));
+    let quorum = rng.coin().then(|| quorum(rng, members)).filter(|quorum| is_viable(scenario, quorum));
+    let level = rng.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_FEATURE_LEVEL);
+    let other = rng.one_in(3).then(|| other_setting(rng, scenario));
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
     Settings { values: values.into_iter().flatten().collect(), roles: None, level }
 }
 
 /// Draws a setting other than the quorum system, the window and the lease.
-fn other_setting(draw: &mut Draw, Scenario { cluster, .. }: &Scenario) -> Setting {
-    if draw.coin() {
-        Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))
+fn other_setting(rng: &mut Sampler, Scenario { cluster, .. }: &Scenario) -> Setting {
+    if rng.coin() {
+        Setting::SessionTtl(cluster.session_ttl.times(rng.range(2, 4)))
     } else {
-        Setting::HistoryBytes(draw.log_uniform(1, cluster.history_bytes.min(20_000)))
+        Setting::HistoryBytes(rng.log_uniform(1, cluster.history_bytes.min(20_000)))
     }
 }
 
-fn quorum(draw: &mut Draw, nodes: u8) -> QuorumSpec {
-    match draw.range(0, 6) {
+fn quorum(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
+    match rng.range(0, 6) {
         0 => QuorumSpec::Majority,
         1 => QuorumSpec::NonStrictMajority,
         2 => QuorumSpec::AllIn,
         3 => QuorumSpec::OneIn,
-        _ => QuorumSpec::Fixed(draw.range(1, u64::from(nodes)) as i64),
+        _ => QuorumSpec::Fixed(rng.range(1, u64::from(nodes)) as i64),
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! Each procedure takes only a few round trips, so independently scheduled procedures would rarely overlap.
 
-use super::{changes, draw::Draw};
+use super::{changes, sampler::Sampler};
 use crate::scenario::{
     Action, Condition, Endpoint, FaultDuration, Flap, Line, Scenario, Target,
     faults::{Change, Clog, Crash, Cut, Corruption, Isolate, Members, Power, Rot, BitRotPart, Transfer},
@@ -12,20 +12,20 @@ use crate::scenario::{
 use iosdb_core::{NodeId, NodeSet, Nanos, Time};
 
 /// Adds up to three groups of overlapping procedures.
-pub(super) fn combinations(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn combinations(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let round_trip = 2 * (scenario.network.delay.1.0 + scenario.disk.latency.1.0);
-    for _ in 0..draw.range(1, 3) {
+    for _ in 0..rng.range(1, 3) {
         // The first leader is usually elected within two election timeouts.
-        let mut at = draw.uniform_nanos((2 * timeout).min(run / 2), run * 9 / 10);
+        let mut at = rng.uniform_nanos((2 * timeout).min(run / 2), run * 9 / 10);
         let mut procedures = vec![transfer, change_settings, change_members, repair];
-        for _ in 0..draw.range(2, 3) {
-            let procedure = procedures.remove(draw.range(0, procedures.len() as u64 - 1) as usize);
-            procedure(draw, scenario, at);
-            at += draw.log_uniform_nanos(round_trip / 16, round_trip * 2);
+        for _ in 0..rng.range(2, 3) {
+            let procedure = procedures.remove(rng.range(0, procedures.len() as u64 - 1) as usize);
+            procedure(rng, scenario, at);
+            at += rng.log_uniform_nanos(round_trip / 16, round_trip * 2);
         }
-        if !draw.one_in(4) {
-            let fault = interruption(draw, scenario);
+        if !rng.one_in(4) {
+            let fault = interruption(rng, scenario);
             add(scenario, at, fault);
         }
     }
@@ -39,57 +39,57 @@ pub(super) fn add(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
     }
 }
 
-fn any_member(draw: &mut Draw, scenario: &Scenario) -> NodeId {
-    *draw.pick(&scenario.cluster.members())
+fn any_member(rng: &mut Sampler, scenario: &Scenario) -> NodeId {
+    *rng.pick(&scenario.cluster.members())
 }
 
-fn transfer(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
-    let to = draw.coin().then(|| any_member(draw, scenario));
+fn transfer(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
+    let to = rng.coin().then(|| any_member(rng, scenario));
     add(scenario, at, Transfer { node: Target::Leader, to });
 }
 
-fn change_settings(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
-    let settings = changes::settings(draw, scenario);
+fn change_settings(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
+    let settings = changes::settings(rng, scenario);
     add(scenario, at, Change { node: Target::Leader, settings });
 }
 
 /// Removes a member, or brings back the members that an earlier group of procedures has removed.
-fn change_members(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
+fn change_members(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
     let has_removal = scenario.plan.iter().any(|line| matches!(line.action, Action::Members(_)));
-    let nodes = if has_removal && draw.coin() { all } else { all.without(any_member(draw, scenario)) };
-    let flap = Some(Flap { times: draw.range(2, 8) as u32, gap: Nanos(draw.log_uniform_nanos(500_000, 20_000_000)) });
+    let nodes = if has_removal && rng.coin() { all } else { all.without(any_member(rng, scenario)) };
+    let flap = Some(Flap { times: rng.range(2, 8) as u32, gap: Nanos(rng.log_uniform_nanos(500_000, 20_000_000)) });
     add(scenario, at, Members { nodes, fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } });
 }
 
 /// A member restarts with damage, and repairs the damage from its peers. Half of the time, the member's messages are
 /// held back at first, which prolongs the repair.
-fn repair(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
-    let corrupted = any_member(draw, scenario);
+fn repair(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
+    let corrupted = any_member(rng, scenario);
     let node = Target::Node(corrupted);
-    if draw.coin() {
+    if rng.coin() {
         let timeout = scenario.cluster.options.election_timeout.0;
         let peers = scenario.cluster.members().into_iter().filter(|peer| *peer != corrupted);
         let links = peers.map(|peer| (Endpoint::Node(corrupted), Endpoint::Node(peer))).collect();
-        let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout / 16, timeout))).into();
+        let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout / 16, timeout))).into();
         add(scenario, at, Clog { links, fault_duration });
     }
-    let part = *draw.pick(&[BitRotPart::Body, BitRotPart::Segment, BitRotPart::Snapshot]);
+    let part = *rng.pick(&[BitRotPart::Body, BitRotPart::Segment, BitRotPart::Snapshot]);
     add(scenario, at, Rot { node, part, index: None, damage: Corruption::Whole });
-    add(scenario, at + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Nanos::micros(50)) });
+    add(scenario, at + 1_000, Crash { node, power: Power(rng.coin()), restart_after: Some(Nanos::micros(50)) });
 }
 
-fn interruption(draw: &mut Draw, scenario: &Scenario) -> Action {
+fn interruption(rng: &mut Sampler, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let duration = Some(Nanos(draw.log_uniform_nanos(timeout / 16, timeout * 4)));
-    let node = if draw.coin() { Target::Leader } else { Target::Node(any_member(draw, scenario)) };
-    let (from, to) = (any_member(draw, scenario), any_member(draw, scenario));
-    match draw.range(0, 3) {
+    let duration = Some(Nanos(rng.log_uniform_nanos(timeout / 16, timeout * 4)));
+    let node = if rng.coin() { Target::Leader } else { Target::Node(any_member(rng, scenario)) };
+    let (from, to) = (any_member(rng, scenario), any_member(rng, scenario));
+    match rng.range(0, 3) {
         0 if from != to => {
             Cut { links: vec![(Endpoint::Node(from), Endpoint::Node(to))], fault_duration: duration.into() }.into()
         }
         0 | 1 => Isolate { node, fault_duration: duration.into() }.into(),
-        _ => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
+        _ => Crash { node, power: Power(rng.coin()), restart_after: duration }.into(),
     }
 }
 

@@ -6,7 +6,7 @@
 //! next leader proposes at the index. The generator then adds faults that isolate this leader right after its proposal
 //! and delay its `Accept` messages. Up to that proposal, the next dry run is identical to the previous one.
 
-use super::{draw::Draw, dry_run::trigger_points};
+use super::{sampler::Sampler, dry_run::trigger_points};
 use crate::{
     scenario::{
         Action, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target, Trigger,
@@ -22,7 +22,7 @@ const LEADERS: u64 = 3;
 const TAIL_TIMEOUTS: u64 = 8;
 
 /// Adds the faults that interrupt the leaders. Stops early if the next leader does not propose at the index in time.
-pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn contested_index(registry: &Registry, rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout;
     if scenario.cluster.nodes < 3 {
         return;
@@ -35,13 +35,13 @@ pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &m
         let trigger_points = trigger_points(registry, &dry_run);
         let proposals = trigger_points.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
         let next = match last_interrupted {
-            None => Some(proposals.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(|all| **draw.pick(&all)),
+            None => Some(proposals.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(|all| **rng.pick(&all)),
             Some(last) => proposals
                 .copied()
                 .find(|moment| moment.event.index == last.event.index && moment.event.view > last.event.view),
         };
         let Some(moment) = next else { break };
-        interrupt(draw, scenario, &moment);
+        interrupt(rng, scenario, &moment);
         scenario.run = scenario.run.max(Nanos(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
         last_interrupted = Some(moment);
     }
@@ -49,11 +49,11 @@ pub(super) fn contested_index(registry: &Registry, draw: &mut Draw, scenario: &m
 
 /// Cuts a leader off right after its proposal. The `Accept` and `Accepted` messages of its view for this index arrive
 /// late, or not at all.
-fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &TriggerPoint) {
+fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, moment: &TriggerPoint) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);
     let mut delay_messages = |kind: MessageKind, view: Option<View>| {
-        let effect = Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout / 2, timeout * TAIL_TIMEOUTS)));
+        let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout / 2, timeout * TAIL_TIMEOUTS)));
         scenario.overrides.push(Override::Message {
             from: None,
             to: None,
@@ -76,7 +76,7 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &TriggerPoint) {
         before: false,
         delay: Nanos::micros(1),
     };
-    let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout * 3 / 2, timeout * 4))).into();
+    let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout * 3 / 2, timeout * 4))).into();
     let action: Action = Isolate { node: Target::It, fault_duration }.into();
     scenario.plan.push(Line { condition: Condition::Event(trigger), action });
 }
@@ -90,7 +90,7 @@ mod tests {
     #[ignore = "nightly"]
     fn late_message_arrives_after_three_views() {
         let add_faults =
-            |draw: &mut Draw, scenario: &mut Scenario| contested_index(&Registry::default(), draw, scenario);
+            |rng: &mut Sampler, scenario: &mut Scenario| contested_index(&Registry::default(), rng, scenario);
         check_situations(add_faults, &[(Mark::LateAfterThreeViews, 12)]);
     }
 }

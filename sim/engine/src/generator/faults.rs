@@ -1,7 +1,7 @@
 //! Generates the faults of a seed: the lines of its plan, and attacks on leader leases. Also chooses the leader lease,
 //! and the *stable* members, whose faults end for the liveness phase.
 
-use super::{FaultKinds, draw::Draw, links::order, rare::when, single_faults::single_faults};
+use super::{FaultKinds, sampler::Sampler, links::order, rare::when, single_faults::single_faults};
 use crate::{
     choice::round_to_two_digits,
     scenario::{
@@ -18,19 +18,19 @@ use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Nanos, Time, View};
 
 /// Enables a leader lease whose bound on clock error equals the worst drift of the scenario's clocks. That drift is
 /// often far worse than that of real hardware.
-pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
-    let worst_ppm = if draw.coin() { draw.log_uniform(1_000, 100_000) as i32 } else { 100_000 };
-    if draw.coin() {
+pub(super) fn lease(rng: &mut Sampler, scenario: &mut Scenario) {
+    let worst_ppm = if rng.coin() { rng.log_uniform(1_000, 100_000) as i32 } else { 100_000 };
+    if rng.coin() {
         let nodes = (0..scenario.cluster.nodes).map(NodeId);
-        scenario.clocks = nodes.map(|node| (node, *draw.pick(&[-worst_ppm, worst_ppm, worst_ppm / 2]))).collect();
+        scenario.clocks = nodes.map(|node| (node, *rng.pick(&[-worst_ppm, worst_ppm, worst_ppm / 2]))).collect();
     }
     let Options { heartbeat, election_timeout, .. } = scenario.cluster.options;
-    let mut duration = draw.log_uniform_nanos(heartbeat.0 * 2, election_timeout.0 * 2);
-    if draw.coin() && scenario.cluster.nodes > 1 {
-        lease_attack(draw, scenario, worst_ppm);
+    let mut duration = rng.log_uniform_nanos(heartbeat.0 * 2, election_timeout.0 * 2);
+    if rng.coin() && scenario.cluster.nodes > 1 {
+        lease_attack(rng, scenario, worst_ppm);
         // The attack is most dangerous if the lease ends just when the election timers of the other members fire.
-        if draw.coin() {
-            duration = round_to_two_digits(draw.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
+        if rng.coin() {
+            duration = round_to_two_digits(rng.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
         }
     }
     let planned_skews = scenario.plan.iter().filter_map(|line| match &line.action {
@@ -47,12 +47,12 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
 /// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the
 /// leader's peers restart at the moment of the cut, and forget the leases they granted. Meanwhile a member that lost
 /// contact with the leader earlier is waiting for the votes of those peers.
-fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
+fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
     let Scenario { cluster, workload, run, plan, clocks, .. } = scenario;
     let timeout = cluster.options.election_timeout.0;
     let nodes = cluster.members();
     *clocks = nodes.iter().map(|node| (*node, worst_ppm)).collect();
-    let splits_clients = cluster.clients > 1 || draw.coin();
+    let splits_clients = cluster.clients > 1 || rng.coin();
     for leader in &nodes {
         let mut add_line = |delay: u64, action: Action| {
             let (who, event) = (NodeSelector::Node(*leader), EventKind::Leads);
@@ -68,26 +68,26 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
             sides[1].extend((1..cluster.clients).map(Endpoint::Client));
         }
         let (at, duration) = (
-            draw.log_uniform_nanos(timeout / 8, timeout * 2),
-            Some(Nanos(draw.log_uniform_nanos(timeout, timeout * 4))),
+            rng.log_uniform_nanos(timeout / 8, timeout * 2),
+            Some(Nanos(rng.log_uniform_nanos(timeout, timeout * 4))),
         );
-        if draw.coin() {
-            let successor = others.swap_remove(draw.range(0, others.len() as u64 - 1) as usize);
+        if rng.coin() {
+            let successor = others.swap_remove(rng.range(0, others.len() as u64 - 1) as usize);
             let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
             add_line(
                 at - at / 2,
                 Partition { sides: Sides::new(groups, false), fault_duration: duration.into() }.into(),
             );
-            let power = draw.coin();
+            let power = rng.coin();
             for other in others {
-                let downtime = Some(Nanos(draw.log_uniform_nanos(50_000, 2_000_000)));
+                let downtime = Some(Nanos(rng.log_uniform_nanos(50_000, 2_000_000)));
                 add_line(at, Crash { node: Target::Node(other), power: Power(power), restart_after: downtime }.into());
             }
         }
-        let sides = Sides::new(sides.into(), draw.one_in(4));
+        let sides = Sides::new(sides.into(), rng.one_in(4));
         add_line(at, Partition { sides, fault_duration: duration.into() }.into());
     }
-    workload.reads = Percent(*draw.pick(&[50, 90, 98]));
+    workload.reads = Percent(*rng.pick(&[50, 90, 98]));
     workload.ops = 200;
     let pace = run.0 * u64::from(cluster.clients) * u64::from(workload.in_flight) / 200;
     workload.think = (Nanos::ZERO, Nanos(round_to_two_digits(pace.max(10))));
@@ -95,17 +95,17 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
 
 /// Chooses the stable members, whose faults end for the liveness phase: either all members, or a minimal set that
 /// contains a quorum of each phase.
-pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
+pub(super) fn liveness(rng: &mut Sampler, cluster: &Cluster) -> Liveness {
     let within = Nanos::secs(30);
     let mut stable = cluster.members();
-    if draw.coin() {
+    if rng.coin() {
         // An empty `nodes` list means that all members are stable.
         return Liveness::Core { nodes: Vec::new(), within };
     }
     let configuration = cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
     for _ in 0..cluster.nodes {
-        let candidate = draw.range(0, stable.len() as u64 - 1) as usize;
+        let candidate = rng.range(0, stable.len() as u64 - 1) as usize;
         let rest: NodeSet =
             stable.iter().enumerate().filter(|(at, _)| *at != candidate).map(|(_, node)| *node).collect();
         if quorums.has_phase1_quorum(rest) && quorums.has_phase2_quorum(rest) {
@@ -117,7 +117,7 @@ pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
 
 /// Collects random faults at random times.
 pub(crate) struct RandomFaults<'a> {
-    pub draw: &'a mut Draw,
+    pub rng: &'a mut Sampler,
     pub kinds: &'a FaultKinds,
     pub scenario: &'a Scenario,
     lines: Vec<(Time, Action)>,
@@ -135,100 +135,100 @@ impl RandomFaults<'_> {
         &mut self,
         is_enabled: bool,
         count_max: u64,
-        mut fault: impl FnMut(&mut Draw, &Cluster, Nanos) -> Action,
+        mut fault: impl FnMut(&mut Sampler, &Cluster, Nanos) -> Action,
     ) {
         let run = self.scenario.run.0;
-        for _ in 0..if is_enabled { self.draw.range(1, count_max) } else { 0 } {
+        for _ in 0..if is_enabled { self.rng.range(1, count_max) } else { 0 } {
             // Bootstrap needs every member, so a fault during it often leaves a run without a leader.
-            let earliest = if self.draw.one_in(4) { 0 } else { run / 8 };
-            let at = Time(self.draw.uniform_nanos(earliest, run * 9 / 10));
-            let duration = Nanos(self.draw.log_uniform_nanos(Nanos::millis(2).0, run / 2));
-            self.lines.push((at, fault(self.draw, &self.scenario.cluster, duration)));
+            let earliest = if self.rng.one_in(4) { 0 } else { run / 8 };
+            let at = Time(self.rng.uniform_nanos(earliest, run * 9 / 10));
+            let duration = Nanos(self.rng.log_uniform_nanos(Nanos::millis(2).0, run / 2));
+            self.lines.push((at, fault(self.rng, &self.scenario.cluster, duration)));
         }
     }
 }
 
-pub(super) fn plan(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+pub(super) fn plan(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
-    let mut random = RandomFaults { draw, kinds, scenario, lines: Vec::new() };
+    let mut random = RandomFaults { rng, kinds, scenario, lines: Vec::new() };
     if !kinds.calm {
         single_faults(&mut random);
     }
     let mut lines = random.lines;
     if kinds.order && nodes > 1 {
-        lines.extend(order(draw, scenario));
+        lines.extend(order(rng, scenario));
     }
     lines.sort_by_key(|(at, _)| *at);
     scenario.plan.extend(lines.into_iter().map(|(at, action)| Line { condition: Condition::At(at), action }));
     if kinds.crash_mid_step {
-        for _ in 0..draw.range(1, 4) {
-            scenario.plan.push(crash_mid_step(draw, scenario.run));
+        for _ in 0..rng.range(1, 4) {
+            scenario.plan.push(crash_mid_step(rng, scenario.run));
         }
     }
     if kinds.power {
-        for _ in 0..draw.range(1, 3) {
-            scenario.plan.push(power_loss_mid_write(draw, scenario));
+        for _ in 0..rng.range(1, 3) {
+            scenario.plan.push(power_loss_mid_write(rng, scenario));
         }
-        for _ in 0..if scenario.cluster.options.snapshot_interval > 0 { draw.range(0, 2) } else { 0 } {
-            scenario.plan.push(power_loss_mid_snapshot(draw, scenario));
+        for _ in 0..if scenario.cluster.options.snapshot_interval > 0 { rng.range(0, 2) } else { 0 } {
+            scenario.plan.push(power_loss_mid_snapshot(rng, scenario));
         }
     }
     if kinds.interrupted_leaders && nodes > 1 {
-        interrupted_leaders(draw, scenario);
+        interrupted_leaders(rng, scenario);
     }
     if kinds.rot {
-        for _ in 0..draw.range(1, 4) {
-            rot(draw, scenario);
+        for _ in 0..rng.range(1, 4) {
+            rot(rng, scenario);
         }
     }
 }
 
 /// One of about `count` occurrences of a frequent event. The first ones belong to the bootstrap.
-fn nth_event(draw: &mut Draw, count: u64) -> u32 {
-    (if draw.one_in(6) { draw.log_uniform(1, count * 4) } else { draw.range(count / 5, count) }) as u32
+fn nth_event(rng: &mut Sampler, count: u64) -> u32 {
+    (if rng.one_in(6) { rng.log_uniform(1, count * 4) } else { rng.range(count / 5, count) }) as u32
 }
 
 /// A crash at a protocol event, in the middle of the node's step.
-fn crash_mid_step(draw: &mut Draw, run: Nanos) -> Line {
+fn crash_mid_step(rng: &mut Sampler, run: Nanos) -> Line {
     let is_client_kind = |kind: &MessageKind| matches!(kind, MessageKind::Request | MessageKind::Response);
     let peer_kinds: Vec<MessageKind> =
         MessageKind::NAMES.map(|(kind, _)| kind).into_iter().filter(|kind| !is_client_kind(kind)).collect();
-    let event = match draw.range(0, 9) {
-        0 => EventKind::Sends(*draw.pick(&peer_kinds)),
-        1 => EventKind::Receives(*draw.pick(&peer_kinds)),
+    let event = match rng.range(0, 9) {
+        0 => EventKind::Sends(*rng.pick(&peer_kinds)),
+        1 => EventKind::Receives(*rng.pick(&peer_kinds)),
         2..=4 => EventKind::Outputs,
-        _ => draw.pick(&EventKind::NAMES).0,
+        _ => rng.pick(&EventKind::NAMES).0,
     };
     let trigger = Trigger {
-        who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
+        who: if rng.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event,
         index: None,
         view: None,
         peer: None,
-        nth: if event == EventKind::Outputs { nth_event(draw, 1500) } else { draw.log_uniform(1, 30) as u32 },
-        before: draw.coin(),
-        delay: if draw.one_in(4) { Nanos(draw.log_uniform_nanos(10_000, 10_000_000)) } else { Nanos::ZERO },
+        nth: if event == EventKind::Outputs { nth_event(rng, 1500) } else { rng.log_uniform(1, 30) as u32 },
+        before: rng.coin(),
+        delay: if rng.one_in(4) { Nanos(rng.log_uniform_nanos(10_000, 10_000_000)) } else { Nanos::ZERO },
     };
-    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, run.0 / 4)));
+    let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(draw.coin()), restart_after: downtime }.into(),
+        action: Crash { node: Target::It, power: Power(rng.coin()), restart_after: downtime }.into(),
     }
 }
 
 /// A power loss during a disk operation. Only at such a moment can writes be lost or torn.
-fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
+fn power_loss_mid_write(rng: &mut Sampler, scenario: &Scenario) -> Line {
     let trigger = Trigger {
-        who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
+        who: if rng.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event: EventKind::Writes,
         index: None,
         view: None,
         peer: None,
-        nth: nth_event(draw, 100),
+        nth: nth_event(rng, 100),
         before: false,
-        delay: Nanos(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
+        delay: Nanos(rng.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
     };
-    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
+    let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
@@ -236,19 +236,19 @@ fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
 }
 
 /// A power loss while a snapshot replaces part of the log. The replacement takes several disk operations.
-fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
+fn power_loss_mid_snapshot(rng: &mut Sampler, scenario: &Scenario) -> Line {
     use EventKind::{BeginsSnapshot, Installs, ReceivesSnapshot, TakesSnapshot};
     let trigger = Trigger {
         who: NodeSelector::Any,
-        event: *draw.pick(&[BeginsSnapshot, BeginsSnapshot, TakesSnapshot, ReceivesSnapshot, Installs]),
+        event: *rng.pick(&[BeginsSnapshot, BeginsSnapshot, TakesSnapshot, ReceivesSnapshot, Installs]),
         index: None,
         view: None,
         peer: None,
-        nth: draw.log_uniform(1, 15) as u32,
+        nth: rng.log_uniform(1, 15) as u32,
         before: false,
-        delay: Nanos(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
+        delay: Nanos(rng.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
     };
-    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
+    let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
@@ -257,11 +257,11 @@ fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
 
 /// Several leaders in a row fail in the middle of a broadcast, and come back later. Each can leave a different batch at
 /// the same index, held by few members. This is why phase 1 must pick the batch of the highest view.
-pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn interrupted_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut nth = 0;
-    for _ in 0..draw.range(2, 8) {
-        nth += draw.log_uniform(1, 32) as u32;
+    for _ in 0..rng.range(2, 8) {
+        nth += rng.log_uniform(1, 32) as u32;
         let trigger = Trigger {
             who: NodeSelector::Leader,
             event: EventKind::Sends(MessageKind::Accept),
@@ -272,9 +272,9 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
             before: true,
             delay: Nanos::ZERO,
         };
-        let duration = Some(Nanos(draw.log_uniform_nanos(timeout, timeout * 4)));
-        let action = match draw.range(0, 3) {
-            0 => Crash { node: Target::It, power: Power(draw.coin()), restart_after: duration }.into(),
+        let duration = Some(Nanos(rng.log_uniform_nanos(timeout, timeout * 4)));
+        let action = match rng.range(0, 3) {
+            0 => Crash { node: Target::It, power: Power(rng.coin()), restart_after: duration }.into(),
             1 => Pause { node: Target::It, fault_duration: duration.into() }.into(),
             _ => Isolate { node: Target::It, fault_duration: duration.into() }.into(),
         };
@@ -284,9 +284,9 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// The `Accept` messages for one index are late, and the leader is cut off once a later index is chosen. The next
 /// leader must fill the gap, while the old one still has a batch there, and clients that wait for it.
-pub(super) fn gap(draw: &mut Draw, scenario: &mut Scenario) {
-    let (timeout, index) = (scenario.cluster.options.election_timeout.0, draw.range(4, 12));
-    let effect = Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout * 2, timeout * 4)));
+pub(super) fn gap(rng: &mut Sampler, scenario: &mut Scenario) {
+    let (timeout, index) = (scenario.cluster.options.election_timeout.0, rng.range(4, 12));
+    let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout * 2, timeout * 4)));
     for node in scenario.cluster.members() {
         let (kind, view) = (Some(MessageKind::Accept), Some(View { round: 1, node }));
         scenario.overrides.push(Override::Message {
@@ -299,35 +299,35 @@ pub(super) fn gap(draw: &mut Draw, scenario: &mut Scenario) {
             effect,
         });
     }
-    let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout * 2, timeout * 3))).into();
+    let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout * 2, timeout * 3))).into();
     let condition = when(NodeSelector::Any, EventKind::Chooses, Some(index + 1), 1, 0);
     scenario.plan.push(Line { condition, action: Isolate { node: Target::It, fault_duration }.into() });
 }
 
 /// Sometimes wipes the disk of a non-stable member. That member never votes again.
-pub(super) fn wipe_non_stable_member(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn wipe_non_stable_member(rng: &mut Sampler, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
     let non_stable_members: Vec<NodeId> =
         scenario.cluster.members().into_iter().filter(|node| !stable.contains(node)).collect();
-    if !non_stable_members.is_empty() && draw.one_in(4) {
-        let (node, at) = (*draw.pick(&non_stable_members), Time(draw.uniform_nanos(0, scenario.run.0 * 9 / 10)));
+    if !non_stable_members.is_empty() && rng.one_in(4) {
+        let (node, at) = (*rng.pick(&non_stable_members), Time(rng.uniform_nanos(0, scenario.run.0 * 9 / 10)));
         scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node: Target::Node(node) }.into() });
     }
 }
 
 /// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
 /// member's disk may lie only if every phase 1 quorum intersects every phase 2 quorum in some other member.
-pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn lying_disk(rng: &mut Sampler, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
-    let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    if !has_honest_intersection(&configuration, NodeSet::EMPTY.with(node)) || draw.one_in(4) {
+    let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+    if !has_honest_intersection(&configuration, NodeSet::EMPTY.with(node)) || rng.one_in(4) {
         return;
     }
     let timeout = scenario.cluster.options.election_timeout.0;
-    for _ in 0..draw.range(1, 2) {
-        let lie_at = draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
-        let power_loss_at = (lie_at + draw.log_uniform_nanos(Nanos::millis(1).0, timeout * 8)).min(scenario.run.0);
-        let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
+    for _ in 0..rng.range(1, 2) {
+        let lie_at = rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
+        let power_loss_at = (lie_at + rng.log_uniform_nanos(Nanos::millis(1).0, timeout * 8)).min(scenario.run.0);
+        let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
         let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: downtime }.into();
         let lie = Lie { node: Target::Node(node) }.into();
         for (at, action) in [(lie_at, lie), (power_loss_at, crash)] {
@@ -341,48 +341,48 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
 ///   every phase 1 quorum intersects every phase 2 quorum in some other member.
 /// - The copy is restored in a later incarnation. The other members have then seen the newer incarnations, and
 ///   reject the member. So this is done only to a non-stable member.
-pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) {
     let (stable, configuration) =
         (scenario.stable_members(), scenario.cluster.configuration().expect("the generator draws valid clusters"));
-    let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    let undetectable = has_honest_intersection(&configuration, NodeSet::only(node)) && draw.coin();
-    if draw.coin() || !undetectable && stable.contains(&node) {
+    let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+    let undetectable = has_honest_intersection(&configuration, NodeSet::only(node)) && rng.coin();
+    if rng.coin() || !undetectable && stable.contains(&node) {
         return;
     }
     let (run, target) = (scenario.run.0, Target::Node(node));
     let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
-    let copied_at = draw.uniform_nanos(run / 10, run * 6 / 10);
+    let copied_at = rng.uniform_nanos(run / 10, run * 6 / 10);
     add_line(copied_at, CopyDisk { node: target }.into());
     let mut at = copied_at;
-    let gap = |draw: &mut Draw| draw.log_uniform_nanos(Nanos::millis(1).0, run / 8);
-    for _ in 0..if undetectable { 0 } else { draw.range(1, 3) } {
-        at += gap(draw);
-        let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(50).0)));
-        add_line(at, Crash { node: target, power: Power(draw.coin()), restart_after: downtime }.into());
+    let gap = |rng: &mut Sampler| rng.log_uniform_nanos(Nanos::millis(1).0, run / 8);
+    for _ in 0..if undetectable { 0 } else { rng.range(1, 3) } {
+        at += gap(rng);
+        let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(50).0)));
+        add_line(at, Crash { node: target, power: Power(rng.coin()), restart_after: downtime }.into());
     }
-    add_line(at + Nanos::millis(60).0 + gap(draw), RestoreDisk { node: target }.into());
+    add_line(at + Nanos::millis(60).0 + gap(rng), RestoreDisk { node: target }.into());
 }
 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
 /// then continues, to see whether a member serves wrong data.
-pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn exceed_fault_budget(rng: &mut Sampler, scenario: &mut Scenario) {
     (scenario.disk.has_unlimited_damage, scenario.liveness) = (true, Liveness::Off);
-    for _ in 0..draw.range(2, 8) {
-        if draw.one_in(5) {
-            let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-            let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0));
+    for _ in 0..rng.range(2, 8) {
+        if rng.one_in(5) {
+            let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+            let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0));
             scenario
                 .plan
                 .push(Line { condition: Condition::At(at), action: WipeDisk { node: Target::Node(node) }.into() });
         } else {
-            rot(draw, scenario);
+            rot(rng, scenario);
         }
     }
-    if draw.coin() {
-        let at = Time(draw.uniform_nanos(scenario.run.0 / 2, scenario.run.0 * 9 / 10));
-        let action = CrashAll { power: Power(draw.coin()), restart_after: Some(Nanos::millis(5)) }.into();
+    if rng.coin() {
+        let at = Time(rng.uniform_nanos(scenario.run.0 / 2, scenario.run.0 * 9 / 10));
+        let action = CrashAll { power: Power(rng.coin()), restart_after: Some(Nanos::millis(5)) }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
 }
@@ -390,9 +390,9 @@ pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
 /// Makes leaders fail repeatedly, and delivers every message of one kind twice. The second copy is delayed by about the
 /// length of a failover. If a member did not check which request a reply belongs to, it would mistake such a copy for
 /// the reply to another request.
-pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn late_replies(rng: &mut Sampler, scenario: &mut Scenario) {
     use MessageKind::{Accepted, Chosen, Entries, HeartbeatAck, HighWater, PreVoteReply, Promise, Reject};
-    let kind = *draw.pick(&[
+    let kind = *rng.pick(&[
         Accepted,
         Accepted,
         Accepted,
@@ -405,7 +405,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
         PreVoteReply,
     ]);
     let timeout = scenario.cluster.options.election_timeout.0;
-    let copy_delay = Nanos(draw.log_uniform_nanos(timeout / 2, timeout * 4));
+    let copy_delay = Nanos(rng.log_uniform_nanos(timeout / 2, timeout * 4));
     scenario.overrides.push(Override::Message {
         from: None,
         to: None,
@@ -417,30 +417,30 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     });
     if scenario.cluster.nodes > 1 {
         scenario.run = scenario.run.max(Nanos(timeout * 10));
-        interrupted_leaders(draw, scenario);
+        interrupted_leaders(rng, scenario);
     }
 }
 
 /// Sometimes corrupts a whole log file shortly before its node restarts. If the damage makes the file unreadable, the
 /// file may become readable again later.
-pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
-    if !draw.one_in(8) {
+pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
+    if !rng.one_in(8) {
         return;
     }
-    let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
-    let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash_at = at + Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(50).0));
-    let damage = *draw.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable, Corruption::Misdirected, Corruption::Older]);
+    let node = Target::Node(NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
+    let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
+    let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
+    let damage = *rng.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable, Corruption::Misdirected, Corruption::Older]);
     let rot = Rot { node, part: BitRotPart::Segment, index: None, damage }.into();
-    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
+    let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
     for (at, action) in
-        [(at, rot), (crash_at, Crash { node, power: Power(draw.coin()), restart_after: downtime }.into())]
+        [(at, rot), (crash_at, Crash { node, power: Power(rng.coin()), restart_after: downtime }.into())]
     {
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    if damage == Corruption::Unreadable && draw.coin() {
-        let at = Time(draw.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
-        for action in [Mend { node }.into(), Crash { node, power: Power(draw.coin()), restart_after: downtime }.into()]
+    if damage == Corruption::Unreadable && rng.coin() {
+        let at = Time(rng.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
+        for action in [Mend { node }.into(), Crash { node, power: Power(rng.coin()), restart_after: downtime }.into()]
         {
             scenario.plan.push(Line { condition: Condition::At(at), action });
         }
@@ -448,24 +448,24 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Corrupts parts of a node's disk. The scrubber finds the damage, or the start after a crash that follows soon.
-fn rot(draw: &mut Draw, scenario: &mut Scenario) {
+fn rot(rng: &mut Sampler, scenario: &mut Scenario) {
     use Corruption::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
     use BitRotPart::{Body, Identity, Slot, Snapshot};
-    let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
-    let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash_at = at + Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(50).0));
-    for _ in 0..draw.log_uniform(1, 6) {
-        let part = *draw.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
-        let damage = *draw.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
+    let node = Target::Node(NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
+    let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
+    let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
+    for _ in 0..rng.log_uniform(1, 6) {
+        let part = *rng.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
+        let damage = *rng.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
         let index =
-            if matches!(part, Body | Slot) && draw.coin() { Some(Index(draw.log_uniform(1, 64))) } else { None };
+            if matches!(part, Body | Slot) && rng.coin() { Some(Index(rng.log_uniform(1, 64))) } else { None };
         let action = Rot { node, part, index, damage }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    if scenario.cluster.options.scrub_pause != Nanos::ZERO && draw.coin() {
+    if scenario.cluster.options.scrub_pause != Nanos::ZERO && rng.coin() {
         return;
     }
-    let downtime = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
-    let action = Crash { node, power: Power(draw.coin()), restart_after: downtime }.into();
+    let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
+    let action = Crash { node, power: Power(rng.coin()), restart_after: downtime }.into();
     scenario.plan.push(Line { condition: Condition::At(crash_at), action });
 }

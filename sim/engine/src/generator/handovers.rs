@@ -1,7 +1,7 @@
 //! Leadership transfers in circumstances that make them hard: the successor has lost data, no quorum can store a batch,
 //! or the old leader is cut off or paused right after it has handed over.
 
-use super::draw::Draw;
+use super::sampler::Sampler;
 use crate::scenario::{
     Action, Condition, Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Percent, Scenario,
     Target, Trigger,
@@ -11,17 +11,17 @@ use iosdb_core::{NodeId, Nanos, Time};
 
 /// Adds transfers in one of the circumstances that this module covers. An unreachable old leader is most dangerous if
 /// leaders serve reads under a lease, so clusters with leader leases get that case most often.
-pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn handovers(rng: &mut Sampler, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
     }
-    if scenario.cluster.lease.is_some() && !draw.one_in(4) {
-        return unreachable_old_leaders(draw, scenario);
+    if scenario.cluster.lease.is_some() && !rng.one_in(4) {
+        return unreachable_old_leaders(rng, scenario);
     }
-    match draw.range(0, 4) {
-        0..=2 => corrupted_successor(draw, scenario),
-        3 => blocked_quorum(draw, scenario),
-        _ => unreachable_old_leaders(draw, scenario),
+    match rng.range(0, 4) {
+        0..=2 => corrupted_successor(rng, scenario),
+        3 => blocked_quorum(rng, scenario),
+        _ => unreachable_old_leaders(rng, scenario),
     }
 }
 
@@ -35,9 +35,9 @@ fn plan_at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
 
 /// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to that member while
 /// the member is being repaired. The repair takes long, because the replies of the other members are delayed.
-fn corrupted_successor(draw: &mut Draw, scenario: &mut Scenario) {
+fn corrupted_successor(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let successor = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+    let successor = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let node = Target::Node(successor);
     for kind in [MessageKind::Entries, MessageKind::SnapshotOffer] {
         scenario.overrides.push(Override::Message {
@@ -47,22 +47,22 @@ fn corrupted_successor(draw: &mut Draw, scenario: &mut Scenario) {
             view: None,
             index: None,
             nth: None,
-            effect: Delivery::Delay(Nanos(draw.log_uniform_nanos(timeout / 16, timeout))),
+            effect: Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout / 16, timeout))),
         });
     }
-    for _ in 0..draw.range(1, 4) {
-        let mut time = draw.uniform_nanos(run / 8, run * 7 / 8);
-        let part = *draw.pick(&[BitRotPart::Snapshot, BitRotPart::Snapshot, BitRotPart::Segment]);
+    for _ in 0..rng.range(1, 4) {
+        let mut time = rng.uniform_nanos(run / 8, run * 7 / 8);
+        let part = *rng.pick(&[BitRotPart::Snapshot, BitRotPart::Snapshot, BitRotPart::Segment]);
         plan_at(scenario, time, Rot { node, part, index: None, damage: Corruption::Whole });
-        let restart_after = draw.log_uniform_nanos(50_000, Nanos::millis(5).0);
+        let restart_after = rng.log_uniform_nanos(50_000, Nanos::millis(5).0);
         plan_at(
             scenario,
             time + 1_000,
-            Crash { node, power: Power(draw.coin()), restart_after: Some(Nanos(restart_after)) },
+            Crash { node, power: Power(rng.coin()), restart_after: Some(Nanos(restart_after)) },
         );
         time += restart_after;
-        for _ in 0..draw.range(4, 12) {
-            time += draw.log_uniform_nanos(Nanos::millis(1).0, timeout / 4);
+        for _ in 0..rng.range(4, 12) {
+            time += rng.log_uniform_nanos(Nanos::millis(1).0, timeout / 4);
             plan_at(scenario, time, Transfer { node: Target::Leader, to: Some(successor) });
         }
     }
@@ -70,20 +70,20 @@ fn corrupted_successor(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// The disks of some members accept no writes, so that proposals cannot be chosen. These members still answer
 /// heartbeats, and the leader is asked to hand over.
-fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
+fn blocked_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let nodes = scenario.cluster.members();
-    for _ in 0..draw.range(1, 3) {
-        let begin = draw.uniform_nanos(run / 8, run * 7 / 8);
-        let spared_member = *draw.pick(&nodes);
+    for _ in 0..rng.range(1, 3) {
+        let begin = rng.uniform_nanos(run / 8, run * 7 / 8);
+        let spared_member = *rng.pick(&nodes);
         for node in nodes.iter().copied().filter(|node| *node != spared_member) {
-            let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout / 4, timeout * 2))).into();
+            let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout / 4, timeout * 2))).into();
             plan_at(scenario, begin, FillDisk { node: Target::Node(node), blocked: Blocked(true), fault_duration });
         }
         let mut time = begin;
-        for _ in 0..draw.range(1, 4) {
-            time += draw.log_uniform_nanos(Nanos::millis(1).0, timeout);
-            let to = draw.coin().then(|| *draw.pick(&nodes));
+        for _ in 0..rng.range(1, 4) {
+            time += rng.log_uniform_nanos(Nanos::millis(1).0, timeout);
+            let to = rng.coin().then(|| *rng.pick(&nodes));
             plan_at(scenario, time, Transfer { node: Target::Leader, to });
         }
     }
@@ -92,12 +92,12 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
 /// Leaders are asked to hand over. Within milliseconds after a handover, the old leader is paused or cut off from the
 /// other members. If there are several clients, one client stays on the old leader's side of the partition, and can
 /// still read from the old leader.
-fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
+fn unreachable_old_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let (nodes, clients) = (scenario.cluster.members(), scenario.cluster.clients);
-    for _ in 0..draw.range(2, 8) {
-        let time = draw.uniform_nanos(run / 10, run * 9 / 10);
-        let to = draw.coin().then(|| *draw.pick(&nodes));
+    for _ in 0..rng.range(2, 8) {
+        let time = rng.uniform_nanos(run / 10, run * 9 / 10);
+        let to = rng.coin().then(|| *rng.pick(&nodes));
         plan_at(scenario, time, Transfer { node: Target::Leader, to });
     }
     for leader in &nodes {
@@ -107,27 +107,27 @@ fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
             groups[0].push(Endpoint::Client(0));
             groups[1].extend((1..clients).map(Endpoint::Client));
         }
-        let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout / 4, timeout * 4)));
-        let action = match draw.one_in(3) {
+        let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout / 4, timeout * 4)));
+        let action = match rng.one_in(3) {
             true => Pause { node: Target::It, fault_duration: fault_duration.into() }.into(),
             false => {
-                Partition { sides: Sides::new(groups, draw.one_in(4)), fault_duration: fault_duration.into() }.into()
+                Partition { sides: Sides::new(groups, rng.one_in(4)), fault_duration: fault_duration.into() }.into()
             }
         };
-        let delay = if draw.coin() { Nanos::ZERO } else { Nanos(draw.log_uniform_nanos(10_000, Nanos::millis(8).0)) };
+        let delay = if rng.coin() { Nanos::ZERO } else { Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(8).0)) };
         let trigger = Trigger {
             who: NodeSelector::Node(*leader),
             event: EventKind::Sends(MessageKind::Transfer),
             index: None,
             view: None,
             peer: None,
-            nth: draw.range(1, 2) as u32,
+            nth: rng.range(1, 2) as u32,
             before: false,
             delay,
         };
         scenario.plan.push(Line { condition: Condition::Event(trigger), action });
     }
-    scenario.workload.reads = Percent(*draw.pick(&[50, 90]));
+    scenario.workload.reads = Percent(*rng.pick(&[50, 90]));
 }
 
 #[cfg(test)]

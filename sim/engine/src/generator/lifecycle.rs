@@ -1,6 +1,6 @@
 //! The profile `lifecycle`: one or two stories of an operator's mistakes and disasters, amid crashes and partitions.
 
-use super::Draw;
+use super::Sampler;
 use crate::scenario::Scenario;
 use std::fmt::Display;
 
@@ -9,7 +9,7 @@ const LISTEN: u64 = 2500;
 
 /// Writes the lines of a plan.
 struct Author<'d> {
-    draw: &'d mut Draw,
+    rng: &'d mut Sampler,
     /// The names of the first machines, in random order.
     members: Vec<String>,
     spare: String,
@@ -18,26 +18,26 @@ struct Author<'d> {
     text: String,
 }
 
-pub(super) fn lifecycle(draw: &mut Draw, seed: u64) -> Scenario {
-    let size = *draw.pick(&[1, 2, 3, 3, 3, 3, 3, 5]);
+pub(super) fn lifecycle(rng: &mut Sampler, seed: u64) -> Scenario {
+    let size = *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]);
     let mut members = Vec::new();
-    (0..size).for_each(|id| members.insert(draw.range(0, id) as usize, format!("n{id}")));
+    (0..size).for_each(|id| members.insert(rng.range(0, id) as usize, format!("n{id}")));
     let text = format!(
         "lifecycle\nseed {seed}\ncluster nodes={} spares=1 clients=1 window=8 heartbeat=125ms scrub_pause=0s \
          participant_read={}\nnetwork delay=1ms..{}ms\ndisk latency=100us..{}ms\n",
         size + 1,
-        draw.pick(&["off", "off", "on"]),
-        draw.log_uniform(2, 30),
-        draw.log_uniform(1, 10),
+        rng.pick(&["off", "off", "on"]),
+        rng.log_uniform(2, 30),
+        rng.log_uniform(1, 10),
     );
-    let mut author = Author { draw, members, spare: format!("n{size}"), now: LISTEN, text };
-    let is_first_start_hit = author.draw.one_in(6);
+    let mut author = Author { rng, members, spare: format!("n{size}"), now: LISTEN, text };
+    let is_first_start_hit = author.rng.one_in(6);
     if is_first_start_hit {
         author.wipe_during_bootstrap();
     }
-    for _ in u64::from(is_first_start_hit)..*author.draw.pick(&[1, 1, 2]) {
+    for _ in u64::from(is_first_start_hit)..*author.rng.pick(&[1, 1, 2]) {
         author.pause(500, 2000);
-        match author.draw.range(0, 9) {
+        match author.rng.range(0, 9) {
             0 => author.rebuild_one_by_one(),
             1 => author.old_machine_returns(),
             2 => author.roll_back(),
@@ -50,7 +50,7 @@ pub(super) fn lifecycle(draw: &mut Draw, seed: u64) -> Scenario {
         }
     }
     let run = author.now + 1000;
-    (0..author.draw.range(0, 3)).for_each(|_| author.usual_fault(run));
+    (0..author.rng.range(0, 3)).for_each(|_| author.usual_fault(run));
     format!("{}run {run}ms", author.text).parse().expect("the lines are valid")
 }
 
@@ -60,15 +60,15 @@ impl Author<'_> {
     }
 
     fn pause(&mut self, min: u64, max: u64) {
-        self.now += self.draw.range(min / 10, max / 10) * 10;
+        self.now += self.rng.range(min / 10, max / 10) * 10;
     }
 
     fn any(&mut self) -> String {
-        self.draw.pick(&self.members).clone()
+        self.rng.pick(&self.members).clone()
     }
 
     fn word(&mut self, words: &[&'static str]) -> &'static str {
-        self.draw.pick::<&str>(words)
+        self.rng.pick::<&str>(words)
     }
 
     /// A line for each of these machines, which stands in place of `@`.
@@ -80,20 +80,20 @@ impl Author<'_> {
     }
 
     fn usual_fault(&mut self, run: u64) {
-        self.now = self.draw.range(LISTEN, run);
-        let (machine, time) = (self.any(), self.draw.log_uniform(20, 4000));
+        self.now = self.rng.range(LISTEN, run);
+        let (machine, time) = (self.any(), self.rng.log_uniform(20, 4000));
         let fault = self.word(&["crash @", "crash @ power", "isolate @", "crash all power"]).replace('@', &machine);
-        if self.draw.coin() {
+        if self.rng.coin() {
             return self.line(format!("{fault} for={time}ms"));
         }
-        let (event, nth) = (self.word(&["syncs", "writes", "sends Hello"]), self.draw.range(1, 40));
+        let (event, nth) = (self.word(&["syncs", "writes", "sends Hello"]), self.rng.range(1, 40));
         self.text += &format!("when {machine} {event} nth={nth} {fault} for={time}ms\n");
     }
 
     fn wipe_during_bootstrap(&mut self) {
         let (late, wiped) = (self.any(), self.any());
-        if self.draw.coin() {
-            let nth = self.draw.range(1, 8);
+        if self.rng.coin() {
+            let nth = self.rng.range(1, 8);
             return self.text += &format!("when {wiped} sends Hello nth={nth} wipe it\n");
         }
         self.line(format!("isolate {late} for=1s"));
@@ -103,7 +103,7 @@ impl Author<'_> {
 
     fn rebuild_one_by_one(&mut self) {
         let action = self.word(&["wipe @", "crash @ power;wipe @;restart @", "wipe @;start @ new token=1"]);
-        let count = self.draw.range(1, 5).min(self.members.len() as u64) as usize;
+        let count = self.rng.range(1, 5).min(self.members.len() as u64) as usize;
         self.each(&self.members.clone()[..count], action, 3000);
     }
 
@@ -111,22 +111,22 @@ impl Author<'_> {
     fn old_machine_returns(&mut self) {
         let mut others = self.members.clone();
         others.sort();
-        let old = if self.draw.coin() { others.remove(others.len() - 1) } else { others.remove(0) };
+        let old = if self.rng.coin() { others.remove(others.len() - 1) } else { others.remove(0) };
         self.line("crash all");
         others.push(self.spare.clone());
-        others.truncate(if self.draw.one_in(3) { 1 } else { others.len() });
+        others.truncate(if self.rng.one_in(3) { 1 } else { others.len() });
         let token = self.word(&["", " token=1"]);
         self.each(&others, &format!("wipe @;start @ new {}{token}", others.join(" ")), 100);
         self.pause(1000, 5000);
         self.line(format!("restart {old}"));
         self.pause(1000, 2000);
-        if self.draw.one_in(3) {
+        if self.rng.one_in(3) {
             self.each(&others, "resume @", 100);
         }
     }
 
     fn roll_back(&mut self) {
-        let count = self.draw.range(1, 6).min(self.members.len() as u64) as usize;
+        let count = self.rng.range(1, 6).min(self.members.len() as u64) as usize;
         let machines = &self.members.clone()[..count];
         let action = self.word(&["copy @", "copy @;crash @ for=50ms", "copy @;crash leader for=50ms"]);
         self.each(machines, action, 2500);
@@ -161,34 +161,34 @@ impl Author<'_> {
 
     fn lose_site(&mut self) {
         let members = self.members.clone();
-        let (left, lost) = members.split_at(self.draw.range(1, members.len().div_ceil(2) as u64) as usize);
-        match self.draw.coin() {
+        let (left, lost) = members.split_at(self.rng.range(1, members.len().div_ceil(2) as u64) as usize);
+        match self.rng.coin() {
             true => self.line(format!("partition {} | rest", left.join(" "))),
             false => self.each(lost, "crash @ power", 0),
         }
         self.pause(0, 1500);
         let (action, count) =
-            (self.word(&["takeover @", "start @ new force"]), if self.draw.one_in(4) { left.len() } else { 1 });
+            (self.word(&["takeover @", "start @ new force"]), if self.rng.one_in(4) { left.len() } else { 1 });
         self.each(&left[..count], action, 0);
-        let crash_max = *self.draw.pick(&[80, 2000]);
+        let crash_max = *self.rng.pick(&[80, 2000]);
         self.pause(LISTEN, LISTEN + crash_max);
-        if self.draw.coin() {
+        if self.rng.coin() {
             self.each(&left[..1], "crash @ power for=100ms", 0);
         }
         self.pause(500, 1500);
         self.line("heal");
         self.each(lost, "restart @", 300);
-        if self.draw.one_in(4) {
+        if self.rng.one_in(4) {
             self.pause(1000, 2000);
             self.each(lost, "resume @", 300);
         }
     }
 
     fn force_all(&mut self) {
-        if self.draw.coin() {
+        if self.rng.coin() {
             self.line("crash all");
         }
-        let pause_max = *self.draw.pick(&[0, 500, 4000]);
+        let pause_max = *self.rng.pick(&[0, 500, 4000]);
         self.each(&self.members.clone(), "start @ new force", pause_max);
         self.pause(LISTEN, 4000);
     }
@@ -196,9 +196,9 @@ impl Author<'_> {
     fn restore_backup(&mut self) {
         let source = self.any();
         self.line(format!("backup {source}"));
-        for _ in 0..self.draw.range(1, 2) {
+        for _ in 0..self.rng.range(1, 2) {
             self.pause(1500, 2500);
-            match self.draw.one_in(3) {
+            match self.rng.one_in(3) {
                 true => self.line(format!("unpack {source}")),
                 false => self.each(&self.members.clone(), "unpack @", 300),
             }
@@ -211,7 +211,7 @@ impl Author<'_> {
         let action = self.word(&["add #;start # existing token=2", "start # existing;add #", "wipe @;start @ auto"]);
         self.each(&[machine], &action.replace('#', &spare), 0);
         self.pause(500, 3000);
-        if self.draw.one_in(3) {
+        if self.rng.one_in(3) {
             let founder = self.any();
             self.each(&[founder], "wipe @;start @ new @", 0);
         }

@@ -1,6 +1,6 @@
 //! Gives a few settings a boundary value, in half of all generated scenarios ([`crate::coverage::limits`]).
 
-use super::draw::Draw;
+use super::sampler::Sampler;
 use crate::{
     coverage::limits::{CLUSTER, WORKLOAD},
     scenario::{Cluster, Scenario, Workload, fields::Record},
@@ -15,13 +15,13 @@ const HISTORY_BYTES_PER_MS: u64 = 16;
 const CALM_TIMEOUTS: u64 = 16;
 
 /// In half of all seeds, sets one to three settings to a boundary value.
-pub(super) fn set_boundary_values(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn set_boundary_values(rng: &mut Sampler, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
-    for _ in 0..if draw.coin() { draw.range(1, 3) } else { 0 } {
-        let position = draw.range(0, (CLUSTER.len() + WORKLOAD.len()) as u64 - 1) as usize;
+    for _ in 0..if rng.coin() { rng.range(1, 3) } else { 0 } {
+        let position = rng.range(0, (CLUSTER.len() + WORKLOAD.len()) as u64 - 1) as usize;
         let (key, boundaries) =
             CLUSTER.iter().chain(WORKLOAD).nth(position).expect("the position is in one of the two tables");
-        let value = draw.pick(boundaries);
+        let value = rng.pick(boundaries);
         let result = if position < CLUSTER.len() { cluster.set(key, value) } else { workload.set(key, value) };
         result.expect("a known key").expect("a valid value");
     }

@@ -6,7 +6,7 @@
 use super::{
     cluster::{clocks, workload},
     combinations::add,
-    draw::Draw,
+    sampler::Sampler,
 };
 use crate::scenario::{
     Action, LockRequestKind, ClientId, Cluster, Endpoint, EtcdWorkload, Liveness, Percent, Scenario, Target, Workload,
@@ -24,15 +24,15 @@ const PERIOD: Nanos = Nanos::secs(12 * 60);
 const CLIENTS: u8 = 4;
 const ETCD_CLIENTS: u8 = 2;
 
-pub(super) fn long(draw: &mut Draw, seed: u64) -> Scenario {
-    let mut cluster = Cluster { nodes: *draw.pick(&[3, 3, 3, 3, 5]), clients: CLIENTS, ..Cluster::default() };
+pub(super) fn long(rng: &mut Sampler, seed: u64) -> Scenario {
+    let mut cluster = Cluster { nodes: *rng.pick(&[3, 3, 3, 3, 5]), clients: CLIENTS, ..Cluster::default() };
     // Only sizes are lowered, so that the log and the history are compacted as those of a busy cluster are.
-    (cluster.options.snapshot_interval, cluster.retention.small_bytes) = (draw.range(100, 300), 1000);
+    (cluster.options.snapshot_interval, cluster.retention.small_bytes) = (rng.range(100, 300), 1000);
     cluster.history_bytes = 32 << 10;
     let mut scenario = Scenario {
         seed,
-        clocks: clocks(draw, cluster.nodes),
-        workload: clients(draw, &cluster),
+        clocks: clocks(rng, cluster.nodes),
+        workload: clients(rng, &cluster),
         cluster,
         run: PERIOD.times(BURSTS),
         // Long enough for every session to expire.
@@ -41,33 +41,33 @@ pub(super) fn long(draw: &mut Draw, seed: u64) -> Scenario {
     };
     for burst in 0..BURSTS {
         for within in [BURST, BURST, PERIOD] {
-            let at = PERIOD.0 * burst + draw.uniform_nanos(Nanos::secs(1).0, within.0 * 3 / 4);
-            let fault = short_fault(draw, &scenario.cluster);
+            let at = PERIOD.0 * burst + rng.uniform_nanos(Nanos::secs(1).0, within.0 * 3 / 4);
+            let fault = short_fault(rng, &scenario.cluster);
             add(&mut scenario, at, fault);
         }
     }
-    outlast_lifetimes(draw, &mut scenario);
+    outlast_lifetimes(rng, &mut scenario);
     scenario
 }
 
-fn clients(draw: &mut Draw, cluster: &Cluster) -> Workload {
-    let ops = draw.range(1000, 2000);
+fn clients(rng: &mut Sampler, cluster: &Cluster) -> Workload {
+    let ops = rng.range(1000, 2000);
     let think = Nanos::millis(BURST.0 * BURSTS * 2 * u64::from(CLIENTS) / ops / 1_000_000);
     Workload {
         burst: BURST,
         quiet: Nanos(PERIOD.0 - BURST.0),
-        keys: draw.range(200, 400) as u32,
+        keys: rng.range(200, 400) as u32,
         reads: Percent(30),
         stale: Percent(30),
         think: (Nanos::ZERO, think),
         in_flight: 1,
         watches: 1,
-        lockers: draw.range(0, 2) as u8,
-        claim: *draw.pick(&[LockRequestKind::Lock, LockRequestKind::Election, LockRequestKind::Contender]),
+        lockers: rng.range(0, 2) as u8,
+        claim: *rng.pick(&[LockRequestKind::Lock, LockRequestKind::Election, LockRequestKind::Contender]),
         // Some holders refresh their lease for the whole hour.
-        lease: *draw.pick(&[Nanos::ZERO, Nanos::ZERO, Nanos::secs(60)]),
-        users: draw.coin(),
-        archive: if draw.one_in(4) { Nanos::secs(2) } else { Nanos::ZERO },
+        lease: *rng.pick(&[Nanos::ZERO, Nanos::ZERO, Nanos::secs(60)]),
+        users: rng.coin(),
+        archive: if rng.one_in(4) { Nanos::secs(2) } else { Nanos::ZERO },
         etcd: EtcdWorkload {
             clients: ETCD_CLIENTS,
             calls: 200,
@@ -77,40 +77,40 @@ fn clients(draw: &mut Draw, cluster: &Cluster) -> Workload {
             buffer_bytes: 256,
             ..EtcdWorkload::default()
         },
-        ..workload(draw, cluster, BURST, ops)
+        ..workload(rng, cluster, BURST, ops)
     }
 }
 
-fn short_fault(draw: &mut Draw, cluster: &Cluster) -> Action {
-    let duration = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(100).0, Nanos::secs(10).0)));
-    let node = Target::Node(NodeId(draw.range(1, u64::from(cluster.nodes) - 1) as u8));
-    match draw.range(0, 7) {
-        0 | 1 => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
+fn short_fault(rng: &mut Sampler, cluster: &Cluster) -> Action {
+    let duration = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(100).0, Nanos::secs(10).0)));
+    let node = Target::Node(NodeId(rng.range(1, u64::from(cluster.nodes) - 1) as u8));
+    match rng.range(0, 7) {
+        0 | 1 => Crash { node, power: Power(rng.coin()), restart_after: duration }.into(),
         2 => Stop { node, restart_after: duration }.into(),
         3 => Rot { node, part: BitRotPart::Body, index: None, damage: Corruption::Bit }.into(),
-        4 => Isolate { node: draw.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
-        5 => Pause { node: draw.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
+        4 => Isolate { node: rng.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
+        5 => Pause { node: rng.fault_target(cluster.nodes), fault_duration: duration.into() }.into(),
         6 => Transfer { node: Target::Leader, to: None }.into(),
-        _ => Disconnect { client: ClientId(draw.range(0, u64::from(CLIENTS) - 1) as u8) }.into(),
+        _ => Disconnect { client: ClientId(rng.range(0, u64::from(CLIENTS) - 1) as u8) }.into(),
     }
 }
 
 /// Some lifetimes end only after a particular fault.
-fn outlast_lifetimes(draw: &mut Draw, scenario: &mut Scenario) {
+fn outlast_lifetimes(rng: &mut Sampler, scenario: &mut Scenario) {
     let in_a_burst =
-        |draw: &mut Draw| PERIOD.0 * draw.range(1, BURSTS - 1) + draw.uniform_nanos(BURST.0 / 4, BURST.0 / 2);
+        |rng: &mut Sampler| PERIOD.0 * rng.range(1, BURSTS - 1) + rng.uniform_nanos(BURST.0 / 4, BURST.0 / 2);
     // The session of a dead client.
-    add(scenario, in_a_burst(draw), CrashClient { client: ClientId(CLIENTS - 1) });
+    add(scenario, in_a_burst(rng), CrashClient { client: ClientId(CLIENTS - 1) });
     // A watch stream that nobody reads.
     let fault_duration = Some(scenario.cluster.gateway_limits.stall_timeout + BURST.times(2)).into();
-    add(scenario, in_a_burst(draw), PauseClient { client: ClientId(ETCD_CLIENTS - 1), fault_duration });
+    add(scenario, in_a_burst(rng), PauseClient { client: ClientId(ETCD_CLIENTS - 1), fault_duration });
     // The snapshot for a backup, which a member with a full disk keeps in memory.
-    let (at, node) = (in_a_burst(draw), Target::Node(NodeId(0)));
+    let (at, node) = (in_a_burst(rng), Target::Node(NodeId(0)));
     add(scenario, at, FillDisk { node, blocked: Blocked(true), fault_duration: Some(Nanos::secs(2)).into() });
     add(scenario, at + Nanos::millis(1).0, Inspect { node });
     // The rights that members without a leader trust. The longer outage begins while requests are in progress.
-    let outage = if draw.one_in(4) { PERIOD } else { scenario.cluster.options.durations.local_rights + BURST };
+    let outage = if rng.one_in(4) { PERIOD } else { scenario.cluster.options.durations.local_rights + BURST };
     let alone = scenario.cluster.members().into_iter().map(|id| vec![Endpoint::Node(id)]).collect();
     let partition = Partition { sides: Sides::new(alone, false), fault_duration: Some(outage).into() };
-    add(scenario, in_a_burst(draw) - outage.0, partition);
+    add(scenario, in_a_burst(rng) - outage.0, partition);
 }

@@ -2,7 +2,7 @@
 //! are not built for overload get low limits. Some of these scenarios also disable retries or snapshots, because both
 //! can hide a bug that occurs at a limit.
 
-use super::{combinations::add, draw::Draw, rare};
+use super::{combinations::add, sampler::Sampler, rare};
 use crate::{
     coverage::lowered::{Cost, GATEWAY_PREFIX, LOWERED},
     scenario::{
@@ -27,15 +27,15 @@ const RESUME_BYTES_MAX: u64 = 460;
 
 /// Lowers each limit with probability one half, unless the low value would stall this scenario or fail its checks.
 /// Call this function only after the rest of the scenario has been generated.
-pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn lower_limits(rng: &mut Sampler, scenario: &mut Scenario) {
     let configurations = scenario.configurations().expect("every planned change is valid");
-    if configurations.len() == 1 && scenario.cluster.spares == 0 && draw.coin() {
-        remove_retries(draw, scenario);
+    if configurations.len() == 1 && scenario.cluster.spares == 0 && rng.coin() {
+        remove_retries(rng, scenario);
     }
-    if draw.one_in(3) {
+    if rng.one_in(3) {
         remove_snapshots(&mut scenario.cluster.options);
     }
-    let has_short_replies = draw.range(1, 5) <= 2;
+    let has_short_replies = rng.range(1, 5) <= 2;
     if has_short_replies {
         use_random_requests(scenario);
     }
@@ -65,8 +65,8 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             "gateway_inbox_bytes_max" if workload.etcd.watch_requests > 0 => RESUME_BYTES_MAX - limit.values.start(),
             _ => 0,
         };
-        if is_affordable && draw.coin() {
-            let value = offset + draw.log_uniform(*limit.values.start(), *limit.values.end());
+        if is_affordable && rng.coin() {
+            let value = offset + rng.log_uniform(*limit.values.start(), *limit.values.end());
             scenario.cluster.set(limit.key, &value.to_string()).expect("a known key").expect("a valid value");
         }
     }
@@ -76,7 +76,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
         // Only the growth of the log makes a large snapshot due. By default, the two sizes are equal too.
         options.snapshot_growth = options.snapshot_growth.min(options.limits.large_snapshot_bytes as u64);
     }
-    add_faults_that_reach_limits(draw, scenario);
+    add_faults_that_reach_limits(rng, scenario);
 }
 
 /// The sessions that all gateways may keep alive if `sessions_max` is 1. Each has a second one for urgent requests.
@@ -112,27 +112,27 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
 }
 
 /// Some limits, however low, are reached only after a particular fault.
-fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
+fn add_faults_that_reach_limits(rng: &mut Sampler, scenario: &mut Scenario) {
     let (limits, default, run) = (scenario.cluster.options.limits, Limits::DEFAULT, scenario.run.0);
-    if has_fast_links(scenario) && scenario.cluster.initial_members().len() >= 3 && !draw.one_in(4) {
-        lagging_minority(draw, scenario);
+    if has_fast_links(scenario) && scenario.cluster.initial_members().len() >= 3 && !rng.one_in(4) {
+        lagging_minority(rng, scenario);
     }
     if limits.sessions < default.sessions {
-        abandon_sessions(draw, scenario);
+        abandon_sessions(rng, scenario);
     }
     if limits.ended_sessions < default.ended_sessions {
-        close_sessions(draw, scenario);
+        close_sessions(rng, scenario);
     }
     let may_lose_messages = !rare::has_long_timeouts(scenario);
     if limits.cached_reply_bytes < default.cached_reply_bytes && may_lose_messages {
-        lose_responses(draw, scenario);
+        lose_responses(rng, scenario);
     }
     if limits.snapshot_reads < default.snapshot_reads && may_lose_messages {
-        concurrent_backups(draw, scenario);
+        concurrent_backups(rng, scenario);
     }
     if limits.slow_client_bytes < default.slow_client_bytes {
         // The client stops reading responses while its read requests are in flight.
-        let at = draw.uniform_nanos(run / 4, run * 3 / 4);
+        let at = rng.uniform_nanos(run / 4, run * 3 / 4);
         let command = Command::parse("get k0").expect("the command is valid");
         (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, command: command.clone(), expect: None }));
         add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Nanos::millis(50)).into() });
@@ -140,8 +140,8 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Clients crash until their old sessions take the room of other clients and of the gateways.
-fn abandon_sessions(draw: &mut Draw, scenario: &mut Scenario) {
-    let (first, count) = (draw.uniform_nanos(scenario.run.0 / 8, scenario.run.0 / 2), gateway_sessions(scenario));
+fn abandon_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
+    let (first, count) = (rng.uniform_nanos(scenario.run.0 / 8, scenario.run.0 / 2), gateway_sessions(scenario));
     add(scenario, first, CrashClient { client: ClientId(0) });
     if count > 0 {
         scenario.cluster.gateway_limits.sessions_max = 1;
@@ -151,16 +151,16 @@ fn abandon_sessions(draw: &mut Draw, scenario: &mut Scenario) {
     for nth in 0..2 * count {
         add(
             scenario,
-            first + draw.uniform_nanos(period / 8, period),
+            first + rng.uniform_nanos(period / 8, period),
             CrashClient { client: ClientId((nth % clients) as u8) },
         );
     }
 }
 
 /// Clients close their sessions, while others hold offers that are older.
-fn close_sessions(draw: &mut Draw, scenario: &mut Scenario) {
+fn close_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
     for nth in 0..4 {
-        let at = draw.uniform_nanos(scenario.run.0 / 8, scenario.run.0 * 3 / 4);
+        let at = rng.uniform_nanos(scenario.run.0 / 8, scenario.run.0 * 3 / 4);
         add(scenario, at, CloseClient { client: ClientId(nth % scenario.cluster.clients) });
     }
 }
@@ -168,7 +168,7 @@ fn close_sessions(draw: &mut Draw, scenario: &mut Scenario) {
 /// A minority is cut off, and falls behind. Then one of two things happens:
 /// - The partition heals in one direction first, so the minority hears of new entries before it can ask for old ones.
 /// - The partition heals while the leader is paused, so a member of the minority may become a candidate.
-fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
+fn lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let members = scenario.cluster.initial_members();
     let (minority, majority) = members.split_at((members.len() - 1) / 2);
@@ -177,10 +177,10 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
         sides: Sides::new(groups.clone(), oneway),
         fault_duration: Some(Nanos(duration)).into(),
     };
-    let (at, lag) = (draw.uniform_nanos(run / 20, run / 3), draw.uniform_nanos(run / 8, run / 3));
-    if draw.coin() {
+    let (at, lag) = (rng.uniform_nanos(run / 20, run / 3), rng.uniform_nanos(run / 8, run / 3));
+    if rng.coin() {
         add(scenario, at, partition(false, lag));
-        add(scenario, at, partition(true, lag + draw.log_uniform_nanos(timeout / 16, timeout)));
+        add(scenario, at, partition(true, lag + rng.log_uniform_nanos(timeout / 16, timeout)));
     } else {
         add(scenario, at, partition(false, lag + timeout));
         add(scenario, at + lag, Pause { node: Target::Leader, fault_duration: Some(Nanos(timeout * 4)).into() });
@@ -190,9 +190,9 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
 /// Two backups read the leader's snapshot at the same time. Each of the three [`Inspect`] faults starts a backup. The
 /// first backup only makes the leader take the snapshot, and the other two overlap. The leader is isolated meanwhile,
 /// so that no new entry makes the snapshot too old.
-fn concurrent_backups(draw: &mut Draw, scenario: &mut Scenario) {
+fn concurrent_backups(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let at = draw.uniform_nanos(run / 2, run * 3 / 4);
+    let at = rng.uniform_nanos(run / 2, run * 3 / 4);
     add(scenario, at, Isolate { node: Target::Leader, fault_duration: Some(Nanos(timeout / 2)).into() });
     for delay in [timeout / 16, timeout * 3 / 8, timeout * 3 / 8 + 1_000] {
         add(scenario, at + delay, Inspect { node: Target::Leader });
@@ -200,18 +200,18 @@ fn concurrent_backups(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// For a while, requests arrive but responses do not. Clients then retry writes that have taken effect.
-fn lose_responses(draw: &mut Draw, scenario: &mut Scenario) {
+fn lose_responses(rng: &mut Sampler, scenario: &mut Scenario) {
     let members = scenario.cluster.members().into_iter().map(Endpoint::Node).collect();
     let clients = (0..scenario.cluster.clients).map(Endpoint::Client).collect();
     let (sides, run) = (Sides::new(vec![members, clients], true), scenario.run.0);
     let fault_duration = Some(Nanos(run / 16)).into();
-    add(scenario, draw.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
+    add(scenario, rng.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
 }
 
 /// Stops clients from retrying, and from asking for the progress of their watches. Such requests would hide a bug in
 /// which a member forgets a read or a watch when it reaches a limit.
-fn remove_retries(draw: &mut Draw, scenario: &mut Scenario) {
-    rare::long_timeouts(draw, scenario);
+fn remove_retries(rng: &mut Sampler, scenario: &mut Scenario) {
+    rare::long_timeouts(rng, scenario);
     scenario.workload.watches = scenario.workload.watches.max(2);
 }
 

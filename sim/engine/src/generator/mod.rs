@@ -14,7 +14,7 @@ mod cluster;
 mod combinations;
 mod contested_index;
 mod faults;
-mod draw;
+mod sampler;
 pub(crate) mod dry_run;
 mod durations;
 mod handovers;
@@ -46,8 +46,8 @@ use crate::{
 use changes::changes;
 use cluster::{clocks, cluster, disk, has_shipped_modes, links, pipeline, workload};
 use contested_index::contested_index;
-pub(crate) use draw::Draw;
-use draw::Substream;
+pub(crate) use sampler::Sampler;
+use sampler::Substream;
 use faults::{
     corrupt_segment, exceed_fault_budget, gap, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
     wipe_non_stable_member,
@@ -78,7 +78,7 @@ const SLOW_BACKOFF: Nanos = Nanos::millis(50);
 pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let profile = profile.of_seed(seed);
     let mut scenario = without_roles(registry, profile, seed);
-    let roles_draw = &mut Draw::substream(seed, Substream::Roles);
+    let roles_draw = &mut Sampler::substream(seed, Substream::Roles);
     let is_ordinary = profile == Profile::Protocol || profile == Profile::Service;
     if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
         roles::add_roles(roles_draw, &mut scenario);
@@ -91,36 +91,36 @@ pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
 }
 
 fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
-    let mut draw = Draw::new(seed);
+    let mut rng = Sampler::new(seed);
     match profile {
-        Profile::Sites => sites(registry, &mut draw, seed),
+        Profile::Sites => sites(registry, &mut rng, seed),
         Profile::Mixed => without_roles(registry, profile.of_seed(seed), seed),
         Profile::Protocol => {
-            let mut scenario = protocol::protocol(registry, &mut draw, seed);
+            let mut scenario = protocol::protocol(registry, &mut rng, seed);
             scenario.cluster.is_varied = is_varied(seed);
             scenario
         }
-        Profile::Service if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
-            slow::slow_cluster(&mut draw, seed)
+        Profile::Service if Sampler::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
+            slow::slow_cluster(&mut rng, seed)
         }
-        Profile::Lifecycle => lifecycle::lifecycle(&mut draw, seed),
-        Profile::Long => long::long(&mut draw, seed),
-        Profile::Slow => slow::slow_cluster(&mut draw, seed),
+        Profile::Lifecycle => lifecycle::lifecycle(&mut rng, seed),
+        Profile::Long => long::long(&mut rng, seed),
+        Profile::Slow => slow::slow_cluster(&mut rng, seed),
         Profile::Service => {
-            let scenario = swarm_or_overload(registry, &mut draw, seed, false);
-            Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(3), ..scenario }
+            let scenario = swarm_or_overload(registry, &mut rng, seed, false);
+            Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && rng.one_in(3), ..scenario }
         }
-        Profile::Failover => protocol::timed_failovers(registry, &mut draw, seed),
+        Profile::Failover => protocol::timed_failovers(registry, &mut rng, seed),
         Profile::Beyond => {
-            let mut scenario = swarm_or_overload(registry, &mut draw, seed, false);
-            exceed_fault_budget(&mut draw, &mut scenario);
+            let mut scenario = swarm_or_overload(registry, &mut rng, seed, false);
+            exceed_fault_budget(&mut rng, &mut scenario);
             scenario
         }
-        Profile::Overload => swarm_or_overload(registry, &mut draw, seed, true),
+        Profile::Overload => swarm_or_overload(registry, &mut rng, seed, true),
         Profile::Calm => {
-            let cluster = cluster(&mut draw, seed);
+            let cluster = cluster(&mut rng, seed);
             let run = Scenario::default().run;
-            let workload = workload(&mut draw, &cluster, run, 100);
+            let workload = workload(&mut rng, &cluster, run, 100);
             Scenario { cluster, workload, seed, run, ..Scenario::default() }
         }
         Profile::Perf => Scenario {
@@ -139,11 +139,11 @@ fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
 }
 
 /// The profile `sites`, before it gets its roles. The best role must lead only after a calm stretch, so many have one.
-fn sites(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
-    let is_service = draw.one_in(profile::SERVICE_ONE_IN);
-    let service = is_service.then(|| swarm_or_overload(registry, draw, seed, false)).filter(roles::allows_roles);
-    let scenario = service.unwrap_or_else(|| protocol::protocol(registry, draw, seed));
-    Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(3), ..scenario }
+fn sites(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    let is_service = rng.one_in(profile::SERVICE_ONE_IN);
+    let service = is_service.then(|| swarm_or_overload(registry, rng, seed, false)).filter(roles::allows_roles);
+    let scenario = service.unwrap_or_else(|| protocol::protocol(registry, rng, seed));
+    Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && rng.one_in(3), ..scenario }
 }
 
 /// A calm stretch ends a run with timed failovers and a long period without faults.
@@ -157,13 +157,13 @@ fn allows_calm_stretch(scenario: &Scenario) -> bool {
         && scenario.cluster.reach == Reach::All
 }
 
-fn swarm_or_overload(registry: &Registry, draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
-    let mut substream = Draw::substream(seed, Substream::Overload);
+fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_load: bool) -> Scenario {
+    let mut substream = Sampler::substream(seed, Substream::Overload);
     let has_load = substream.one_in(OVERLOAD_ONE_IN) || needs_load;
     // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
     let is_overloaded = has_load && substream.range(1, 6) <= if needs_load { 4 } else { 2 };
-    let mut scenario = if is_overloaded { overloaded(draw, seed) } else { swarm(registry, draw, seed) };
-    let limits_draw = &mut Draw::substream(seed, Substream::LoweredLimits);
+    let mut scenario = if is_overloaded { overloaded(rng, seed) } else { swarm(registry, rng, seed) };
+    let limits_draw = &mut Sampler::substream(seed, Substream::LoweredLimits);
     if !is_overloaded && has_default_settings(seed) {
         // Boundary values and targeted faults have changed some.
         scenario.cluster = scenario.cluster.with_default_settings();
@@ -173,16 +173,16 @@ fn swarm_or_overload(registry: &Registry, draw: &mut Draw, seed: u64, needs_load
     if has_load && !is_overloaded {
         add_burst(&mut substream, &mut scenario);
     }
-    users::add_users(&mut Draw::substream(seed, Substream::Users), &mut scenario);
+    users::add_users(&mut Sampler::substream(seed, Substream::Users), &mut scenario);
     operators::add_operators(&mut scenario);
-    limit_reach(&mut Draw::substream(seed, Substream::Reach), &mut scenario);
-    let draw = &mut Draw::substream(seed, Substream::Durations);
-    durations::back_up_full_disks(draw, &mut scenario);
+    limit_reach(&mut Sampler::substream(seed, Substream::Reach), &mut scenario);
+    let rng = &mut Sampler::substream(seed, Substream::Durations);
+    durations::back_up_full_disks(rng, &mut scenario);
     if !has_default_settings(seed) {
-        durations::shorten_durations(draw, &mut scenario);
+        durations::shorten_durations(rng, &mut scenario);
     }
     if !is_overloaded {
-        durations::stall_stream(draw, &mut scenario);
+        durations::stall_stream(rng, &mut scenario);
     }
     // The bounds under load are computed from one set of options.
     scenario.cluster.is_varied = !has_load && !has_default_settings(seed) && is_varied(seed);
@@ -190,20 +190,20 @@ fn swarm_or_overload(registry: &Registry, draw: &mut Draw, seed: u64, needs_load
 }
 
 fn is_varied(seed: u64) -> bool {
-    Draw::substream(seed, Substream::VariedOptions).one_in(4)
+    Sampler::substream(seed, Substream::VariedOptions).one_in(4)
 }
 
 fn has_default_settings(seed: u64) -> bool {
-    Draw::substream(seed, Substream::DefaultSettings).one_in(DEFAULT_SETTINGS_ONE_IN)
+    Sampler::substream(seed, Substream::DefaultSettings).one_in(DEFAULT_SETTINGS_ONE_IN)
 }
 
 /// Puts the clients behind a balancer or a forwarded port. The member behind the port must get to hear the leader,
 /// which is certain only if all members heal.
-fn limit_reach(draw: &mut Draw, scenario: &mut Scenario) {
+fn limit_reach(rng: &mut Sampler, scenario: &mut Scenario) {
     let heals_all = scenario.stable_members().len() == usize::from(scenario.cluster.nodes);
     let cluster = &mut scenario.cluster;
-    if cluster.options.participant == Participant::Refer && cluster.quick_start && draw.coin() {
-        cluster.reach = if heals_all && draw.coin() { Reach::One } else { Reach::Balancer };
+    if cluster.options.participant == Participant::Refer && cluster.quick_start && rng.coin() {
+        cluster.reach = if heals_all && rng.coin() { Reach::One } else { Reach::Balancer };
     }
 }
 
@@ -251,74 +251,74 @@ pub(crate) struct FaultKinds {
     pub queues: bool,
 }
 
-fn swarm(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
-    let calm = draw.one_in(16);
-    let has_lease = draws_lease(draw, seed) && !has_default_settings(seed);
-    let kinds = fault_kinds(draw, if calm { Eighths::NONE } else { Eighths::SERVICE }, has_lease);
-    let mut cluster = cluster(draw, seed);
+fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    let calm = rng.one_in(16);
+    let has_lease = generates_lease(rng, seed) && !has_default_settings(seed);
+    let kinds = fault_kinds(rng, if calm { Eighths::NONE } else { Eighths::SERVICE }, has_lease);
+    let mut cluster = cluster(rng, seed);
     if has_default_settings(seed) {
         cluster = cluster.with_default_settings();
         // Each start scans segments of the shipped size, which triples the cost of a run.
-        if draw.one_in(4) {
+        if rng.one_in(4) {
             cluster.options.journal = Default::default();
         }
     }
-    let run = Nanos(draw.log_uniform_nanos(Nanos::millis(1000).0, Nanos::millis(2400).0));
-    let ops = draw.log_uniform(25, 199);
+    let run = Nanos(rng.log_uniform_nanos(Nanos::millis(1000).0, Nanos::millis(2400).0));
+    let ops = rng.log_uniform(25, 199);
     let mut scenario =
-        Scenario { seed, workload: workload(draw, &cluster, run, ops), run, cluster, ..Scenario::default() };
-    draw_machines(draw, &kinds, &mut scenario);
-    if draw.coin() {
-        pipeline(draw, &mut scenario);
+        Scenario { seed, workload: workload(rng, &cluster, run, ops), run, cluster, ..Scenario::default() };
+    generate_machines(rng, &kinds, &mut scenario);
+    if rng.coin() {
+        pipeline(rng, &mut scenario);
     }
-    limits::set_boundary_values(&mut Draw::substream(seed, Substream::Limits), &mut scenario);
+    limits::set_boundary_values(&mut Sampler::substream(seed, Substream::Limits), &mut scenario);
     clients::add_clients(seed, calm, &mut scenario);
-    let (cluster, upgrade_draw) = (&mut scenario.cluster, &mut Draw::substream(seed, Substream::Upgrades));
+    let (cluster, upgrade_draw) = (&mut scenario.cluster, &mut Sampler::substream(seed, Substream::Upgrades));
     (cluster.upgrades, cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
     cluster.capacities = upgrade_draw.coin();
-    if draw.coin() {
+    if rng.coin() {
         cluster.client_backoff = SLOW_BACKOFF;
     }
-    add_faults(registry, draw, &kinds, &mut scenario);
+    add_faults(registry, rng, &kinds, &mut scenario);
     scenario
 }
 
 /// Leader leases are not among the shipped modes.
-fn draws_lease(draw: &mut Draw, seed: u64) -> bool {
-    draw.coin() && !has_shipped_modes(seed)
+fn generates_lease(rng: &mut Sampler, seed: u64) -> bool {
+    rng.coin() && !has_shipped_modes(seed)
 }
 
 /// Draws the properties of links, disks and clocks.
-fn draw_machines(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+fn generate_machines(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout;
-    scenario.network = links(draw, timeout, kinds.links);
-    scenario.client_network = links(draw, timeout, kinds.client_links);
-    scenario.disk = disk(draw, timeout, kinds.disks);
+    scenario.network = links(rng, timeout, kinds.links);
+    scenario.client_network = links(rng, timeout, kinds.client_links);
+    scenario.disk = disk(rng, timeout, kinds.disks);
     if kinds.clocks {
-        scenario.clocks = clocks(draw, scenario.cluster.nodes);
+        scenario.clocks = clocks(rng, scenario.cluster.nodes);
     }
 }
 
 /// Plans the faults and the changes of the configuration, and fits the timeouts to them.
-fn add_faults(registry: &Registry, draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+fn add_faults(registry: &Registry, rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let (seed, calm) = (scenario.seed, kinds.calm);
-    plan(draw, kinds, scenario);
+    plan(rng, kinds, scenario);
     extend_timeouts(scenario, kinds.slow || kinds.order);
     if kinds.lease {
-        lease(draw, scenario);
+        lease(rng, scenario);
     }
-    scenario.liveness = liveness(draw, &scenario.cluster);
-    corrupt_messages(draw, kinds, scenario);
-    let mut substream = Draw::substream(seed, Substream::NonStableMember);
+    scenario.liveness = liveness(rng, &scenario.cluster);
+    corrupt_messages(rng, kinds, scenario);
+    let mut substream = Sampler::substream(seed, Substream::NonStableMember);
     if kinds.data_loss {
         wipe_non_stable_member(&mut substream, scenario);
         data_loss_faults(seed, scenario);
     }
-    short_queues(draw, kinds, scenario);
+    short_queues(rng, kinds, scenario);
     limits::keep_snapshots_short(scenario);
-    match draw.range(0, 15) {
-        0 if !calm => faults_at_points(registry, draw, scenario),
-        1 | 2 if !calm => late_replies(draw, scenario),
+    match rng.range(0, 15) {
+        0 if !calm => faults_at_points(registry, rng, scenario),
+        1 | 2 if !calm => late_replies(rng, scenario),
         _ => {}
     }
     if !calm {
@@ -350,8 +350,8 @@ impl Eighths {
     const PROTOCOL: Self = Self { main: 6, aimed: 2, other: 1 };
 }
 
-fn fault_kinds(draw: &mut Draw, Eighths { main, aimed, other }: Eighths, lease: bool) -> FaultKinds {
-    let mut is_on = |eighths| draw.range(1, 8) <= eighths;
+fn fault_kinds(rng: &mut Sampler, Eighths { main, aimed, other }: Eighths, lease: bool) -> FaultKinds {
+    let mut is_on = |eighths| rng.range(1, 8) <= eighths;
     FaultKinds {
         calm: main == 0,
         lease,
@@ -381,26 +381,26 @@ fn fault_kinds(draw: &mut Draw, Eighths { main, aimed, other }: Eighths, lease: 
 
 /// Faults in which a disk loses far more than a record. Each kind is drawn from a separate sequence.
 fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
-    lying_disk(&mut Draw::substream(seed, Substream::LyingDisk), scenario);
-    restore_old_disk_copy(&mut Draw::substream(seed, Substream::OldDiskCopy), scenario);
-    corrupt_segment(&mut Draw::substream(seed, Substream::CorruptSegment), scenario);
+    lying_disk(&mut Sampler::substream(seed, Substream::LyingDisk), scenario);
+    restore_old_disk_copy(&mut Sampler::substream(seed, Substream::OldDiskCopy), scenario);
+    corrupt_segment(&mut Sampler::substream(seed, Substream::CorruptSegment), scenario);
 }
 
 /// Faults that together produce a specific situation. Each kind is drawn from a separate sequence. The rare faults are
 /// added after the others, because some of them exclude other faults.
-fn targeted_faults(registry: &Registry, rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
+fn targeted_faults(registry: &Registry, rare_draw: &mut Sampler, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
-        (Substream::Repairs, 12, &repairs as &dyn Fn(&mut Draw, &mut Scenario)),
+        (Substream::Repairs, 12, &repairs as &dyn Fn(&mut Sampler, &mut Scenario)),
         (Substream::Handovers, 8, &handovers),
-        (Substream::ContestedIndex, 40, &|draw, scenario| contested_index(registry, draw, scenario)),
+        (Substream::ContestedIndex, 40, &|rng, scenario| contested_index(registry, rng, scenario)),
         (Substream::Gap, 16, &gap),
         (Substream::SplitQuorum, 2, &split_quorums::split_quorum),
         (Substream::SlowPeriod, 20, &slow::add_slow_period),
         (Substream::Buggify, 6, &buggify::buggify),
     ] {
-        let mut draw = Draw::substream(seed, substream);
-        if draw.one_in(one_in) {
-            add_faults(&mut draw, scenario);
+        let mut rng = Sampler::substream(seed, substream);
+        if rng.one_in(one_in) {
+            add_faults(&mut rng, scenario);
         }
     }
     if rare_draw.one_in(8) {
@@ -408,39 +408,39 @@ fn targeted_faults(registry: &Registry, rare_draw: &mut Draw, seed: u64, scenari
     }
     // `spared_core` removes the faults that would reach the stable members (those that must keep working), so it comes
     // last.
-    let mut draw = Draw::substream(seed, Substream::SparedStableMembers);
-    if draw.one_in(24) && !rare::has_long_timeouts(scenario) {
-        spared_core(&mut draw, scenario);
+    let mut rng = Sampler::substream(seed, Substream::SparedStableMembers);
+    if rng.one_in(24) && !rare::has_long_timeouts(scenario) {
+        spared_core(&mut rng, scenario);
     }
 }
 
 /// Plans changes of the configuration, or a combination of changes, transfers and repairs that overlap in time, or
 /// neither. Changes are drawn last, because they must be compatible with the rest of the scenario.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
-    let mut draw = Draw::substream(seed, Substream::Changes);
-    if draw.range(1, 16) <= 9 {
-        changes(&mut draw, scenario, calm);
-    } else if !calm && scenario.cluster.nodes > 1 && !rare::has_long_timeouts(scenario) && draw.one_in(3) {
-        combinations::combinations(&mut draw, scenario);
+    let mut rng = Sampler::substream(seed, Substream::Changes);
+    if rng.range(1, 16) <= 9 {
+        changes(&mut rng, scenario, calm);
+    } else if !calm && scenario.cluster.nodes > 1 && !rare::has_long_timeouts(scenario) && rng.one_in(3) {
+        combinations::combinations(&mut rng, scenario);
     }
 }
 
 /// Limits the queues of links to a few messages.
-fn short_queues(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+fn short_queues(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     for network in [&mut scenario.network, &mut scenario.client_network] {
-        if kinds.queues && draw.coin() {
-            network.queue = queue_capacity(draw);
+        if kinds.queues && rng.coin() {
+            network.queue = queue_capacity(rng);
         }
     }
 }
 
 /// Sometimes makes faulty links corrupt messages in transit.
-fn corrupt_messages(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+fn corrupt_messages(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     for (has_link_faults, network) in
         [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)]
     {
-        if has_link_faults && draw.one_in(6) {
-            network.damage = draw.log_uniform(500, 20_000) as u32;
+        if has_link_faults && rng.one_in(6) {
+            network.damage = rng.log_uniform(500, 20_000) as u32;
         }
     }
 }
@@ -500,18 +500,18 @@ pub(super) mod tests {
     }
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
-    pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), expected: &[(Mark, u64)]) {
+    pub(super) fn check_situations(add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(Mark, u64)]) {
         check_situations_in(150, add_faults, expected);
     }
 
-    pub(super) fn check_situations_in(seeds: u64, add_faults: fn(&mut Draw, &mut Scenario), expected: &[(Mark, u64)]) {
+    pub(super) fn check_situations_in(seeds: u64, add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(Mark, u64)]) {
         let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
         for seed in 0..seeds {
             let mut scenario = with_whole_replies(seed);
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
             }
-            add_faults(&mut Draw::substream(seed, Substream::TestFaults), &mut scenario);
+            add_faults(&mut Sampler::substream(seed, Substream::TestFaults), &mut scenario);
             assert_eq!(check::first_error(&scenario), None, "{scenario}");
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
@@ -574,10 +574,10 @@ pub(super) mod tests {
         // A point is a protocol event that occurred in a dry run of the scenario without a fault plan.
         let mut world = crate::world::World::default();
         for seed in 0..40 {
-            let draw = &mut Draw::new(seed);
+            let rng = &mut Sampler::new(seed);
             let registry = &Registry::default();
-            let mut scenario = without_unregistered(registry, swarm(registry, draw, seed));
-            faults_at_points(registry, draw, &mut scenario);
+            let mut scenario = without_unregistered(registry, swarm(registry, rng, seed));
+            faults_at_points(registry, rng, &mut scenario);
             assert!(world.run(&scenario).fired.contains(&true), "at least the first fault fires: {scenario}");
         }
     }

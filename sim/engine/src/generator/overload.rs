@@ -6,7 +6,7 @@
 use super::{
     clients::add_clients,
     cluster::{cluster, links},
-    draw::Draw,
+    sampler::Sampler,
     fault_kinds,
     faults::plan,
 };
@@ -31,12 +31,12 @@ struct Scale {
 }
 
 impl Scale {
-    fn draw(draw: &mut Draw, timeout: Nanos) -> Self {
-        let capacity_bytes = draw.log_uniform(48 << 10, 128 << 10);
+    fn draw(rng: &mut Sampler, timeout: Nanos) -> Self {
+        let capacity_bytes = rng.log_uniform(48 << 10, 128 << 10);
         Self {
             timeout,
             capacity_bytes,
-            value_bytes: round_to_two_digits(draw.log_uniform(capacity_bytes / 16, capacity_bytes / 2)),
+            value_bytes: round_to_two_digits(rng.log_uniform(capacity_bytes / 16, capacity_bytes / 2)),
         }
     }
 
@@ -58,11 +58,11 @@ fn line_at(time: Nanos, action: Action) -> Line {
 }
 
 /// A scenario whose load exceeds the cluster's resources. Its faults come early, and a steady load outlasts them.
-pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
-    let cluster = cluster_for_overload(draw, seed);
+pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
+    let cluster = cluster_for_overload(rng, seed);
     let timeout = cluster.options.election_timeout;
-    let mut scale = Scale::draw(draw, timeout);
-    let delay = Nanos(draw.log_uniform_nanos(50_000, timeout.0 / 100));
+    let mut scale = Scale::draw(rng, timeout);
+    let delay = Nanos(rng.log_uniform_nanos(50_000, timeout.0 / 100));
     let network = Links { delay: (delay, delay.times(2)), ..Links::default() };
     let mut scenario = Scenario {
         seed,
@@ -78,22 +78,22 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     // A refused load would overload nothing. Alarms and quotas meet the bursts of `add_burst`.
     (scenario.workload.alarms, scenario.cluster.quota_bytes) = (false, u64::MAX);
     if scenario.workload.lockers > 0 {
-        scenario.workload.lease = timeout.times(draw.range(8, 12));
+        scenario.workload.lease = timeout.times(rng.range(8, 12));
     }
-    resources(draw, scale, &mut scenario);
-    let begin = timeout.times(draw.range(5, 6));
-    if draw.one_in(3) {
+    resources(rng, scale, &mut scenario);
+    let begin = timeout.times(rng.range(5, 6));
+    if rng.one_in(3) {
         scenario.run = begin + timeout.times(4);
-        usual_faults(draw, &mut scenario);
+        usual_faults(rng, &mut scenario);
     } else {
-        let midway = begin + Nanos(draw.uniform_nanos(timeout.0 / 4, timeout.0 * 3));
-        fault_under_load(draw, scale, midway, &mut scenario);
+        let midway = begin + Nanos(rng.uniform_nanos(timeout.0 / 4, timeout.0 * 3));
+        fault_under_load(rng, scale, midway, &mut scenario);
     }
-    let (load, load_timeouts) = if draw.one_in(6) {
-        let timeouts = draw.log_uniform(2, 8);
+    let (load, load_timeouts) = if rng.one_in(6) {
+        let timeouts = rng.log_uniform(2, 8);
         (scale.load(timeouts, Nanos::ZERO), timeouts)
     } else {
-        let (timeouts, excess) = if scenario.plan.is_empty() { (11, draw.log_uniform(2, 10)) } else { (22, 2) };
+        let (timeouts, excess) = if scenario.plan.is_empty() { (11, rng.log_uniform(2, 10)) } else { (22, 2) };
         // The cost of a run grows with the number of writes.
         let value_min = (scale.capacity_bytes * timeouts * excess / WRITES_MAX).min(scale.capacity_bytes / 2);
         scale.value_bytes = scale.value_bytes.max(round_to_two_digits(value_min));
@@ -106,62 +106,62 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
 }
 
 /// A cluster with any replication mode, whose window, queues, log and timeouts leave room for the load.
-fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
-    let drawn = cluster(draw, seed);
+fn cluster_for_overload(rng: &mut Sampler, seed: u64) -> Cluster {
+    let drawn = cluster(rng, seed);
     let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = drawn.options;
     let mut cluster = Cluster {
-        nodes: *draw.pick(&[3, 3, 3, 4, 5]),
-        window: draw.log_uniform(8, 64),
-        clients: draw.range(2, 5) as u8,
-        session_ttl: election_timeout.times(draw.range(12, 24)),
-        client_retry: election_timeout.times(draw.range(1, 2)),
-        client_deadline: election_timeout.times(draw.range(8, 12)),
+        nodes: *rng.pick(&[3, 3, 3, 4, 5]),
+        window: rng.log_uniform(8, 64),
+        clients: rng.range(2, 5) as u8,
+        session_ttl: election_timeout.times(rng.range(12, 24)),
+        client_retry: election_timeout.times(rng.range(1, 2)),
+        client_deadline: election_timeout.times(rng.range(8, 12)),
         ..Cluster::minimal()
     };
-    if draw.one_in(8) {
-        cluster.quorum = QuorumSpec::Fixed(draw.range(2, cluster.nodes.into()) as i64);
+    if rng.one_in(8) {
+        cluster.quorum = QuorumSpec::Fixed(rng.range(2, cluster.nodes.into()) as i64);
     }
     let options = &mut cluster.options;
     options.elect_at_bootstrap = drawn.options.elect_at_bootstrap;
     (options.heartbeat, options.election_timeout) = (heartbeat, election_timeout);
     (options.explicit_commit, options.thrifty, options.participant) = (explicit_commit, thrifty, participant);
-    options.delegate = if draw.coin() { delegate } else { options.delegate };
-    options.max_batch_bytes = draw.log_uniform(4 << 10, 64 << 10) as usize;
-    options.snapshot_block = draw.log_uniform(4 << 10, 8 << 10) as u32;
+    options.delegate = if rng.coin() { delegate } else { options.delegate };
+    options.max_batch_bytes = rng.log_uniform(4 << 10, 64 << 10) as usize;
+    options.snapshot_block = rng.log_uniform(4 << 10, 8 << 10) as u32;
     options.journal.segment_bytes = 256 << 10;
-    if draw.one_in(3) {
-        options.snapshot_growth = draw.log_uniform(64 << 10, 256 << 10);
+    if rng.one_in(3) {
+        options.snapshot_growth = rng.log_uniform(64 << 10, 256 << 10);
     }
     cluster
 }
 
 /// Makes either the links or the disks the bottleneck. The other resources are often limited too.
-fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
+fn resources(rng: &mut Sampler, scale: Scale, scenario: &mut Scenario) {
     let rate = scale.rate();
-    let mut higher_rate = |factor| if draw.coin() { rate * draw.log_uniform(factor, 4 * factor) } else { 0 };
+    let mut higher_rate = |factor| if rng.coin() { rate * rng.log_uniform(factor, 4 * factor) } else { 0 };
     let (other_rate, processor_rate) = (higher_rate(2), higher_rate(16));
     scenario.client_network.bandwidth = higher_rate(16);
     if processor_rate > 0 {
         scenario.processor = Processor { message: Nanos(scale.timeout.0 / 2000), throughput: processor_rate };
     }
     (scenario.network.bandwidth, scenario.disk.throughput) =
-        if draw.one_in(3) { (other_rate, rate) } else { (rate, other_rate) };
+        if rng.one_in(3) { (other_rate, rate) } else { (rate, other_rate) };
     scenario.network.buffer = round_to_two_digits(scale.capacity_bytes * 16);
 }
 
 /// Sometimes adds one fault in the middle of the load.
-fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Nanos, scenario: &mut Scenario) {
+fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &mut Scenario) {
     let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
-    let (power, duration) = (Power(draw.coin()), Nanos(draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
-    let action = match draw.range(0, 10) {
-        0 => Crash { node: Target::Leader, power, restart_after: draw.coin().then_some(duration) }.into(),
-        1 => Crash { node: draw.fault_target(nodes), power, restart_after: Some(duration) }.into(),
+    let (power, duration) = (Power(rng.coin()), Nanos(rng.log_uniform_nanos(timeout.0, timeout.0 * 8)));
+    let action = match rng.range(0, 10) {
+        0 => Crash { node: Target::Leader, power, restart_after: rng.coin().then_some(duration) }.into(),
+        1 => Crash { node: rng.fault_target(nodes), power, restart_after: Some(duration) }.into(),
         2 => CrashAll { power, restart_after: Some(timeout) }.into(),
         3 => {
             // At the reduced rate, a value still gets through within an election timeout.
             let (what, to) =
-                (*draw.pick(&[Component::Disk, Component::Links]), Rate(scale.rate() * draw.range(5, 8) / 10));
-            Throttle { node: draw.fault_target(nodes), what, to, fault_duration: Some(duration).into() }.into()
+                (*rng.pick(&[Component::Disk, Component::Links]), Rate(scale.rate() * rng.range(5, 8) / 10));
+            Throttle { node: rng.fault_target(nodes), what, to, fault_duration: Some(duration).into() }.into()
         }
         4 if nodes > 3 && scenario.cluster.quorum == QuorumSpec::Majority => {
             scenario.cluster.spares = 1;
@@ -173,8 +173,8 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Nanos, scenario: &mut
         5 => Disconnect { client: ClientId(1) }.into(),
         // One follower falls far behind the others, which remain a healthy quorum.
         6 if scenario.cluster.quorum == QuorumSpec::Majority => {
-            let to = Rate(scale.rate() / draw.range(4, 10));
-            let fault_duration = Some(timeout.times(draw.range(10, 18))).into();
+            let to = Rate(scale.rate() / rng.range(4, 10));
+            let fault_duration = Some(timeout.times(rng.range(10, 18))).into();
             Throttle { node: Target::Follower, what: Component::Links, to, fault_duration }.into()
         }
         _ => return,
@@ -182,29 +182,29 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Nanos, scenario: &mut
     scenario.plan.push(line_at(midway, action));
 }
 
-fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
-    let mut kinds = fault_kinds(draw, super::Eighths::SERVICE, false);
+fn usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
+    let mut kinds = fault_kinds(rng, super::Eighths::SERVICE, false);
     // These two last for the whole run, so the overload oracles could not judge it.
-    (kinds.links, kinds.order) = (draw.one_in(5), draw.one_in(8));
+    (kinds.links, kinds.order) = (rng.one_in(5), rng.one_in(8));
     let Links { bandwidth, buffer, delay, .. } = scenario.network;
-    let faulty = links(draw, scenario.cluster.options.election_timeout, kinds.links);
+    let faulty = links(rng, scenario.cluster.options.election_timeout, kinds.links);
     scenario.network = Links { bandwidth, buffer, delay, ..faulty };
-    plan(draw, &kinds, scenario);
+    plan(rng, &kinds, scenario);
     super::extend_timeouts(scenario, kinds.slow || kinds.order);
 }
 
 /// Adds a burst of large values to any scenario, and throttles the links or disks of some members during the burst.
-pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn add_burst(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
-    let scale = Scale::draw(draw, timeout);
+    let scale = Scale::draw(rng, timeout);
     let scale = Scale { value_bytes: scale.value_bytes.min(8000), ..scale };
-    let begin = Nanos(draw.uniform_nanos(run / 10, run * 6 / 10));
+    let begin = Nanos(rng.uniform_nanos(run / 10, run * 6 / 10));
     let (what, duration) = (
-        *draw.pick(&[Component::Disk, Component::Links, Component::Links]),
-        Nanos(draw.uniform_nanos(run / 10, run / 2)),
+        *rng.pick(&[Component::Disk, Component::Links, Component::Links]),
+        Nanos(rng.uniform_nanos(run / 10, run / 2)),
     );
     for node in scenario.cluster.members() {
-        if !draw.one_in(3) {
+        if !rng.one_in(3) {
             let throttle = Throttle {
                 node: Target::Node(node),
                 what,
@@ -214,7 +214,7 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
             scenario.plan.push(line_at(begin, throttle.into()));
         }
     }
-    let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Nanos::ZERO } else { duration });
+    let (timeouts, over) = (rng.range(1, 2), if rng.coin() { Nanos::ZERO } else { duration });
     scenario.plan.push(line_at(begin, scale.load(timeouts, over)));
     // The burst enlarges the state, and a snapshot of that state must still fit in a small number of blocks.
     let options = &mut scenario.cluster.options;

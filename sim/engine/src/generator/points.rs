@@ -6,7 +6,7 @@
 //! with n points, a fault hits the right one with probability 1/n, as in probabilistic concurrency testing (PCT,
 //! Burckhardt et al. 2010). The final run is identical to the dry run up to the earliest drawn point.
 
-use super::{draw::Draw, dry_run};
+use super::{sampler::Sampler, dry_run};
 use crate::{
     scenario::{
         Action, Condition, Line, NodeSelector, Scenario, Target, Trigger,
@@ -20,20 +20,20 @@ use iosdb_core::Nanos;
 const POINTS_MAX: u64 = 4;
 
 /// Replaces the plan by faults at a few points of a dry run.
-pub(super) fn faults_at_points(registry: &Registry, draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn faults_at_points(registry: &Registry, rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.plan.clear();
     let trigger_points = dry_run::trigger_points(registry, scenario);
     if !trigger_points.is_empty() {
-        for _ in 0..draw.range(1, POINTS_MAX) {
-            let line = fault_at_point(draw, scenario, &trigger_points);
+        for _ in 0..rng.range(1, POINTS_MAX) {
+            let line = fault_at_point(rng, scenario, &trigger_points);
             scenario.plan.push(line);
         }
     }
 }
 
 /// A plan line with a fault at one of the points of `run`.
-fn fault_at_point(draw: &mut Draw, scenario: &Scenario, run: &[TriggerPoint]) -> Line {
-    let moment = draw.pick(run);
+fn fault_at_point(rng: &mut Sampler, scenario: &Scenario, run: &[TriggerPoint]) -> Line {
+    let moment = rng.pick(run);
     let key = |moment: &TriggerPoint| (moment.event.kind, moment.event.node);
     let nth = run[..=moment.number].iter().filter(|other| key(other) == key(moment)).count() as u32;
     let trigger = Trigger {
@@ -43,18 +43,18 @@ fn fault_at_point(draw: &mut Draw, scenario: &Scenario, run: &[TriggerPoint]) ->
         view: None,
         peer: None,
         nth,
-        before: draw.coin(),
+        before: rng.coin(),
         delay: Nanos::ZERO,
     };
-    Line { condition: Condition::Event(trigger), action: fault(draw, scenario) }
+    Line { condition: Condition::Event(trigger), action: fault(rng, scenario) }
 }
 
 /// A fault of the node at which the event happens. Its duration is on the scale of an election timeout.
-fn fault(draw: &mut Draw, scenario: &Scenario) -> Action {
+fn fault(rng: &mut Sampler, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let duration = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
+    let duration = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, timeout * 4)));
     let node = Target::It;
-    match draw.range(0, 5) {
+    match rng.range(0, 5) {
         0..=1 => Crash { node, power: Power(true), restart_after: duration }.into(),
         2 => Crash { node, power: Power(false), restart_after: duration }.into(),
         3 => Pause { node, fault_duration: duration.into() }.into(),

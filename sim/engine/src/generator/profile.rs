@@ -1,6 +1,6 @@
 //! The kinds of scenarios that seeds generate.
 
-use super::draw::{Draw, Substream};
+use super::sampler::{Sampler, Substream};
 use std::str::FromStr;
 
 /// In a mixed sweep, one seed out of this many is of the profile `service`. Such a seed costs five times as much as one
@@ -54,8 +54,8 @@ impl Profile {
     #[must_use]
     pub fn of_seed(self, seed: u64) -> Self {
         match self {
-            Profile::Mixed if Draw::substream(seed, Substream::Profile).one_in(SERVICE_ONE_IN) => Profile::Service,
-            Profile::Mixed if Draw::substream(seed, Substream::Lifecycle).one_in(LIFECYCLE_ONE_IN) => {
+            Profile::Mixed if Sampler::substream(seed, Substream::Profile).one_in(SERVICE_ONE_IN) => Profile::Service,
+            Profile::Mixed if Sampler::substream(seed, Substream::Lifecycle).one_in(LIFECYCLE_ONE_IN) => {
                 Profile::Lifecycle
             }
             Profile::Mixed => Profile::Protocol,

@@ -6,8 +6,8 @@
 use super::{
     Eighths, SLOW_BACKOFF, add_faults, allows_calm_stretch,
     cluster::{cluster, pipeline, workload},
-    draw::Draw,
-    draw_machines, draws_lease, fault_kinds,
+    sampler::Sampler,
+    generate_machines, generates_lease, fault_kinds,
 };
 use crate::{
     scenario::{Cluster, Scenario, Workload},
@@ -18,36 +18,36 @@ use iosdb_core::Nanos;
 /// The messages of a cluster grow with the square of its size. Larger ones are left to the profile `service`.
 const NODES_MAX: u8 = 5;
 
-pub(super) fn protocol(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
-    let has_lease = draws_lease(draw, seed);
-    let kinds = fault_kinds(draw, Eighths::PROTOCOL, has_lease);
+pub(super) fn protocol(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    let has_lease = generates_lease(rng, seed);
+    let kinds = fault_kinds(rng, Eighths::PROTOCOL, has_lease);
     let mut cluster =
-        std::iter::repeat_with(|| cluster(draw, seed)).find(|it| it.nodes <= NODES_MAX).expect("the draws never end");
+        std::iter::repeat_with(|| cluster(rng, seed)).find(|it| it.nodes <= NODES_MAX).expect("the draws never end");
     cluster.clients = cluster.clients.min(2);
-    cluster.client_retry = Nanos::millis(draw.range(10, 20) * 10);
-    (cluster.client_backoff, cluster.wall_clocks, cluster.capacities) = (SLOW_BACKOFF, draw.one_in(4), draw.one_in(4));
+    cluster.client_retry = Nanos::millis(rng.range(10, 20) * 10);
+    (cluster.client_backoff, cluster.wall_clocks, cluster.capacities) = (SLOW_BACKOFF, rng.one_in(4), rng.one_in(4));
     let options = &mut cluster.options;
     (options.heartbeat, options.election_timeout) = (Nanos::millis(50), Nanos::millis(200));
     (options.elect_at_bootstrap, options.scrub_pause) = (true, Nanos::ZERO);
     (options.queue_max, options.reads_max) = (1024, 1024);
     options.snapshot_interval = options.snapshot_interval.next_multiple_of(8);
     options.snapshot_block = options.snapshot_block.max(1024);
-    let (run, ops) = (Nanos::millis(draw.range(8, 12) * 100), draw.range(30, 60));
-    let drawn = workload(draw, &cluster, run, ops);
+    let (run, ops) = (Nanos::millis(rng.range(8, 12) * 100), rng.range(30, 60));
+    let drawn = workload(rng, &cluster, run, ops);
     let workload = Workload { keys: drawn.keys.min(4), value: drawn.value.min(16), ..drawn };
     let mut scenario = Scenario { seed, cluster, workload, run, ..Scenario::default() };
-    draw_machines(draw, &kinds, &mut scenario);
+    generate_machines(rng, &kinds, &mut scenario);
     scenario.client_network.delay = (Nanos::micros(200), Nanos::millis(1));
-    if draw.range(1, 5) <= 3 {
-        pipeline(draw, &mut scenario);
+    if rng.range(1, 5) <= 3 {
+        pipeline(rng, &mut scenario);
     }
-    add_faults(registry, draw, &kinds, &mut scenario);
-    Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(32), ..scenario }
+    add_faults(registry, rng, &kinds, &mut scenario);
+    Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && rng.one_in(32), ..scenario }
 }
 
 /// The profile `failover`.
-pub(super) fn timed_failovers(registry: &Registry, draw: &mut Draw, seed: u64) -> Scenario {
-    let mut scenario = protocol(registry, draw, seed);
+pub(super) fn timed_failovers(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
+    let mut scenario = protocol(registry, rng, seed);
     scenario.cluster.client_backoff = Cluster::default().client_backoff;
     Scenario { has_calm_stretch: allows_calm_stretch(&scenario), ..scenario }
 }

@@ -8,7 +8,7 @@
 //! These faults are drawn from a separate random sequence and added to the seed's other faults. So a seed that gets
 //! none of these faults has the same scenario as it would have without this module.
 
-use super::{draw::Draw, faults::interrupted_leaders};
+use super::{sampler::Sampler, faults::interrupted_leaders};
 use crate::scenario::{
     Action, ClientId, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Links, Liveness, MessageKind,
     NodeSelector, Override, Percent, Scenario, Target, Trigger,
@@ -23,17 +23,17 @@ pub(super) fn has_long_timeouts(scenario: &Scenario) -> bool {
 }
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
-pub(super) fn add_rare_fault(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn add_rare_fault(rng: &mut Sampler, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
     }
-    match draw.range(0, 6) {
-        0 | 1 => unidentified_losses(draw, scenario),
-        2 => stale_replies(draw, scenario),
-        3 => late_leader_messages(draw, scenario),
-        4 => abandoned_candidacies(draw, scenario),
-        5 => long_timeouts(draw, scenario),
-        _ => returning_candidate(draw, scenario),
+    match rng.range(0, 6) {
+        0 | 1 => unidentified_losses(rng, scenario),
+        2 => stale_replies(rng, scenario),
+        3 => late_leader_messages(rng, scenario),
+        4 => abandoned_candidacies(rng, scenario),
+        5 => long_timeouts(rng, scenario),
+        _ => returning_candidate(rng, scenario),
     }
 }
 
@@ -45,21 +45,21 @@ pub(super) fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth:
 /// Several times, a member loses its newest journal records and restarts immediately. The id slots (the second copies
 /// of the record headers) are lost too, so the member cannot tell which records are gone. Before the member has
 /// repaired its log, the others need its answer for a read. If the leader fails too, they need that member's promise.
-fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
+fn unidentified_losses(rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    read_at_participants(draw, scenario);
+    let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+    read_at_participants(rng, scenario);
     let mut index = 1;
-    for _ in 0..draw.range(1, 4) {
-        index += draw.log_uniform(1, 32);
-        let index_offset = draw.range(0, 2);
+    for _ in 0..rng.range(1, 4) {
+        index += rng.log_uniform(1, 32);
+        let index_offset = rng.range(0, 2);
         let sends = EventKind::Sends(MessageKind::Accepted);
-        let delay = draw.log_uniform_nanos(10_000, 5_000_000);
+        let delay = rng.log_uniform_nanos(10_000, 5_000_000);
         let mut add_line = |delay, action| {
             let condition = when(NodeSelector::Node(node), sends, Some(index + index_offset), 1, delay);
             scenario.plan.push(Line { condition, action });
         };
-        for lost_index in index.saturating_sub(draw.range(0, 3)).max(1)..=index {
+        for lost_index in index.saturating_sub(rng.range(0, 3)).max(1)..=index {
             for part in [BitRotPart::Body, BitRotPart::Slot] {
                 let action =
                     Rot { node: Target::Node(node), part, index: Some(Index(lost_index)), damage: Corruption::Whole }
@@ -67,14 +67,14 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
                 add_line(delay, action);
             }
         }
-        let restart_after = draw.log_uniform_nanos(100_000, 20_000_000);
-        let power = Power(draw.coin());
+        let restart_after = rng.log_uniform_nanos(100_000, 20_000_000);
+        let power = Power(rng.coin());
         let mut crash = |delay, node, restart_after| {
             add_line(delay, Crash { node, power, restart_after: Some(Nanos(restart_after)) }.into())
         };
         crash(delay, Target::Node(node), restart_after);
-        let (soon, later) = (draw.log_uniform_nanos(1_000, timeout), draw.log_uniform_nanos(timeout, timeout * 4));
-        match draw.range(0, 3) {
+        let (soon, later) = (rng.log_uniform_nanos(1_000, timeout), rng.log_uniform_nanos(timeout, timeout * 4));
+        match rng.range(0, 3) {
             0 => crash(delay + soon, Target::Leader, later),
             1 => crash(delay + restart_after + soon, Target::Node(node), restart_after),
             _ => {}
@@ -84,7 +84,7 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Every reply of one kind arrives twice. Between the copies, the receiver might restart and reset its request
 /// numbers. Requests are delayed, so that a new request is in flight when the stale reply arrives.
-fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
+fn stale_replies(rng: &mut Sampler, scenario: &mut Scenario) {
     use MessageKind::{Entries, Fetch, Forward, Forwarded, HighWater, HighWaterAsk, ReadIndex, ReadIndexAsk};
     let timeout = scenario.cluster.options.election_timeout.0;
     let reply_request_pairs = [
@@ -94,28 +94,28 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
         (Forwarded, Forward),
         (Entries, Fetch),
     ];
-    let (reply, request) = *draw.pick(&reply_request_pairs);
+    let (reply, request) = *rng.pick(&reply_request_pairs);
     match reply {
-        HighWater => read_at_participants(draw, scenario),
+        HighWater => read_at_participants(rng, scenario),
         ReadIndex | Forwarded => scenario.cluster.options.participant = Participant::Forward,
         _ => {}
     }
-    let copy_delay = draw.log_uniform_nanos(timeout / 16, timeout / 2);
+    let copy_delay = rng.log_uniform_nanos(timeout / 16, timeout / 2);
     override_all(scenario, reply, None, Delivery::Duplicate(Nanos(copy_delay)));
     override_all(scenario, request, None, Delivery::Delay(Nanos(copy_delay - copy_delay / 4)));
-    for _ in 0..draw.range(1, 3) {
-        let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+    for _ in 0..rng.range(1, 3) {
+        let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
         let mut nth = 0;
-        for _ in 0..draw.range(2, 8) {
-            nth += draw.log_uniform(1, 8) as u32;
-            let restart_after = Some(Nanos(draw.log_uniform_nanos(copy_delay / 64, copy_delay / 2)));
-            let action = Crash { node: Target::It, power: Power(draw.one_in(4)), restart_after }.into();
+        for _ in 0..rng.range(2, 8) {
+            nth += rng.log_uniform(1, 8) as u32;
+            let restart_after = Some(Nanos(rng.log_uniform_nanos(copy_delay / 64, copy_delay / 2)));
+            let action = Crash { node: Target::It, power: Power(rng.one_in(4)), restart_after }.into();
             let condition = when(
                 NodeSelector::Node(node),
                 EventKind::Receives(reply),
                 None,
                 nth,
-                draw.log_uniform_nanos(1_000, copy_delay / 4),
+                rng.log_uniform_nanos(1_000, copy_delay / 4),
             );
             scenario.plan.push(Line { condition, action });
         }
@@ -123,20 +123,20 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Enables participant reads (reads that any member can serve), and makes them a large part of the workload.
-fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
+fn read_at_participants(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.cluster.options.participant_read = true;
-    scenario.workload.participant = Percent(*draw.pick(&[50, 100]));
-    scenario.workload.reads = Percent(*draw.pick(&[30, 50, 90]));
+    scenario.workload.participant = Percent(*rng.pick(&[50, 100]));
+    scenario.workload.reads = Percent(*rng.pick(&[30, 50, 90]));
 }
 
 /// One member receives the messages of leaders late, and all other messages on time. It keeps forwarding to a deposed
 /// leader, and learns the next leader's decisions from its peers. If the lagging member is one of the stable members
 /// (those that must make progress in the liveness phase), it blocks every leader, so liveness is not checked then.
-fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
+fn late_leader_messages(rng: &mut Sampler, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
-    let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    let delay = Nanos(draw.log_uniform_nanos(timeout, timeout * 4));
+    let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+    let delay = Nanos(rng.log_uniform_nanos(timeout, timeout * 4));
     for kind in [Prepare, Heartbeat, Accept, Chosen] {
         override_all(scenario, kind, Some(node), Delivery::Delay(delay));
     }
@@ -144,18 +144,18 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
         scenario.liveness = Liveness::Off;
     }
     scenario.cluster.options.participant = Participant::Forward;
-    read_at_participants(draw, scenario);
-    interrupted_leaders(draw, scenario);
+    read_at_participants(rng, scenario);
+    interrupted_leaders(rng, scenario);
 }
 
 /// Non-stable members crash permanently right after sending `Prepare`. A member that has promised the abandoned view
 /// times out and must find another leader.
-fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
+fn abandoned_candidacies(rng: &mut Sampler, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
     for node in scenario.cluster.members().into_iter().filter(|node| !stable.contains(node)) {
-        let nth = draw.range(1, u64::from(scenario.cluster.nodes) - 1) as u32;
-        let action = Crash { node: Target::It, power: Power(draw.coin()), restart_after: None }.into();
-        let delay = if draw.coin() { 0 } else { draw.log_uniform_nanos(1_000, 10_000_000) };
+        let nth = rng.range(1, u64::from(scenario.cluster.nodes) - 1) as u32;
+        let action = Crash { node: Target::It, power: Power(rng.coin()), restart_after: None }.into();
+        let delay = if rng.coin() { 0 } else { rng.log_uniform_nanos(1_000, 10_000_000) };
         let sends = EventKind::Sends(MessageKind::Prepare);
         scenario.plan.push(Line { condition: when(NodeSelector::Node(node), sends, None, nth, delay), action });
     }
@@ -164,8 +164,8 @@ fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
 /// The member with the highest id is cut off when it is a candidate for the first view, and comes back much later. By
 /// then another member leads, in a view below the candidate's promise. So the leader moves to a higher view, after many
 /// heartbeat rounds and while reads are pending.
-fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
-    long_timeouts(draw, scenario);
+fn returning_candidate(rng: &mut Sampler, scenario: &mut Scenario) {
+    long_timeouts(rng, scenario);
     let timeout = scenario.cluster.options.election_timeout;
     let mut others = scenario.cluster.members();
     let node = others.pop().expect("a cluster has members");
@@ -186,7 +186,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 /// answered. Faults that prevent connections to a member are removed, and clients start after the cluster has been
 /// bootstrapped. Each client also pauses once when the leader starts to confirm a read, and reads no responses
 /// during that pause. This function does nothing in a cluster with leases.
-pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
     if cluster.lease.is_some() {
@@ -207,8 +207,8 @@ pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
         action: faults::PauseClient { client: ClientId(client), fault_duration: Some(Nanos::millis(100)).into() }.into(),
     }));
     for client in (0..cluster.clients).map(ClientId) {
-        let condition = when(NodeSelector::Any, EventKind::NotesRead, None, draw.log_uniform(1, 16) as u32, 0);
-        let fault_duration = Some(Nanos(draw.log_uniform_nanos(Nanos::millis(10).0, Nanos::millis(200).0))).into();
+        let condition = when(NodeSelector::Any, EventKind::NotesRead, None, rng.log_uniform(1, 16) as u32, 0);
+        let fault_duration = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(10).0, Nanos::millis(200).0))).into();
         plan.push(Line { condition, action: faults::PauseClient { client, fault_duration }.into() });
     }
     *liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) };
@@ -234,18 +234,18 @@ fn override_all(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, 
 mod tests {
     use super::*;
     use crate::{
-        generator::{draw::Substream, tests::with_whole_replies},
+        generator::{sampler::Substream, tests::with_whole_replies},
         outcome::{Counter, Counters},
         world::World,
     };
 
     /// Runs a range of seeds, with the faults of `add_faults` added to each.
-    fn run_seeds(add_faults: fn(&mut Draw, &mut Scenario)) -> (Vec<Scenario>, Counters) {
+    fn run_seeds(add_faults: fn(&mut Sampler, &mut Scenario)) -> (Vec<Scenario>, Counters) {
         let (mut world, mut sum) = (World::default(), Counters::default());
         let mut scenarios: Vec<Scenario> = (0..60).map(with_whole_replies).collect();
         scenarios.retain(|scenario| scenario.cluster.nodes > 1);
         for scenario in &mut scenarios {
-            add_faults(&mut Draw::substream(scenario.seed, Substream::NonStableMember), scenario);
+            add_faults(&mut Sampler::substream(scenario.seed, Substream::NonStableMember), scenario);
             assert_eq!(crate::scenario::check::first_error(scenario), None, "{scenario}");
             let outcome = world.run(scenario);
             assert_eq!(outcome.violation, None, "{scenario}");

@@ -5,7 +5,7 @@
 //! cluster must survive, allows damage to the next member as soon as the previous member reports that its log is
 //! complete again. Meanwhile one undamaged member is cut off, so it has no copy of the new batches.
 
-use super::draw::Draw;
+use super::sampler::Sampler;
 use crate::scenario::{
     Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger,
     faults::{Crash, Corruption, Isolate, Power, Rot, BitRotPart},
@@ -13,65 +13,65 @@ use crate::scenario::{
 use iosdb_core::{Index, NodeId, Seal, Nanos, Time};
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
-pub(super) fn repairs(draw: &mut Draw, scenario: &mut Scenario) {
-    if draw.one_in(4) {
-        corruption_after_acknowledgement(draw, scenario);
+pub(super) fn repairs(rng: &mut Sampler, scenario: &mut Scenario) {
+    if rng.one_in(4) {
+        corruption_after_acknowledgement(rng, scenario);
     } else if scenario.cluster.nodes > 2 {
-        moving_corruption(draw, scenario);
+        moving_corruption(rng, scenario);
     }
 }
 
 /// Members take turns losing records, two to eight times in total, while another member is cut off.
-fn moving_corruption(draw: &mut Draw, scenario: &mut Scenario) {
+fn moving_corruption(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let mut nodes = scenario.cluster.members();
     let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
-    let mut at = draw.uniform_nanos(run / 10, run / 3);
-    let isolated = nodes.remove(draw.range(0, nodes.len() as u64 - 1) as usize);
-    let fault_duration = Some(Nanos(draw.log_uniform_nanos(timeout * 2, run)));
+    let mut at = rng.uniform_nanos(run / 10, run / 3);
+    let isolated = nodes.remove(rng.range(0, nodes.len() as u64 - 1) as usize);
+    let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout * 2, run)));
     add_line(at, Isolate { node: Target::Node(isolated), fault_duration: fault_duration.into() }.into());
-    for turn in 0..draw.range(2, 8) as usize {
-        at += draw.log_uniform_nanos(Nanos::millis(4).0, timeout * 4);
+    for turn in 0..rng.range(2, 8) as usize {
+        at += rng.log_uniform_nanos(Nanos::millis(4).0, timeout * 4);
         if at >= run {
             break;
         }
         let node = Target::Node(nodes[turn % nodes.len()]);
-        if draw.one_in(3) {
-            let damage = *draw.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable]);
+        if rng.one_in(3) {
+            let damage = *rng.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable]);
             add_line(at, Rot { node, part: BitRotPart::Segment, index: None, damage }.into());
         } else {
-            for _ in 0..draw.range(1, 6) {
-                let damage = *draw.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Unreadable]);
+            for _ in 0..rng.range(1, 6) {
+                let damage = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Unreadable]);
                 add_line(at, Rot { node, part: BitRotPart::Body, index: None, damage }.into());
             }
         }
-        let restart_after = Some(Nanos(draw.log_uniform_nanos(50_000, Nanos::millis(20).0)));
-        add_line(at + 1_000, Crash { node, power: Power(draw.coin()), restart_after }.into());
+        let restart_after = Some(Nanos(rng.log_uniform_nanos(50_000, Nanos::millis(20).0)));
+        add_line(at + 1_000, Crash { node, power: Power(rng.coin()), restart_after }.into());
     }
 }
 
 /// Corrupts a record as soon as the member has acknowledged it, and crashes the member right afterwards. The scenario
 /// uses [`Seal::Eager`], with which the member can identify even its newest record if that record is corrupt.
-fn corruption_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
+fn corruption_after_acknowledgement(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.cluster.options.journal.seal = Seal::Eager;
-    let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
+    let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let mut index = 0;
-    for _ in 0..draw.range(1, 6) {
-        index += draw.log_uniform(1, 32);
+    for _ in 0..rng.range(1, 6) {
+        index += rng.log_uniform(1, 32);
         let mut add_line = |delay: u64, action: Action| {
             let (who, event, delay) = (NodeSelector::Node(node), EventKind::Accepts, Nanos(delay));
             let trigger =
                 Trigger { who, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });
         };
-        let damage = *draw.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Zero]);
+        let damage = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Zero]);
         add_line(0, Rot { node: Target::It, part: BitRotPart::Body, index: Some(Index(index)), damage }.into());
-        let restart_after = Some(Nanos(draw.log_uniform_nanos(50_000, Nanos::millis(20).0)));
+        let restart_after = Some(Nanos(rng.log_uniform_nanos(50_000, Nanos::millis(20).0)));
         add_line(
-            draw.log_uniform_nanos(1_000, 100_000),
-            Crash { node: Target::It, power: Power(draw.coin()), restart_after }.into(),
+            rng.log_uniform_nanos(1_000, 100_000),
+            Crash { node: Target::It, power: Power(rng.coin()), restart_after }.into(),
         );
     }
 }

@@ -1,6 +1,6 @@
 //! Gives roles to the members of a finished scenario, and plans changes of them and faults that aim at them.
 
-use super::{changes::size_timeouts_for_all_epochs, combinations::add, draw::Draw, rare::has_long_timeouts};
+use super::{changes::size_timeouts_for_all_epochs, combinations::add, sampler::Sampler, rare::has_long_timeouts};
 use crate::scenario::{
     Action, Roles, Scenario, Target, check,
     faults::{Change, Component, Crash, Isolate, Power, Reconfigure, Retry, Settings, SlowDown, Stop},
@@ -15,30 +15,30 @@ pub(super) fn allows_roles(scenario: &Scenario) -> bool {
     !scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)))
 }
 
-pub(super) fn add_roles(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    if !super::has_default_settings(scenario.seed) && !draw.one_in(8) {
-        let wait = draw.log_uniform_nanos(timeout / 8, timeout * 4).min(check::TIME_MAX.0);
+    if !super::has_default_settings(scenario.seed) && !rng.one_in(8) {
+        let wait = rng.log_uniform_nanos(timeout / 8, timeout * 4).min(check::TIME_MAX.0);
         scenario.cluster.options.durations.handover_wait = Nanos(wait);
     }
-    if scenario.cluster.spares == 0 && scenario.cluster.nodes <= GROWING_NODES_MAX && draw.coin() {
+    if scenario.cluster.spares == 0 && scenario.cluster.nodes <= GROWING_NODES_MAX && rng.coin() {
         change_if_valid(scenario, |Scenario { cluster, .. }| {
-            for _ in 0..draw.range(1, 2) {
+            for _ in 0..rng.range(1, 2) {
                 cluster.roles.insert(NodeId(cluster.nodes), Role::Reader);
                 cluster.nodes += 1;
             }
         });
     }
-    change_if_valid(scenario, |scenario| scenario.cluster.roles = roles(draw, scenario, false));
+    change_if_valid(scenario, |scenario| scenario.cluster.roles = roles(rng, scenario, false));
     if scenario.cluster.roles.is_empty() {
-        let id = *draw.pick(&scenario.cluster.initial_members());
+        let id = *rng.pick(&scenario.cluster.initial_members());
         scenario.cluster.roles.insert(id, Role::Preferred);
     }
-    for _ in 0..draw.range(0, 2) {
-        let (at, asks_once) = (draw.uniform_nanos(run / 10, run * 8 / 10), draw.one_in(3));
-        let retry = Retry { until: Epoch(draw.range(1, 3) as u32), every: Nanos(timeout / 4).max(Retry::EVERY_MIN) };
+    for _ in 0..rng.range(0, 2) {
+        let (at, asks_once) = (rng.uniform_nanos(run / 10, run * 8 / 10), rng.one_in(3));
+        let retry = Retry { until: Epoch(rng.range(1, 3) as u32), every: Nanos(timeout / 4).max(Retry::EVERY_MIN) };
         change_if_valid(scenario, |scenario| {
-            let settings = Settings { roles: Some(roles(draw, scenario, true)), ..Settings::default() };
+            let settings = Settings { roles: Some(roles(rng, scenario, true)), ..Settings::default() };
             match asks_once {
                 true => add(scenario, at, Change { node: Target::Leader, settings }),
                 false => add(scenario, at, Reconfigure { retry, settings }),
@@ -49,28 +49,28 @@ pub(super) fn add_roles(draw: &mut Draw, scenario: &mut Scenario) {
     let has_crashes = scenario.plan.iter().any(|line| matches!(line.action, Action::Crash(_)));
     if has_crashes && !has_long_timeouts(scenario) {
         for id in scenario.cluster.roles.clone().into_keys() {
-            for _ in 0..draw.range(0, 2) {
-                let fault = fault(draw, Target::Node(id), timeout);
-                add(scenario, draw.uniform_nanos(run / 10, run * 9 / 10), fault);
+            for _ in 0..rng.range(0, 2) {
+                let fault = fault(rng, Target::Node(id), timeout);
+                add(scenario, rng.uniform_nanos(run / 10, run * 9 / 10), fault);
             }
         }
-        if scenario.cluster.roles.values().any(|role| *role == Role::Reader) && draw.one_in(3) {
-            change_if_valid(scenario, |scenario| interrupted_switch(draw, scenario));
+        if scenario.cluster.roles.values().any(|role| *role == Role::Reader) && rng.one_in(3) {
+            change_if_valid(scenario, |scenario| interrupted_switch(rng, scenario));
         }
     }
     size_timeouts_for_all_epochs(scenario);
 }
 
 /// All votes move to the readers, which are cut off before they hear of it. Then each side knows itself as readers.
-fn interrupted_switch(draw: &mut Draw, scenario: &mut Scenario) {
+fn interrupted_switch(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let is_reader = |id: &NodeId| scenario.cluster.roles.get(id) == Some(&Role::Reader);
     let (readers, voters): (Vec<_>, Vec<_>) = scenario.cluster.members().into_iter().partition(is_reader);
     let roles = Some(voters.into_iter().map(|id| (id, Role::Reader)).collect());
-    let at = draw.uniform_nanos(run / 10, run * 8 / 10);
+    let at = rng.uniform_nanos(run / 10, run * 8 / 10);
     add(scenario, at, Change { node: Target::Leader, settings: Settings { roles, ..Settings::default() } });
     for id in readers {
-        let fault_duration = Some(Nanos(draw.uniform_nanos(timeout / 2, timeout * 4))).into();
+        let fault_duration = Some(Nanos(rng.uniform_nanos(timeout / 2, timeout * 4))).into();
         add(scenario, at + 1_000, Isolate { node: Target::Node(id), fault_duration });
     }
 }
@@ -87,30 +87,30 @@ fn change_if_valid(scenario: &mut Scenario, mut edit: impl FnMut(&mut Scenario))
 }
 
 /// Draws all roles. About as many members are readers as at first. In a switch they are mostly other ones.
-fn roles(draw: &mut Draw, scenario: &Scenario, is_switch: bool) -> Roles {
+fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
     let mut members = scenario.cluster.members();
     let mut roles = scenario.cluster.roles.clone();
     roles.retain(|_, role| *role == Role::Reader);
-    let any_member = |draw: &mut Draw| *draw.pick(&members);
-    if is_switch && !draw.one_in(4) {
-        roles = (0..roles.len()).map(|_| (any_member(draw), Role::Reader)).collect();
+    let any_member = |rng: &mut Sampler| *rng.pick(&members);
+    if is_switch && !rng.one_in(4) {
+        roles = (0..roles.len()).map(|_| (any_member(rng), Role::Reader)).collect();
     }
-    if draw.one_in(if is_switch { 3 } else { 6 }) {
-        roles.insert(any_member(draw), Role::Reader);
+    if rng.one_in(if is_switch { 3 } else { 6 }) {
+        roles.insert(any_member(rng), Role::Reader);
     }
     members.retain(|id| !roles.contains_key(id));
     for id in members {
-        let role = *draw.pick(&[Role::Preferred, Role::Preferred, Role::Voter, Role::Voter, Role::Tiebreaker]);
+        let role = *rng.pick(&[Role::Preferred, Role::Preferred, Role::Voter, Role::Voter, Role::Tiebreaker]);
         roles.extend((role != Role::Voter).then_some((id, role)));
     }
     roles
 }
 
-fn fault(draw: &mut Draw, node: Target, timeout: u64) -> Action {
-    let time = Some(Nanos(draw.log_uniform_nanos(timeout / 8, timeout * 4)));
-    let (by, fault_duration) = (Nanos(draw.log_uniform_nanos(timeout / 8, timeout * 2)), time.into());
-    match draw.range(0, 4) {
-        0 => Crash { node, power: Power(draw.coin()), restart_after: time }.into(),
+fn fault(rng: &mut Sampler, node: Target, timeout: u64) -> Action {
+    let time = Some(Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 4)));
+    let (by, fault_duration) = (Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 2)), time.into());
+    match rng.range(0, 4) {
+        0 => Crash { node, power: Power(rng.coin()), restart_after: time }.into(),
         1 => Stop { node, restart_after: time }.into(),
         2 => Isolate { node, fault_duration }.into(),
         3 => SlowDown { node, what: Component::Disk, by, fault_duration }.into(),

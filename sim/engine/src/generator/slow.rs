@@ -3,7 +3,7 @@
 use super::{
     cluster::{cluster, workload},
     combinations::add,
-    draw::Draw,
+    sampler::Sampler,
     extend_timeouts,
 };
 use crate::{
@@ -17,68 +17,68 @@ use crate::{
 use iosdb_core::Nanos;
 
 /// A cluster that stays slow for longer than the promised bounds, and loses its leader meanwhile.
-pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
-    let mut cluster = cluster(draw, seed);
-    if draw.coin() {
-        cluster = Cluster { nodes: *draw.pick(&[3, 5]), ..Cluster::default() };
+pub(super) fn slow_cluster(rng: &mut Sampler, seed: u64) -> Scenario {
+    let mut cluster = cluster(rng, seed);
+    if rng.coin() {
+        cluster = Cluster { nodes: *rng.pick(&[3, 5]), ..Cluster::default() };
     }
     let timeout = cluster.options.election_timeout;
     let mut scenario = Scenario { seed, cluster, run: Nanos::FOREVER, ..Scenario::default() };
-    let start = if draw.coin() { 0 } else { draw.uniform_nanos(timeout.0, timeout.0 * 4) };
-    for _ in 0..draw.range(1, 2) {
-        if draw.one_in(4) {
-            slow_processors(draw, &mut scenario, start);
+    let start = if rng.coin() { 0 } else { rng.uniform_nanos(timeout.0, timeout.0 * 4) };
+    for _ in 0..rng.range(1, 2) {
+        if rng.one_in(4) {
+            slow_processors(rng, &mut scenario, start);
             break;
         }
-        slow_members(draw, &mut scenario, start, None);
+        slow_members(rng, &mut scenario, start, None);
     }
     let step = Tolerance::slow(&scenario).step;
     scenario.run = Nanos(start) + step.times(16);
-    let at = start + draw.uniform_nanos(step.0 * 3, step.0 * 6);
-    let (node, after) = (Target::Leader, draw.coin().then(|| Nanos(draw.uniform_nanos(timeout.0, step.0 * 2))));
-    match draw.range(0, 4) {
+    let at = start + rng.uniform_nanos(step.0 * 3, step.0 * 6);
+    let (node, after) = (Target::Leader, rng.coin().then(|| Nanos(rng.uniform_nanos(timeout.0, step.0 * 2))));
+    match rng.range(0, 4) {
         0 => add(&mut scenario, at, Transfer { node, to: None }),
         1 => add(&mut scenario, at, Stop { node, restart_after: after }),
         2 => add(&mut scenario, at, Isolate { node, fault_duration: after.into() }),
-        _ => add(&mut scenario, at, Crash { node, power: Power(draw.coin()), restart_after: after }),
+        _ => add(&mut scenario, at, Crash { node, power: Power(rng.coin()), restart_after: after }),
     }
     let cluster = &mut scenario.cluster;
     (cluster.client_retry, cluster.client_deadline, cluster.session_ttl) = (step, step.times(8), step.times(16));
-    let ops = draw.log_uniform(16, 300);
-    scenario.workload = workload(draw, &scenario.cluster, scenario.run, ops);
+    let ops = rng.log_uniform(16, 300);
+    scenario.workload = workload(rng, &scenario.cluster, scenario.run, ops);
     scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) + step.times(8) };
     extend_timeouts(&mut scenario, true);
     scenario
 }
 
 /// Makes all members slow for a while, among the other faults and features of a scenario.
-pub(super) fn add_slow_period(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn add_slow_period(rng: &mut Sampler, scenario: &mut Scenario) {
     let half = scenario.run.0 / 2;
-    let (start, duration) = (draw.uniform_nanos(half / 8, half), draw.uniform_nanos(half / 4, half * 3 / 4));
-    slow_members(draw, scenario, start, Some(Nanos(duration)));
+    let (start, duration) = (rng.uniform_nanos(half / 8, half), rng.uniform_nanos(half / 4, half * 3 / 4));
+    slow_members(rng, scenario, start, Some(Nanos(duration)));
 }
 
 /// Draws up to the limits of the promise, which are a round trip of 2 s and a sync of 5 s with default settings.
-fn slow_members(draw: &mut Draw, scenario: &mut Scenario, start: u64, duration: Option<Nanos>) {
+fn slow_members(rng: &mut Sampler, scenario: &mut Scenario, start: u64, duration: Option<Nanos>) {
     let timeout = scenario.cluster.options.election_timeout.0;
     // A round trip passes each of its two members twice.
-    let (what, longest) = *draw.pick(&[(Component::Links, timeout), (Component::Disk, timeout * 10)]);
-    let slowest = draw.log_uniform_nanos(timeout / 6, longest).min(duration.map_or(u64::MAX, |duration| duration.0));
-    let quickest = slowest / draw.pick(&[1, 1, 2, 20]);
+    let (what, longest) = *rng.pick(&[(Component::Links, timeout), (Component::Disk, timeout * 10)]);
+    let slowest = rng.log_uniform_nanos(timeout / 6, longest).min(duration.map_or(u64::MAX, |duration| duration.0));
+    let quickest = slowest / rng.pick(&[1, 1, 2, 20]);
     for node in scenario.cluster.members() {
-        let by = Nanos(round_to_two_digits(draw.range(quickest, slowest)));
+        let by = Nanos(round_to_two_digits(rng.range(quickest, slowest)));
         add(scenario, start, SlowDown { node: Target::Node(node), what, by, fault_duration: duration.into() });
     }
 }
 
 /// Each process runs for only a part of each period, as in a container that has used up its quota.
-fn slow_processors(draw: &mut Draw, scenario: &mut Scenario, start: u64) {
+fn slow_processors(rng: &mut Sampler, scenario: &mut Scenario, start: u64) {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let pause = draw.log_uniform_nanos(timeout / 6, timeout * 3 / 2);
-    let flap = Flap { times: 200, gap: Nanos(draw.uniform_nanos(pause / 8, pause)) };
-    let (fault_duration, spread) = (FaultDuration { time: Some(Nanos(pause)), flap: Some(flap) }, draw.range(0, 1));
+    let pause = rng.log_uniform_nanos(timeout / 6, timeout * 3 / 2);
+    let flap = Flap { times: 200, gap: Nanos(rng.uniform_nanos(pause / 8, pause)) };
+    let (fault_duration, spread) = (FaultDuration { time: Some(Nanos(pause)), flap: Some(flap) }, rng.range(0, 1));
     for node in scenario.cluster.members() {
-        let at = start + draw.uniform_nanos(1, pause) * spread;
+        let at = start + rng.uniform_nanos(1, pause) * spread;
         add(scenario, at, Pause { node: Target::Node(node), fault_duration });
     }
 }

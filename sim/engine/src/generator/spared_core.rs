@@ -6,7 +6,7 @@
 //! triggered a bug with a lasting effect, such as a timer that is never set again or a client that is never answered,
 //! that bug then shows up as an outage.
 
-use super::draw::Draw;
+use super::sampler::Sampler;
 use crate::choice::round_to_two_digits;
 use crate::scenario::{
     Action, Condition, Line, Links, Order, Scenario, Target,
@@ -18,8 +18,8 @@ use iosdb_core::{NodeId, NodeSet, Nanos, Time};
 const RUN_TIMEOUTS_MIN: u64 = 32;
 
 /// Keeps faults away from the stable members, if the quorum system permits the other members to fail.
-pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
-    let non_stable = non_stable_members(draw, scenario);
+pub(super) fn spared_core(rng: &mut Sampler, scenario: &mut Scenario) {
+    let non_stable = non_stable_members(rng, scenario);
     if non_stable.is_empty() {
         return;
     }
@@ -51,29 +51,29 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
         add_line(healed_at, Resume { node: Target::Node(node) }.into());
         add_line(healed_at, Restart { node: Target::Node(node) }.into());
     }
-    for _ in 0..draw.range(2, 12) {
+    for _ in 0..rng.range(2, 12) {
         let node = non_stable
             .iter()
-            .nth(draw.range(0, non_stable.len() as u64 - 1) as usize)
+            .nth(rng.range(0, non_stable.len() as u64 - 1) as usize)
             .expect("the position is within the set");
-        let (at, node) = (draw.uniform_nanos(healed_at, run), Target::Node(node));
-        let duration = Some(Nanos(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4)));
+        let (at, node) = (rng.uniform_nanos(healed_at, run), Target::Node(node));
+        let duration = Some(Nanos(rng.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4)));
         add_line(
             at,
-            match draw.range(0, 2) {
+            match rng.range(0, 2) {
                 0 => Isolate { node, fault_duration: duration.into() }.into(),
                 1 => Pause { node, fault_duration: duration.into() }.into(),
-                _ => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
+                _ => Crash { node, power: Power(rng.coin()), restart_after: duration }.into(),
             },
         );
     }
 }
 
 /// A set of members that may all fail at once, because the remaining members contain a quorum of each phase.
-fn non_stable_members(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
+fn non_stable_members(rng: &mut Sampler, scenario: &Scenario) -> NodeSet {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
-    let first = draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8;
+    let first = rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8;
     let mut stable = quorums.members();
     for position in 0..scenario.cluster.nodes {
         let rest = stable.without(NodeId((first + position) % scenario.cluster.nodes));

@@ -1,7 +1,7 @@
 //! Members accept one batch in two views, and an answer of the first view arrives late. Together the answers may be as
 //! many as a quorum, although the batch is not chosen.
 
-use super::{draw::Draw, rare::when};
+use super::{sampler::Sampler, rare::when};
 use crate::scenario::{
     Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target,
     faults::{Change, Isolate, Reject, Settings},
@@ -11,20 +11,20 @@ use iosdb_core::{Delegate, NodeId, Nanos, View};
 /// The usual view of the first leader.
 const FIRST_VIEW: Option<View> = Some(View { round: 1, node: NodeId(0) });
 
-pub(super) fn split_quorum(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn split_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     match (configuration.quorums().smallest_phase2_quorum(), scenario.cluster.options.delegate) {
         // A leader and any other member would choose the batch.
         (..3, _) => {}
         (_, Delegate::Rotate(_)) => at_a_delegate(scenario),
-        (quorum, _) if draw.one_in(6) => at_the_leader(draw, scenario, quorum),
+        (quorum, _) if rng.one_in(6) => at_the_leader(rng, scenario, quorum),
         _ => {}
     }
 }
 
 /// One follower accepts the batch. Then the leader moves to its next view, in which too few others accept it.
-fn at_the_leader(draw: &mut Draw, scenario: &mut Scenario, quorum: usize) {
-    let (timeout, index) = (scenario.cluster.options.election_timeout.0, Some(draw.range(3, 6)));
+fn at_the_leader(rng: &mut Sampler, scenario: &mut Scenario, quorum: usize) {
+    let (timeout, index) = (scenario.cluster.options.election_timeout.0, Some(rng.range(3, 6)));
     scenario.overrides.push(delay(MessageKind::Accepted, None, FIRST_VIEW, index, timeout / 4));
     scenario.overrides.push(delay(MessageKind::Accept, Some(NodeId(1)), FIRST_VIEW, index, 100_000));
     for follower in 1..scenario.cluster.nodes {

@@ -1,13 +1,13 @@
 //! Decides at random whether the clients of a run authenticate as users.
 
-use super::Draw;
+use super::Sampler;
 use crate::scenario::Scenario;
 use iosdb_core::Limits;
 
 /// Enables users in a fifth of the scenarios that have a client besides the administrator.
-pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn add_users(rng: &mut Sampler, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
-    if cluster.clients < 2 || !draw.one_in(5) {
+    if cluster.clients < 2 || !rng.one_in(5) {
         return;
     }
     workload.users = true;
@@ -22,8 +22,8 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
         // all clients share one user, n sessions therefore need a limit of 2n - 1.
         *sessions = 2 * *sessions - 1;
     }
-    workload.user_limits = draw.coin();
-    if workload.etcd.clients > 0 && !draw.one_in(3) {
+    workload.user_limits = rng.coin();
+    if workload.etcd.clients > 0 && !rng.one_in(3) {
         // Most of these calls then concern users, and `Auth` has many methods.
         workload.etcd.rare_calls = 32 * u32::from(workload.etcd.clients);
     }
@@ -36,10 +36,10 @@ mod tests {
     /// With a limit of six sessions for six clients, the last client never gets a session.
     #[test]
     fn a_lowered_session_limit_has_room_for_all_clients_of_one_user() {
-        let (mut scenario, mut draw) = (Scenario::default(), Draw::new(0));
+        let (mut scenario, mut rng) = (Scenario::default(), Sampler::new(0));
         (scenario.cluster.clients, scenario.cluster.options.limits.sessions) = (6, 6);
         while !scenario.workload.users {
-            add_users(&mut draw, &mut scenario);
+            add_users(&mut rng, &mut scenario);
         }
         assert_eq!((scenario.cluster.clients, scenario.cluster.options.limits.sessions), (6, 11));
     }

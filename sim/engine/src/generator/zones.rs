@@ -1,6 +1,6 @@
 //! Puts the members of a finished scenario into zones, and loses one of them.
 
-use super::{combinations::add, draw::Draw, rare::has_long_timeouts};
+use super::{combinations::add, sampler::Sampler, rare::has_long_timeouts};
 use crate::scenario::{
     Action, Endpoint, Scenario, Target,
     faults::{Crash, Power},
@@ -13,22 +13,22 @@ const LONG_LOSS_TIMEOUTS: u64 = 11;
 /// A run that a long loss would make longer than this gets a short one.
 const RUN_MAX: Nanos = Nanos::secs(10);
 
-pub(super) fn lose_zone(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn lose_zone(rng: &mut Sampler, scenario: &mut Scenario) {
     // Runs without crashes check that nothing fails.
     if has_long_timeouts(scenario) || !scenario.plan.iter().any(|line| matches!(line.action, Action::Crash(_))) {
         return;
     }
-    let (names, members) = (&ZONES[..draw.range(2, 3) as usize], scenario.cluster.members());
+    let (names, members) = (&ZONES[..rng.range(2, 3) as usize], scenario.cluster.members());
     for id in &members {
-        scenario.sites.zones.entry((*draw.pick(names)).to_owned()).or_default().push(Endpoint::Node(*id));
+        scenario.sites.zones.entry((*rng.pick(names)).to_owned()).or_default().push(Endpoint::Node(*id));
     }
-    let zone = scenario.sites.zone_of(Endpoint::Node(*draw.pick(&members))).expect("each member has a zone");
-    let (lost, power) = (scenario.sites.members(zone), Power(draw.coin()));
+    let zone = scenario.sites.zone_of(Endpoint::Node(*rng.pick(&members))).expect("each member has a zone");
+    let (lost, power) = (scenario.sites.members(zone), Power(rng.coin()));
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
-    let mut at = draw.uniform_nanos(run / 10, run);
-    let mut length = Nanos(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4));
+    let mut at = rng.uniform_nanos(run / 10, run);
+    let mut length = Nanos(rng.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4));
     let longer = scenario.run + timeout.times(LONG_LOSS_TIMEOUTS + 1);
-    if draw.coin() && longer <= RUN_MAX {
+    if rng.coin() && longer <= RUN_MAX {
         // It comes after the other faults, so that its own outcome shows. The clients go on at their pace.
         (at, length, scenario.run) = (run, timeout.times(LONG_LOSS_TIMEOUTS), longer);
         scenario.workload.ops = (u64::from(scenario.workload.ops) * longer.0 / run) as u32;

@@ -380,11 +380,11 @@ impl Workload {
         let draw =
             |high, what| choose.between(0, high, Stream::Watch, &[u64::from(client), u64::from(number), what, 0, 0]);
         let has_random_keys = self.random_clients > 0 && draw(2, 6) > 0;
-        let draw_key = |what| match has_random_keys {
+        let generate_key = |what| match has_random_keys {
             true => random_key(draw(u32::MAX.into(), what)).to_vec(),
             false => format!("k{}", draw(u64::from(self.keys.max(1)) - 1, what)).into_bytes(),
         };
-        let (first, end) = (draw_key(0), draw_key(1));
+        let (first, end) = (generate_key(0), generate_key(1));
         let keys = match draw(3, 2) {
             0 => Keys::ALL,
             1 => Keys::From(&first),

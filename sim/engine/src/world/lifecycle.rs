@@ -235,7 +235,7 @@ impl World {
     /// result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let (is_random, is_healed) = (self.scenario.cluster.upgrades, self.is_healed(id));
-        let capacity = self.scenario.cluster.capacities.then(|| self.draw_capacity(id));
+        let capacity = self.scenario.cluster.capacities.then(|| self.generate_capacity(id));
         let (service, may_be_rejected) = (self.empty_service(), self.may_old_binary_be_rejected());
         let old_service = self.subject.as_ref().and_then(|subject| Some(subject.old.as_ref()?.service.clone()));
         let (has_syncs, config) = (self.has_witnesses(id), self.config_of(id));

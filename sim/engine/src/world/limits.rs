@@ -30,7 +30,7 @@ impl World {
 
     /// The capacity with which a member starts. It varies the limits that the scenario has lowered. A new disk gets the
     /// largest quota, because liveness may depend on its promotion.
-    pub(super) fn draw_capacity(&mut self, id: NodeId) -> Capacity {
+    pub(super) fn generate_capacity(&mut self, id: NodeId) -> Capacity {
         let (cluster, process) = (&self.scenario.cluster, &self.processes[usize::from(id.0)]);
         let quarters = self.choose.between(0, 4, Stream::Capacity, &[id.0.into(), process.incarnation.into()]);
         let raise = |bytes: u64, quarters| bytes.saturating_add(bytes / 4 * quarters);

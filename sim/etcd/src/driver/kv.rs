@@ -12,7 +12,7 @@ use iosdb_gateway::messages::etcdserverpb::{
 };
 use iosdb_sim::{
     Random,
-    internals::{store_model::KeyGroup, workloads::draw_key_group},
+    internals::{store_model::KeyGroup, workloads::generate_key_group},
 };
 
 /// The number of keys that random calls write.
@@ -153,7 +153,7 @@ impl Driver<'_> {
         let compacted = self.state().check.compacted;
         let state = self.etcd_client(client);
         let (value, lease, unwritten_keys) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
-        let group = draw_key_group(&self.world.scenario, KeyGroup::ETCD, random);
+        let group = generate_key_group(&self.world.scenario, KeyGroup::ETCD, random);
         let around_queue = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });
         RequestGenerator { random, executed, compacted, group, around_queue, value, lease, unwritten_keys }
     }

@@ -174,19 +174,19 @@ impl World {
         self.rng.next_u64() % limit
     }
 
-    fn draw_key(&mut self) -> Vec<u8> {
+    fn generate_key(&mut self) -> Vec<u8> {
         vec![b'a' + self.draw(12) as u8]
     }
 
     fn write(&mut self) {
-        let (one, other) = (self.draw_key(), self.draw_key());
+        let (one, other) = (self.generate_key(), self.generate_key());
         let value = vec![b'v'; self.draw(600) as usize];
         let second = (one != other).then(|| (other, vec![b'w']));
         self.service.write([(one, value)].into_iter().chain(second));
     }
 
     fn add_watch(&mut self, tag: u64, from: Revision) {
-        let (first, end) = (self.draw_key(), self.draw_key());
+        let (first, end) = (self.generate_key(), self.generate_key());
         let id = (ConnectionId(tag % 3), tag);
         let request = Bytes::from(vec![first[0], end[0]]);
         let credit = self.draw(2000) as u32;

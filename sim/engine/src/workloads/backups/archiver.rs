@@ -64,7 +64,7 @@ enum Stage {
     Stopped,
 }
 
-fn draw_options(random: &mut Random, step: Nanos, has_faults: bool) -> FollowOptions {
+fn generate_options(random: &mut Random, step: Nanos, has_faults: bool) -> FollowOptions {
     FollowOptions {
         read_every: Nanos(step.0 / 2),
         segment_every: step.times(1 + random.below(4)),
@@ -114,7 +114,7 @@ impl Driver<'_> {
         }
         let options = match self.world.scenario.workload.has_bursts() {
             true => FollowOptions::default(),
-            false => draw_options(&mut random, step, self.world.scenario.workload.archive_faults),
+            false => generate_options(&mut random, step, self.world.scenario.workload.archive_faults),
         };
         let archive = Archive { keep_for: options.keep_for, ..Archive::default() };
         self.state_mut().archiver = Some(Archiver {

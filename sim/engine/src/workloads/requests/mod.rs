@@ -129,7 +129,7 @@ impl Step for NextRequest {
 }
 
 /// The keys for one request of a client that would use `own` if keys were not shared.
-pub fn draw_key_group(scenario: &Scenario, own: KeyGroup, random: &mut Random) -> KeyGroup {
+pub fn generate_key_group(scenario: &Scenario, own: KeyGroup, random: &mut Random) -> KeyGroup {
     let workload = &scenario.workload;
     match workload.shared_keys.then(|| random.below(16)) {
         None => own,
@@ -205,7 +205,7 @@ impl Driver<'_> {
             // A run reaches a lowered `expired_keys` limit only if several leases expire together.
             let aligns_leases =
                 self.world.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
-            let group = draw_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
+            let group = generate_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
             let mut requests = RandomRequests { random, state, group, granted_lease, raises_alarms, aligns_leases };
             let needs_single_operation = self.world.is_tenant(client_id) && number % 3 > 0;
             if self.world.scenario.cluster.wall_clocks && number % 8 == 7 {

@@ -1,6 +1,6 @@
 //! Clients that run [undo](iosdb_store::undo) between their random requests.
 
-use super::{Driver, State, draw_key_group};
+use super::{Driver, State, generate_key_group};
 use crate::{
     coverage::Mark,
     store_model::{KeyGroup, StoreModel},
@@ -70,7 +70,7 @@ impl Driver<'_> {
     /// listing of leases. `None` if the client should send an ordinary random request.
     pub(super) fn next_undo_request(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let mut random = Random::new(self.world.choose, client_id, !(number as u32));
-        let group = draw_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
+        let group = generate_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
         if self.client(client_id).undo_client.request_count == REQUESTS_MAX {
             return None;
         }

@@ -150,7 +150,7 @@ impl World {
         self.end_process(at, false);
     }
 
-    fn draw_nonce(&self, at: NodeId) -> u128 {
+    fn generate_nonce(&self, at: NodeId) -> u128 {
         let half = |half| u128::from(self.choose.u64(Stream::DataDirectoryId, &[at.0.into(), self.now().0, half]));
         half(0) << 64 | half(1)
     }
@@ -169,7 +169,7 @@ impl World {
         genesis: &Configuration,
         state: Machine<AnyService>,
     ) -> Vec<DiskAction> {
-        let restoration = Restoration::new(id, genesis, state, RestoredLeases::Keep, self.draw_nonce(at) as u64);
+        let restoration = Restoration::new(id, genesis, state, RestoredLeases::Keep, self.generate_nonce(at) as u64);
         restoration.expect("the counters of a short run cannot overflow").collect()
     }
 
@@ -186,7 +186,7 @@ impl World {
         let (past, contents) = (self.past_of_state(backup.as_ref()), backup.as_ref().map_or("no data", |_| "a backup"));
         let actions = match backup {
             Some(state) => self.restoration(at, id, &genesis, state),
-            None => journal::format(id, DataDirectoryId(self.draw_nonce(at)), &genesis),
+            None => journal::format(id, DataDirectoryId(self.generate_nonce(at)), &genesis),
         };
         self.install(at, actions, metadata.of_cluster(&genesis, addresses), past);
         self.tell(at, "new disk", || format!("installs a disk with {contents}, as member {} of {machines}", id.0));
@@ -209,7 +209,7 @@ impl World {
         let source = nodes[memberships.iter().position(|it| it == membership).expect("it is one of them")].0;
         let genesis = Configuration::new(membership.genesis.clone()).expect("a member reports a valid configuration");
         let bootstrap = membership.bootstrapped.clone().expect("a cluster with a place is bootstrapped");
-        let actions = journal::format_to_join(id, self.draw_nonce(at), &genesis, bootstrap).expect("they match");
+        let actions = journal::format_to_join(id, self.generate_nonce(at), &genesis, bootstrap).expect("they match");
         let addresses = membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).chain([(id, own)]);
         let past = self.directory(source).past.of_joiner();
         self.install(at, actions, metadata.of_cluster(&genesis, addresses.collect()), past);
@@ -265,7 +265,7 @@ impl World {
         let metadata = self.directory(at).metadata.clone().expect("only a disk starts");
         let (command, own) = (self.machine(at).image.command, addresses_of(self.machine(at).image.address));
         self.directory(at).past.was_forced = command.is_forced;
-        let (now, seed, is_sealed) = (self.now(), self.draw_nonce(at) as u64, self.is_sealed(at));
+        let (now, seed, is_sealed) = (self.now(), self.generate_nonce(at) as u64, self.is_sealed(at));
         let process = &mut self.processes[usize::from(at.0)];
         let id = identity_in(&mut process.disk).expect("the disk is undamaged").node;
         let mut addresses = BTreeMap::from([(id, own)]);

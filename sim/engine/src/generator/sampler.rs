@@ -89,11 +89,11 @@ pub(crate) enum Substream {
 }
 
 /// Draws integers from one random sequence.
-pub(crate) struct Draw {
+pub(crate) struct Sampler {
     rng: ChaCha8Rng,
 }
 
-impl Draw {
+impl Sampler {
     /// The main sequence of a seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self { rng: ChaCha8Rng::seed_from_u64(seed) }
@@ -101,9 +101,9 @@ impl Draw {
 
     /// A substream: a separate sequence of the same seed. Draws from it do not change any draw of the main sequence.
     pub(crate) fn substream(seed: u64, stream: Substream) -> Self {
-        let mut draw = Self::new(seed);
-        draw.rng.set_stream(stream as u64);
-        draw
+        let mut rng = Self::new(seed);
+        rng.rng.set_stream(stream as u64);
+        rng
     }
 
     /// A uniform number from `low` to `high`, both inclusive.
