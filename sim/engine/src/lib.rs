@@ -32,7 +32,7 @@ mod shrink;
 mod simulation;
 mod store_model;
 mod story;
-mod subject;
+mod system_under_test;
 mod sweep;
 mod describe;
 mod workloads;
@@ -43,7 +43,7 @@ pub use outcome::{Counter, Outcome};
 pub use scenario::{ParseError, Scenario};
 pub use shrink::Shrunk;
 pub use simulation::Simulation;
-pub use subject::{Applied, News, Random, Request};
+pub use system_under_test::{Applied, News, Random, Request};
 pub use sweep::FailedRun;
 
 /// Internals for the `sim` binary and for workloads in other crates. They are not part of the stable API.

@@ -5,7 +5,7 @@ use crate::{
         Action, Call, Condition, Line, Scenario, Target, check,
         faults::{Crash, Downgrade, Power, Stop, Upgrade},
     },
-    subject::RAISE,
+    system_under_test::RAISE,
 };
 use iosdb_core::{Nanos, Time, service::Access};
 

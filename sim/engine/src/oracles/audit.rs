@@ -8,7 +8,7 @@ use super::{Event, Kind, availability::has_lost_state, model_check::ModelCheck, 
 use crate::{
     oracle::{Oracle, Violation},
     oracles::ghost::Ghost,
-    subject::AnyService,
+    system_under_test::AnyService,
 };
 use iosdb_core::{
     DataDirectoryId, Epoch, Index, Input, Node, NodeId, Options, Output, Reservation, Membership, Time,

@@ -6,7 +6,7 @@ use super::{
     model_check::ModelCheck,
     view::{ClusterView, Member, OperationRecord},
 };
-use crate::{oracle::Oracle, oracles::ghost::Ghost, scenario::Scenario, subject::AnyService};
+use crate::{oracle::Oracle, oracles::ghost::Ghost, scenario::Scenario, system_under_test::AnyService};
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{

@@ -10,7 +10,7 @@ use crate::{
     choice::Stream,
     oracle::{Oracle, Violation},
     outcome::Counter,
-    subject::{ClientOperation, ServiceUnderTest, Step},
+    system_under_test::{ClientOperation, ServiceUnderTest, Step},
     describe::cited,
 };
 use iosdb_checker::{
@@ -31,7 +31,7 @@ const SEARCH_STEPS_MAX: u64 = 50_000;
 
 pub struct HistoryCheck {
     /// The service that the members run, if it is not the store.
-    pub subject: Option<Arc<ServiceUnderTest>>,
+    pub system_under_test: Option<Arc<ServiceUnderTest>>,
 }
 
 impl HistoryCheck {
@@ -51,8 +51,8 @@ impl HistoryCheck {
     /// Checks the history of a run that has no other violation.
     fn check_history(&self, event: &Event<'_>) -> Verdict {
         event.count(Oracle::Linearizability);
-        if let Some(subject) = &self.subject {
-            return self.check_subject(event, subject);
+        if let Some(system_under_test) = &self.system_under_test {
+            return self.check_subject(event, system_under_test);
         }
         let verdict = if event.choose().chance(BLACK_BOX_PPM, Stream::Sample, &[2]) {
             match search(event.cluster.history(), SEARCH_STEPS_MAX) {
@@ -81,7 +81,7 @@ impl HistoryCheck {
     }
 
     /// Compares all answers with the model of the service, if the service has a model.
-    fn check_subject(&self, event: &Event<'_>, subject: &ServiceUnderTest) -> Verdict {
+    fn check_subject(&self, event: &Event<'_>, system_under_test: &ServiceUnderTest) -> Verdict {
         let operations = event.cluster.history().operations().iter().zip(event.cluster.records());
         let calls = operations.map(|(operation, record)| ClientOperation {
             client: record.client,
@@ -97,7 +97,7 @@ impl HistoryCheck {
             },
             is_rejected: operation.outcome == history::Outcome::NotDone,
         });
-        if let Err(text) = subject.check(&calls.collect::<Vec<_>>(), &steps(event)) {
+        if let Err(text) = system_under_test.check(&calls.collect::<Vec<_>>(), &steps(event)) {
             return event.violation(Oracle::Linearizability, text);
         }
         Ok(())
@@ -183,7 +183,7 @@ mod tests {
             let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
             let answers = vec![CommandReply::Value { value: data(value), metadata }];
             fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers });
-            let verdict = HistoryCheck { subject: None }.observe(&fixture.event(Kind::Ended));
+            let verdict = HistoryCheck { system_under_test: None }.observe(&fixture.event(Kind::Ended));
             assert_eq!(violated(verdict), expected);
             assert_eq!(fixture.tally.borrow().checks.get(Oracle::Linearizability), 1);
         }

@@ -17,7 +17,7 @@ use super::{Event, Kind};
 use crate::{
     oracle::{Oracle, Violation},
     scenario::Scenario,
-    subject::AnyService,
+    system_under_test::AnyService,
 };
 use iosdb_core::{Index, Input, Node, NodeId, NodeEvent, Options, Output, Nanos, Time, message::PeerMessage};
 

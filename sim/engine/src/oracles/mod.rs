@@ -38,7 +38,7 @@ pub mod wall_clocks;
 
 pub use event::{Earlier, Event, Kind, Tally};
 
-use crate::{oracle::Violation, scenario::Scenario, subject::ServiceUnderTest};
+use crate::{oracle::Violation, scenario::Scenario, system_under_test::ServiceUnderTest};
 use std::{any::Any, sync::Arc};
 
 pub type Verdict = Result<(), Violation>;
@@ -93,18 +93,18 @@ impl Default for Oracles {
 }
 
 impl Oracles {
-    /// `subject` is the service that the members run, if it is not the store.
-    pub(crate) fn new(scenario: &Scenario, subject: Option<Arc<ServiceUnderTest>>) -> Self {
+    /// `system_under_test` is the service that the members run, if it is not the store.
+    pub(crate) fn new(scenario: &Scenario, system_under_test: Option<Arc<ServiceUnderTest>>) -> Self {
         Self {
             leader_contacts: leader_contact::LeaderContacts::new(scenario),
-            model: model_check::ModelCheck::new(scenario, subject.is_none()),
+            model: model_check::ModelCheck::new(scenario, system_under_test.is_none()),
             permissions: Default::default(),
             allowances: Default::default(),
             lease_duration: Default::default(),
             divergence: Default::default(),
             clocks: Default::default(),
             clients: client_check::ClientChecks::new(scenario),
-            history: history_check::HistoryCheck { subject },
+            history: history_check::HistoryCheck { system_under_test },
             availability: availability::Availability::new(scenario),
             slow_availability: availability::Availability::slow(scenario),
             roles: roles::Roles::new(scenario),

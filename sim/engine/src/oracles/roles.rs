@@ -7,7 +7,7 @@
 //! Waits are measured on the leader's own clock.
 
 use super::{Event, Kind, Verdict};
-use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
+use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, system_under_test::AnyService};
 use iosdb_core::{
     Epoch, Index, Node, NodeId, NodeSet, NodeEvent, Role, Nanos, Time,
     message::{self, ClientResponse},

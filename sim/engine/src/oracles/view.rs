@@ -1,6 +1,6 @@
 //! What an oracle may read of members and clients, besides the events that it has seen.
 
-use crate::subject::AnyService;
+use crate::system_under_test::AnyService;
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{

@@ -124,14 +124,14 @@ pub fn current_name(name: &str) -> &str {
 
 /// The fields of a message that triggers and overrides match, and that random choices about the message hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Subject {
+pub struct MessageFields {
     pub kind: MessageKind,
     pub view: Option<View>,
     /// The log index; for a range of indexes, the first one.
     pub index: Option<Index>,
 }
 
-impl Subject {
+impl MessageFields {
     pub fn of(message: &PeerMessage) -> Self {
         let (kind, view, index) = match message {
             PeerMessage::Hello(_) => (MessageKind::Hello, None, None),

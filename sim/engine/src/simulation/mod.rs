@@ -11,7 +11,7 @@ use crate::{
     scenario::Scenario,
     shrink::{self, Runner, Shrunk},
     story,
-    subject::{
+    system_under_test::{
         Actor, AnyService, Applied, Checked, Model, News, Notation, OldBinary, OldType, Part, Random, Request,
         ServiceUnderTest, TypedActor, TypedModel,
     },
@@ -40,7 +40,7 @@ use std::{
 /// observable. The simulator checks this too.
 #[derive(Clone)]
 pub struct Simulation {
-    subject: Arc<ServiceUnderTest>,
+    system_under_test: Arc<ServiceUnderTest>,
 }
 
 impl Simulation {
@@ -69,7 +69,7 @@ impl Simulation {
         client: impl FnMut(&mut Random, News<M>) -> Request<M::Command, M::Query> + Clone + Send + Sync + 'static,
         check: impl FnMut(Applied<'_, M>) + Clone + Send + Sync + 'static,
     ) -> Self {
-        let subject = ServiceUnderTest {
+        let system_under_test = ServiceUnderTest {
             service: Checked::service(invariant, Part::Alone),
             service_as: Some(Box::new(move |part| Checked::service(invariant, part))),
             old: None,
@@ -77,7 +77,7 @@ impl Simulation {
             actor: Box::new(move || Box::new(TypedActor { decide: Box::new(client.clone()), heard: Vec::new() })),
             model: Some(Box::new(move || Box::new(TypedModel { service: Typed::default(), check: check.clone() }))),
         };
-        Self { subject: Arc::new(subject) }
+        Self { system_under_test: Arc::new(system_under_test) }
     }
 
     /// Simulates members that start with `service`, and clients that send the requests made by `request`.
@@ -92,7 +92,7 @@ impl Simulation {
             Box::new(move |random: &mut Random| request(random))
         });
         Self {
-            subject: Arc::new(ServiceUnderTest { service, service_as: None, old: None, notation, actor, model: None }),
+            system_under_test: Arc::new(ServiceUnderTest { service, service_as: None, old: None, notation, actor, model: None }),
         }
     }
 
@@ -109,8 +109,8 @@ impl Simulation {
             let (state, answer) = (start.clone(), Arc::clone(&answer));
             Box::new(SequentialModel { state, answer })
         };
-        let subject = Arc::into_inner(self.subject).expect("a simulation gets its model before it is used");
-        Self { subject: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..subject }) }
+        let system_under_test = Arc::into_inner(self.system_under_test).expect("a simulation gets its model before it is used");
+        Self { system_under_test: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..system_under_test }) }
     }
 
     /// Makes members begin with the type `Old`. Each seed upgrades all of them, takes them back, upgrades them again,
@@ -119,10 +119,10 @@ impl Simulation {
     /// Panics unless this is a new simulation of a type.
     #[must_use]
     pub fn upgrading_from<Old: StateMachine + Send + Sync + 'static>(self) -> Self {
-        let subject = Arc::into_inner(self.subject).expect("a simulation gets its old type before it is used");
-        let service = subject.service_as.as_ref().expect("only a type is upgraded")(Part::New(OldType::of::<Old>()));
+        let system_under_test = Arc::into_inner(self.system_under_test).expect("a simulation gets its old type before it is used");
+        let service = system_under_test.service_as.as_ref().expect("only a type is upgraded")(Part::New(OldType::of::<Old>()));
         let old = Some(OldBinary { service: Checked::<Old>::service(None, Part::Old), version: Old::VERSION });
-        Self { subject: Arc::new(ServiceUnderTest { service, old, ..subject }) }
+        Self { system_under_test: Arc::new(ServiceUnderTest { service, old, ..system_under_test }) }
     }
 
     /// The scenario that [`Simulation::check`] runs for a seed.
@@ -161,7 +161,7 @@ impl Simulation {
     /// Finds the smallest scenario that fails in the same way, if possible with a line for each request.
     /// Returns `None` if `scenario` does not fail.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
-        if let Some(shrunk) = sequences::find_shortest(&self.subject, scenario, &mut self.world()) {
+        if let Some(shrunk) = sequences::find_shortest(&self.system_under_test, scenario, &mut self.world()) {
             return Some(shrunk);
         }
         let shrunk = shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())?;
@@ -182,12 +182,12 @@ impl Simulation {
     }
 
     fn source(&self) -> ScenarioSource {
-        let version = self.subject.service.program().map_or(1, |program| program.version);
-        ScenarioSource::Service { old_version: self.subject.old.as_ref().map(|old| old.version), version }
+        let version = self.system_under_test.service.program().map_or(1, |program| program.version);
+        ScenarioSource::Service { old_version: self.system_under_test.old.as_ref().map(|old| old.version), version }
     }
 
     fn world(&self) -> World {
-        World::of(Arc::clone(&self.subject))
+        World::of(Arc::clone(&self.system_under_test))
     }
 }
 

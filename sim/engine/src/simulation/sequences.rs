@@ -11,7 +11,7 @@ use crate::{
     outcome::Outcome,
     scenario::{Call, Scenario},
     shrink::{Candidate, Runner, Shrunk, shrink},
-    subject::{AnyService, Model, Random, Request, ServiceUnderTest},
+    system_under_test::{AnyService, Model, Random, Request, ServiceUnderTest},
 };
 use iosdb_core::{
     CallerRef, Index, Nanos, Time,
@@ -29,9 +29,9 @@ const PAUSES: [Nanos; 6] = [PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, Nanos::m
 type Sequence = Vec<(Time, Request)>;
 
 /// Returns `None` if no sequence without faults fails like `original`.
-pub(super) fn find_shortest(subject: &ServiceUnderTest, original: &Scenario, world: &mut dyn Runner) -> Option<Shrunk> {
+pub(super) fn find_shortest(system_under_test: &ServiceUnderTest, original: &Scenario, world: &mut dyn Runner) -> Option<Shrunk> {
     let property = world.run(original).violation.filter(|it| it.oracle == Oracle::Health)?.property();
-    let mut search = Search { subject, original, property, executed: 0 };
+    let mut search = Search { system_under_test, original, property, executed: 0 };
     let mut best: Option<(usize, Shrunk)> = None;
     for seed in 0.. {
         let shortest = best.as_ref().map_or(usize::MAX, |(length, _)| *length);
@@ -52,7 +52,7 @@ pub(super) fn find_shortest(subject: &ServiceUnderTest, original: &Scenario, wor
 }
 
 struct Search<'a> {
-    subject: &'a ServiceUnderTest,
+    system_under_test: &'a ServiceUnderTest,
     original: &'a Scenario,
     property: String,
     executed: usize,
@@ -61,7 +61,7 @@ struct Search<'a> {
 impl Search<'_> {
     /// The requests of up to three clients, if they fail.
     fn draw(&mut self, seed: u64, length: usize) -> Option<Sequence> {
-        let mut clients: Vec<_> = (0..=seed % 3).map(|_| (self.subject.actor)()).collect();
+        let mut clients: Vec<_> = (0..=seed % 3).map(|_| (self.system_under_test.actor)()).collect();
         let (mut sequence, mut time) = (Vec::new(), Time::ZERO + START);
         let fails = self.fails(|state| {
             for number in 0..length as u32 {
@@ -100,8 +100,8 @@ impl Search<'_> {
     }
 
     fn fails(&mut self, mut requests: impl FnMut(&mut SingleState)) -> bool {
-        let model = self.subject.model.as_ref().map(|model| model());
-        let mut state = SingleState { service: self.subject.service.clone(), model, index: Index::ZERO };
+        let model = self.system_under_test.model.as_ref().map(|model| model());
+        let mut state = SingleState { service: self.system_under_test.service.clone(), model, index: Index::ZERO };
         let mut run = |_: &Scenario| {
             requests(&mut state);
             Outcome::default()
@@ -119,7 +119,7 @@ impl Search<'_> {
         let mut text = format!("workload ops=0\nrun {}\nliveness off\n", Nanos(sequence.last()?.0.0) + START);
         for (time, request) in sequence {
             let (access, bytes) = parts(request);
-            text += &format!("at {time} c0 {}\n", Call { access, words: (self.subject.notation.request)(bytes) });
+            text += &format!("at {time} c0 {}\n", Call { access, words: (self.system_under_test.notation.request)(bytes) });
         }
         text.parse().ok()
     }

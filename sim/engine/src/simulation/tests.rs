@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     oracle::Oracle,
-    subject::{ClientOperation, Step},
+    system_under_test::{ClientOperation, Step},
 };
 use iosdb_core::service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Permissions, Timed, Watchable};
 
@@ -166,7 +166,7 @@ fn nondeterminism_is_shrunk_from_its_file_alone() {
 
 #[test]
 fn replies_are_checked_against_the_model_in_log_order() {
-    let subject = simulation(None).subject;
+    let system_under_test = simulation(None).system_under_test;
     // Each call is (operation number, request, start, end, total that the client received).
     let check = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {
         let replies: Vec<[u8; 8]> = calls.iter().map(|call| call.4.to_le_bytes()).collect();
@@ -192,7 +192,7 @@ fn replies_are_checked_against_the_model_in_log_order() {
             write: Some(*position),
             log_time: iosdb_core::Time::ZERO,
         };
-        subject.check(&calls, &executed.iter().map(step).collect::<Vec<_>>())
+        system_under_test.check(&calls, &executed.iter().map(step).collect::<Vec<_>>())
     };
     let (first_write, second_write) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));
     assert_eq!(check(&[first_write, second_write], &[0, 1]), Ok(()));

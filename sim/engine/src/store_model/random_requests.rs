@@ -4,7 +4,7 @@
 //! such boundaries. The requests may read any key, but change only those of a [`KeyGroup`].
 
 use super::{KeyGroup, State};
-use crate::subject::Random;
+use crate::system_under_test::Random;
 use iosdb_core::{
     LeaseId, Revision, Nanos,
     backup::RESTORE_GAP,

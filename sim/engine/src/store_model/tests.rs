@@ -2,7 +2,7 @@
 //! requests per second than simulated clusters can.
 
 use super::*;
-use crate::{choice::Chooser, subject::Random};
+use crate::{choice::Chooser, system_under_test::Random};
 use iosdb_core::{
     Caller, Configuration, ConfigurationSpec,
     message::Rejection,

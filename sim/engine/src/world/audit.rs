@@ -1,7 +1,7 @@
 //! Chooses when members are audited.
 
 use super::{World, client_driver::OPERATOR};
-use crate::{choice::Stream, oracles::Kind, subject::AnyService};
+use crate::{choice::Stream, oracles::Kind, system_under_test::AnyService};
 use iosdb_core::{ConnectionId, Input, NodeId, recover::Recovery};
 
 /// The average number of events between two audits.

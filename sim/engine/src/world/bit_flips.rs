@@ -8,7 +8,7 @@ use super::{
     faults::{Fault, Occurrence},
     trace_event::FaultText,
 };
-use crate::{choice::Stream, outcome::Counter, scenario::faults::Flip, subject::AnyService};
+use crate::{choice::Stream, outcome::Counter, scenario::faults::Flip, system_under_test::AnyService};
 use iosdb_store::MemoryPart;
 
 impl Fault for Flip {

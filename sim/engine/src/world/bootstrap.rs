@@ -2,7 +2,7 @@
 
 use super::{World, logins::SETUP};
 use crate::{
-    choice::Stream, coverage::Mark, oracles::Kind, outcome::Counter, store_model::random_key, subject::AnyService,
+    choice::Stream, coverage::Mark, oracles::Kind, outcome::Counter, store_model::random_key, system_under_test::AnyService,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -50,7 +50,7 @@ impl World {
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
         let (mut service, workload) = (self.empty_service(), &self.scenario.workload);
         let mut setup =
-            if workload.backup_keys && self.subject.is_none() { requests_before_backup() } else { Vec::new() };
+            if workload.backup_keys && self.system_under_test.is_none() { requests_before_backup() } else { Vec::new() };
         setup.extend(SETUP.iter().filter(|_| workload.users).map(|request| request.to_bytes()));
         let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
         setup.iter().for_each(|request| service.apply(&at, request, &mut Vec::new()));

@@ -49,7 +49,7 @@ pub struct SimClient {
     /// The buffer for the outputs of a step. It is empty between steps.
     pub outputs: Vec<ClientOutput>,
     /// Set at the first random request to a service other than the store.
-    pub(crate) actor: Option<Box<dyn crate::subject::Actor>>,
+    pub(crate) actor: Option<Box<dyn crate::system_under_test::Actor>>,
 }
 
 /// The state of a client's connection to one endpoint.

@@ -18,7 +18,7 @@ use super::{
     process::DEFERRED_MAX,
     resources::request_bytes,
     scheduled::{IncarnationNumber, Scheduled},
-    subject::subject_history_outcome,
+    system_under_test::system_history_outcome,
     trace_event::{Loss, MessageId, TraceEvent},
     workload::WorldEvent,
 };
@@ -31,7 +31,7 @@ use crate::{
     scenario::{
         Cluster, Endpoint, MessageKind, Operation, Reach,
         assertion::{Expected, Observed},
-        event::Subject,
+        event::MessageFields,
     },
     describe::cited,
 };
@@ -500,7 +500,7 @@ impl World {
 
     /// Closes the client's end of a connection. The member is notified after it has received everything sent earlier.
     fn close_connection(&mut self, connection: ConnectionId) {
-        let subject = Subject { kind: MessageKind::Request, view: None, index: None };
+        let subject = MessageFields { kind: MessageKind::Request, view: None, index: None };
         let key = MessageKey { subject, number: u64::MAX - connection.0 };
         let text = if self.is_traced() { "HungUp".to_string() } else { String::new() };
         self.send_on(connection, key, text, |message_id| Scheduled::ClientClosed { connection, message_id });
@@ -541,10 +541,10 @@ impl World {
         }
     }
 
-    /// Makes a client begin the next operation of its generated workload. `self.subject` is the service under test, if
+    /// Makes a client begin the next operation of its generated workload. `self.system_under_test` is the service under test, if
     /// that service is not the store.
     fn begin_generated(&mut self, client_id: u8, number: u32) {
-        if let Some(subject) = self.subject.clone() {
+        if let Some(subject) = self.system_under_test.clone() {
             return self.submit_request(&subject, client_id, Origin::Workload);
         }
         let operation = self.scenario.workload.operation(self.choose, client_id, number);
@@ -649,9 +649,9 @@ impl World {
         }
         let (number, origin, mode) = (record.number, record.origin, record.execution_mode);
         sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);
-        let recorded = match &self.subject {
+        let recorded = match &self.system_under_test {
             None => history_outcome(&self.history.operations()[position].request, &outcome),
-            Some(subject) => Some(subject_history_outcome(subject, mode, &outcome)),
+            Some(subject) => Some(system_history_outcome(subject, mode, &outcome)),
         };
         let recorded = recorded.map(|outcome| self.change_log.without_other_workloads(outcome));
         if self.is_traced() {

@@ -23,7 +23,7 @@ use crate::{
     choice::Stream,
     oracles::{Kind, health::Injected, view::is_gateway},
     outcome::Counter,
-    scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::Subject},
+    scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::MessageFields},
 };
 use iosdb_core::{
     CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, NodeEvent, OpId, Output, ReadDisk,
@@ -158,7 +158,7 @@ impl World {
         let received = match &item {
             Scheduled::Deliver { from, message, .. } => {
                 self.emit(Kind::Received { to, message, bytes: message_bytes(message) });
-                Some((Subject::of(message), Some(*from)))
+                Some((MessageFields::of(message), Some(*from)))
             }
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
@@ -195,8 +195,8 @@ impl World {
     }
 
     /// Runs the plan lines that the arrival of a message triggers, and then delivers the message.
-    fn receive(&mut self, to: NodeId, subject: Subject, peer: Option<NodeId>, input: Input) {
-        let Subject { kind, view, index } = subject;
+    fn receive(&mut self, to: NodeId, subject: MessageFields, peer: Option<NodeId>, input: Input) {
+        let MessageFields { kind, view, index } = subject;
         if let (MessageKind::Accept | MessageKind::Accepted, Some(view), Some(index)) = (kind, view, index) {
             self.mark_late_message(to, view, index);
         }
@@ -380,10 +380,10 @@ impl World {
     fn broadcast(&mut self, id: NodeId, mut to: impl Iterator<Item = NodeId>, mut message: PeerMessage) -> bool {
         self.corrupt_state_hash(id, &mut message);
         self.mark_message(&message);
-        let Subject { kind, view, index } = Subject::of(&message);
+        let MessageFields { kind, view, index } = MessageFields::of(&message);
         let output_event = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
         let Some(message) = self.round_trip(message) else { return false };
-        let key = MessageKey { subject: Subject { kind, view, index }, number: distinguishing_number(&message) };
+        let key = MessageKey { subject: MessageFields { kind, view, index }, number: distinguishing_number(&message) };
         let mut next = to.next();
         let mut message = Some(message);
         while let Some(peer) = next {
@@ -471,7 +471,7 @@ impl World {
         connection: ConnectionId,
         response: ClientResponse,
     ) -> bool {
-        let subject = Subject { kind: MessageKind::Response, view: None, index: None };
+        let subject = MessageFields { kind: MessageKind::Response, view: None, index: None };
         let send_event =
             ProtocolEvent { kind: EventKind::Sends(subject.kind), node: id, view: None, index: None, peer: None };
         if !self.trigger(&send_event, true) {
@@ -773,5 +773,5 @@ pub(super) fn request_key(request: &ClientRequest) -> MessageKey {
         RequestKey::Write(_, sequence) => sequence.0,
         RequestKey::Tag(tag) => tag << 1 | 1 << 63,
     };
-    MessageKey { subject: Subject { kind: MessageKind::Request, view: None, index: None }, number }
+    MessageKey { subject: MessageFields { kind: MessageKind::Request, view: None, index: None }, number }
 }

@@ -14,7 +14,7 @@ use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::{Endpoint, SyncEffect, Target},
-    subject::AnyService,
+    system_under_test::AnyService,
 };
 use iosdb_core::{Incarnation, Node, NodeId, OpenError, Nanos, Time, journal::Recovered, service::Integrity};
 use std::mem;
@@ -237,7 +237,7 @@ impl World {
         let (is_random, is_healed) = (self.scenario.cluster.upgrades, self.is_healed(id));
         let capacity = self.scenario.cluster.capacities.then(|| self.generate_capacity(id));
         let (service, may_be_rejected) = (self.empty_service(), self.may_old_binary_be_rejected());
-        let old_service = self.subject.as_ref().and_then(|subject| Some(subject.old.as_ref()?.service.clone()));
+        let old_service = self.system_under_test.as_ref().and_then(|system| Some(system.old.as_ref()?.service.clone()));
         let (has_syncs, config) = (self.has_witnesses(id), self.config_of(id));
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];

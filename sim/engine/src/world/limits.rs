@@ -9,7 +9,7 @@ use crate::{
         sometimes,
     },
     oracles::Kind,
-    subject::AnyService,
+    system_under_test::AnyService,
 };
 use iosdb_core::{
     Capacity, ConnectionId, Limit, Limits, NodeId,
@@ -25,7 +25,7 @@ impl World {
         let (key_bytes_max, quota_bytes) = (4 << 10, self.scenario.cluster.quota_bytes);
         let limits = iosdb_store::Limits { key_bytes_max, quota_bytes, ..Default::default() };
         let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
-        self.subject.as_ref().map_or_else(|| AnyService::Store(store()), |subject| subject.service.clone())
+        self.system_under_test.as_ref().map_or_else(|| AnyService::Store(store()), |system| system.service.clone())
     }
 
     /// The capacity with which a member starts. It varies the limits that the scenario has lowered. A new disk gets the

@@ -36,7 +36,7 @@ use crate::{
     oracles::{Kind, availability::is_log_full, message_budget::Progress},
     outcome::Counter,
     scenario::{Liveness, Operation, Target, StoreCommand},
-    subject::AnyService,
+    system_under_test::AnyService,
 };
 use iosdb_core::{Index, Node, NodeId, NodeSet, NodeEvent, Nanos, Time};
 
@@ -204,7 +204,7 @@ impl World {
 
     /// Submits a client's next operation of the liveness phase: first a write, then a read of the written key.
     pub(super) fn begin_final_operation(&mut self, client_id: u8) {
-        if let Some(subject) = self.subject.clone() {
+        if let Some(subject) = self.system_under_test.clone() {
             return self.submit_request(&subject, client_id, Origin::Liveness);
         }
         let key = format!("fresh{client_id}").into_bytes();

@@ -21,7 +21,7 @@ impl World {
         let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
         let (options, shipped, mut coins) = (&mut config.options, Options::default(), self.coins(id, 0));
         // As in `iosdb-embed`.
-        options.check_replay |= self.subject.is_some();
+        options.check_replay |= self.system_under_test.is_some();
         // The scenario's values are the bounds that the oracles know, and the sizes that a run can afford.
         let nearby = Options {
             max_batch: options.max_batch.min(2).max(options.max_batch / 2),

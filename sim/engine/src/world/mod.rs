@@ -25,7 +25,7 @@
 //! | `logins` | the users of clients |
 //! | `change_log` | the changes of the store, as the oracles and the history see them |
 //! | [`workload`] | the interface to the [store's workloads](crate::workloads), and to those of other crates |
-//! | `subject` | clients of a service other than the store |
+//! | `system_under_test` | clients of a service other than the store |
 //! | `transit` | the ids of messages, and those that are held back or copied |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -82,7 +82,7 @@ mod rehearsal;
 mod resources;
 mod script;
 mod silence;
-mod subject;
+mod system_under_test;
 pub mod timeline;
 mod trace;
 pub mod trace_event;
@@ -97,7 +97,7 @@ use crate::{
     oracles::{Kind, Oracles, Tally, ghost::Ghost},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Expect, Order, Refinement, Scenario},
-    subject::ServiceUnderTest,
+    system_under_test::ServiceUnderTest,
 };
 use audit::PendingChecks;
 use change_log::ChangeLog;
@@ -135,7 +135,7 @@ const ENCODE_PPM: u32 = 50_000;
 #[derive(Default)]
 pub struct World {
     /// The service that the members run, if it is not the store.
-    pub(crate) subject: Option<Arc<ServiceUnderTest>>,
+    pub(crate) system_under_test: Option<Arc<ServiceUnderTest>>,
     pub scenario: Scenario,
     pub choose: Chooser,
     pub phase: Phase,
@@ -196,8 +196,8 @@ impl World {
     }
 
     /// A world whose members run a service other than the store.
-    pub(crate) fn of(subject: Arc<ServiceUnderTest>) -> Self {
-        Self { subject: Some(subject), ..Self::default() }
+    pub(crate) fn of(system_under_test: Arc<ServiceUnderTest>) -> Self {
+        Self { system_under_test: Some(system_under_test), ..Self::default() }
     }
 
     /// Runs a scenario and calls `on_event` with `listener` for every trace event. Returns `listener` and the outcome.
@@ -264,7 +264,7 @@ impl World {
 
     fn reset(&mut self, scenario: &Scenario) {
         self.scenario = scenario.clone();
-        if self.subject.is_some() {
+        if self.system_under_test.is_some() {
             // These kinds of clients work only with the store.
             let workload = &mut self.scenario.workload;
             (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
@@ -281,7 +281,7 @@ impl World {
         self.clients.clear();
         self.connections.clear();
         self.history = History::new();
-        (self.oracles, self.tally) = (Oracles::new(&self.scenario, self.subject.clone()), RefCell::default());
+        (self.oracles, self.tally) = (Oracles::new(&self.scenario, self.system_under_test.clone()), RefCell::default());
         self.resources = Resources::new(scenario);
         self.records.clear();
         self.change_log = ChangeLog::new(&self.scenario);
@@ -314,7 +314,7 @@ impl World {
         options.startup_options = Some(Box::default());
         let machines = self.scenario.cluster.nodes;
         self.ghost = Some(Ghost::new(&configuration, machines, &options, max_clock_skew(&self.scenario)));
-        if self.subject.as_ref().is_some_and(|subject| subject.old.is_some()) {
+        if self.system_under_test.as_ref().is_some_and(|system_under_test| system_under_test.old.is_some()) {
             self.ghost().snapshot_encodings = 2;
         }
         if self.scenario.refinement != Refinement::Off && !self.is_recording_only() {

@@ -9,7 +9,7 @@ use super::{
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::MessageId,
 };
-use crate::subject::AnyService;
+use crate::system_under_test::AnyService;
 use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, Output, ReadDisk, Nanos, Time, Timer, View};
 
 /// At most this many scheduled events are held back for a paused node; further events are lost. The limit models the

@@ -25,7 +25,7 @@ use crate::{
     oracle::Oracle,
     oracles::{Kind, ghost::Outcome},
     scenario::Action,
-    subject::AnyService,
+    system_under_test::AnyService,
 };
 use iosdb_core::{
     Index, Node, NodeConfig, NodeId, NodeSet, Time,

@@ -2,7 +2,7 @@
 //! restarted.
 
 use super::{bulk_queue::BulkQueueSignal, faults::Occurrence, fleet::FleetStep, trace_event::MessageId, workload::Step};
-use crate::{choice::mix, scenario::event::Subject};
+use crate::{choice::mix, scenario::event::MessageFields};
 use iosdb_core::{
     ConnectionId, DiskResult, Input, NodeId, OpId,
     message::{ClientRequest, ClientResponse, PeerMessage},
@@ -130,7 +130,7 @@ impl Scheduled {
     pub fn fingerprint(&self) -> u64 {
         let (kind, a, b) = match self {
             Scheduled::Deliver { from, to, message, .. } => {
-                let subject = Subject::of(message);
+                let subject = MessageFields::of(message);
                 let view = subject.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
                 let index = subject.index.map_or(0, |index| index.0);
                 let ends = u64::from(from.0) << 8 | u64::from(to.0);

@@ -4,7 +4,7 @@
 
 use super::{World, process::Process, trace_event::TraceEvent};
 use crate::{
-    subject::AnyService,
+    system_under_test::AnyService,
     describe::{request_text, shortened},
 };
 use bytes::Bytes;

@@ -9,7 +9,7 @@ use super::{
     trace_event::{DiskWork, Listener, Loss, MessageId, Origin, TraceEvent},
 };
 use crate::{
-    scenario::{CommandKind, Endpoint, check::OPERATIONS_MAX, event::Subject},
+    scenario::{CommandKind, Endpoint, check::OPERATIONS_MAX, event::MessageFields},
     describe::{reply_text, request_text},
 };
 use bytes::Bytes;
@@ -77,7 +77,7 @@ impl World {
         &mut self,
         message_id: MessageId,
         (from, to): (u8, u8),
-        subject: Subject,
+        subject: MessageFields,
         arrivals: Arrivals,
         text: String,
     ) {

@@ -30,7 +30,7 @@ use crate::{
     oracle::{Oracle, Violation},
     rate::limits_resources,
     scenario::{Action, Scenario, faults::Component},
-    subject::AnyService,
+    system_under_test::AnyService,
     describe::cited,
 };
 use iosdb_core::{

@@ -12,7 +12,7 @@ use crate::{
     oracle::{Oracle, Violation},
     oracles::Event,
     store_model::State,
-    subject::{AnyService, Random},
+    system_under_test::{AnyService, Random},
     describe::cited,
 };
 use bytes::Bytes;

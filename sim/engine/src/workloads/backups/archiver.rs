@@ -14,7 +14,7 @@ use crate::{
     coverage::{Mark, sometimes},
     oracles::wall_clocks::START,
     scenario::Target,
-    subject::Random,
+    system_under_test::Random,
     workloads::ARCHIVE_IDS,
     world::{Phase, World, trace_event::TraceEvent, workload::Step},
 };
@@ -109,7 +109,7 @@ impl Driver<'_> {
     pub(super) fn create_archiver(&mut self) {
         let step = self.world.scenario.workload.archive;
         let mut random = Random::new(self.world.choose, u8::MAX - 1, 0);
-        if step == Nanos::ZERO || self.world.subject.is_some() {
+        if step == Nanos::ZERO || self.world.system_under_test.is_some() {
             return;
         }
         let options = match self.world.scenario.workload.has_bursts() {

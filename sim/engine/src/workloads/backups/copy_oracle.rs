@@ -8,7 +8,7 @@ use crate::{
         Event, Verdict,
         callers::{ROLES, TENANTS},
     },
-    subject::{AnyService, Random},
+    system_under_test::{AnyService, Random},
 };
 use iosdb_core::{
     Index, LeaseId, NodeId, Nanos,

@@ -16,7 +16,7 @@ use crate::{
     oracles::{Event, Verdict, WorkloadState},
     scenario::Scenario,
     store_model::{KeyGroup, RandomRequests, is_random_key},
-    subject::Random,
+    system_under_test::Random,
     world::{
         Phase, World,
         scheduled::IncarnationNumber,

@@ -4,7 +4,7 @@ use super::{Driver, State, generate_key_group};
 use crate::{
     coverage::Mark,
     store_model::{KeyGroup, StoreModel},
-    subject::Random,
+    system_under_test::Random,
 };
 use bytes::Bytes;
 use iosdb_core::{

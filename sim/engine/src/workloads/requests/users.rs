@@ -10,7 +10,7 @@ use super::Driver;
 use crate::{
     oracles::callers::{ROLES, TENANTS, user_of},
     store_model::Users,
-    subject::Random,
+    system_under_test::Random,
     world::logins::SETUP,
 };
 use bytes::Bytes;

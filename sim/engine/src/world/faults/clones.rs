@@ -9,7 +9,7 @@ use crate::{
     coverage::Mark,
     oracles::Kind,
     scenario::faults::CloneMember,
-    subject::AnyService,
+    system_under_test::AnyService,
     world::{Phase, World, disk::SimDisk, scheduled::Scheduled, trace_event::FaultText},
 };
 use iosdb_core::{

@@ -19,7 +19,7 @@ impl Fault for Load {
     /// Submits one write of the load, and schedules the next write as another occurrence of this fault.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         // The load consists of puts, so it does not apply if the members run another service than the store.
-        if world.subject.is_some() {
+        if world.system_under_test.is_some() {
             return false;
         }
         let (Writes { writes, value: value_bytes, over }, Occurrence { line, nth, .. }) = (self.writes, occurrence);

@@ -176,7 +176,7 @@ impl World {
             _ if self.scenario.is_lifecycle => "the state of the machines does not allow it at that time",
             _ if is_rejected && !self.scenario.cluster.is_unsafe => TOO_MUCH,
             _ if action.names_role() && self.resolve(Target::Leader, None).is_none() => "no member leads at that time",
-            (Action::Client { .. } | Action::Lock { .. }, _) if self.subject.is_some() => {
+            (Action::Client { .. } | Action::Lock { .. }, _) if self.system_under_test.is_some() => {
                 "the service is not the store"
             }
             (Action::Client { .. }, _) => "its lease has not been granted at that time",
@@ -209,7 +209,7 @@ impl World {
             return has_effect;
         }
         match action {
-            Action::Client { .. } | Action::Lock { .. } if self.subject.is_some() => false,
+            Action::Client { .. } | Action::Lock { .. } if self.system_under_test.is_some() => false,
             Action::Client { client, command: Command { kind: CommandKind::Recorded(operation), .. }, .. } => {
                 self.await_operation(Some(line), client);
                 self.submit_operation(client, operation, Origin::Plan);

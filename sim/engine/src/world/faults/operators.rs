@@ -78,7 +78,7 @@ impl World {
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
             // If `subject` is set, the members run a service other than the store, which might accept the read.
-            ClientResponse::Read { .. } if self.subject.is_some() => return,
+            ClientResponse::Read { .. } if self.system_under_test.is_some() => return,
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
             }

@@ -32,7 +32,7 @@ use crate::{
         faults::{CommandLine, Mode},
         parse,
     },
-    subject::AnyService,
+    system_under_test::AnyService,
 };
 use iosdb_core::{
     Addresses, Input, Node, NodeId, NodeSet, Nanos, Time, UnixTime,

@@ -3,8 +3,8 @@
 use super::{FIRST_UNIX_NS, sockets::Frame};
 use crate::{
     outcome::Counter,
-    scenario::{EventKind, MessageKind, check::OPERATIONS_MAX, event::Subject},
-    subject::AnyService,
+    scenario::{EventKind, MessageKind, check::OPERATIONS_MAX, event::MessageFields},
+    system_under_test::AnyService,
     world::{
         World,
         node_events::counter_of,
@@ -91,7 +91,7 @@ impl World {
         self.mark_message(message);
         for peer in to.iter() {
             let Some(socket) = self.linked_socket(at, peer) else { continue };
-            self.outcome.sent.count(Subject::of(message).kind);
+            self.outcome.sent.count(MessageFields::of(message).kind);
             let event = message_event(at, EventKind::Sends, message, peer);
             self.around(Some(event), |world| world.send_frame(socket, Frame::Message(message.clone())));
         }
@@ -191,6 +191,6 @@ fn message_event(
     message: &PeerMessage,
     peer: NodeId,
 ) -> ProtocolEvent {
-    let Subject { kind, view, index } = Subject::of(message);
+    let MessageFields { kind, view, index } = MessageFields::of(message);
     ProtocolEvent { kind: direction(kind), node, view, index, peer: Some(peer) }
 }

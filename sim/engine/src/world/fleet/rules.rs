@@ -8,7 +8,7 @@
 //! - No caller takes the place of a voter whose link works.
 
 use super::{machine_at, startup::Stage};
-use crate::{coverage::Mark, oracle::Oracle, subject::AnyService, world::World};
+use crate::{coverage::Mark, oracle::Oracle, system_under_test::AnyService, world::World};
 use iosdb_core::{
     ClusterId, DataDirectoryId, Fault, NodeId, Output, Revision, Time, View,
     message::{ClientResponse, Quarantine},

@@ -3,8 +3,8 @@
 
 use super::{FleetStep, STEP_TIME, machine_at, startup::Stage};
 use crate::{
-    scenario::{Endpoint, MessageKind, event::Subject, parse},
-    subject::AnyService,
+    scenario::{Endpoint, MessageKind, event::MessageFields, parse},
+    system_under_test::AnyService,
     world::{
         World,
         trace_event::{Loss, MessageId, TraceEvent},
@@ -161,9 +161,9 @@ impl World {
         socket.last_arrival = socket.last_arrival.max(now + self.network.notification_delay(from.0, to.0, now.0));
         let (delay, message_id) = (socket.last_arrival.since(now), self.next_message_id());
         if self.is_traced() {
-            let handshake = Subject { kind: MessageKind::Hello, view: None, index: None };
+            let handshake = MessageFields { kind: MessageKind::Hello, view: None, index: None };
             let (subject, text) = match &frame {
-                Frame::Message(message) => (Subject::of(message), message.to_string()),
+                Frame::Message(message) => (MessageFields::of(message), message.to_string()),
                 Frame::Handshake(it) => (handshake, format!("Handshake of {it}, {:?}", it.state)),
                 Frame::Close => (handshake, "Close".into()),
             };

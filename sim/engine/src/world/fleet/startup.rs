@@ -6,7 +6,7 @@ use crate::{
     coverage::Mark,
     oracle::Oracle,
     scenario::faults::{CommandLine, Mode},
-    subject::AnyService,
+    system_under_test::AnyService,
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{

@@ -18,7 +18,7 @@ use crate::{
     choice::{Chooser, Stream},
     outcome::{Counter, Counters},
     scenario::{
-        Delivery, Endpoint, Links, MessageKind, Order, Override, QUEUE_MAX, RankedBy, Scenario, event::Subject,
+        Delivery, Endpoint, Links, MessageKind, Order, Override, QUEUE_MAX, RankedBy, Scenario, event::MessageFields,
         order::RANKS,
     },
 };
@@ -33,7 +33,7 @@ const ATTEMPT_COUNTERS: usize = 1 << 12;
 #[derive(Clone, Copy, Debug)]
 pub struct MessageKey {
     /// The message's kind, view and index.
-    pub subject: Subject,
+    pub subject: MessageFields,
     /// Distinguishes messages with equal subjects, for example by a heartbeat's round or a request's number.
     pub number: u64,
 }
@@ -372,7 +372,7 @@ impl Network {
     }
 
     /// The effect of the first override that matches the message, if any.
-    fn override_effect(&mut self, from: u8, to: u8, subject: Subject, used: &mut [bool]) -> Option<Delivery> {
+    fn override_effect(&mut self, from: u8, to: u8, subject: MessageFields, used: &mut [bool]) -> Option<Delivery> {
         let mut effect = None;
         for rule in &mut self.rules {
             let matches = rule.from.is_none_or(|end| end == from)

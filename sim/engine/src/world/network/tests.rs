@@ -17,7 +17,7 @@ fn network(scenario: &Scenario) -> Network {
 
 fn accept(index: u64) -> MessageKey {
     let view = Some(View { round: 1, node: NodeId(0) });
-    MessageKey { subject: Subject { kind: MessageKind::Accept, view, index: Some(Index(index)) }, number: 0 }
+    MessageKey { subject: MessageFields { kind: MessageKind::Accept, view, index: Some(Index(index)) }, number: 0 }
 }
 
 fn send(network: &mut Network, now: u64, link: (u8, u8), index: u64) -> Vec<Time> {

@@ -104,7 +104,7 @@ impl World {
         self.script = Script {
             is_active: is_unsafe || self.scenario.is_script(),
             ends_at: Time(self.scenario.run.0),
-            needs_final_reads: is_unsafe && self.subject.is_none(),
+            needs_final_reads: is_unsafe && self.system_under_test.is_none(),
             ..Script::default()
         };
         self.give_turn(0);

@@ -22,7 +22,7 @@
 use super::{disk::CrashCorruption, network::BlockId, scheduled::IncarnationNumber};
 use crate::{
     oracle::Violation,
-    scenario::{Action, Endpoint, event::Subject, faults::Component},
+    scenario::{Action, Endpoint, event::MessageFields, faults::Component},
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
@@ -90,7 +90,7 @@ pub enum TraceEvent {
         message_id: MessageId,
         from: Endpoint,
         to: Endpoint,
-        subject: Subject,
+        subject: MessageFields,
         text: String,
     },
     /// The network will deliver several copies of the message.

@@ -5,7 +5,7 @@ use super::{World, client::Origin};
 use crate::{
     oracle::Oracle,
     scenario::Call,
-    subject::{Random, Request, ServiceUnderTest},
+    system_under_test::{Random, Request, ServiceUnderTest},
 };
 use iosdb_checker::history::{self, CommandReply, Data, StoreCommand};
 use iosdb_core::{
@@ -16,21 +16,21 @@ use iosdb_core::{
 
 impl World {
     /// Makes a client submit a random request.
-    pub(super) fn submit_request(&mut self, subject: &ServiceUnderTest, client_id: u8, origin: Origin) {
+    pub(super) fn submit_request(&mut self, system_under_test: &ServiceUnderTest, client_id: u8, origin: Origin) {
         let (now, client) = (self.now(), &mut self.clients[usize::from(client_id)]);
         let random = &mut Random::new(self.choose, client_id, client.operations_begun + 1);
-        let (access, bytes) = match client.actor.get_or_insert_with(&subject.actor).request(random, now) {
+        let (access, bytes) = match client.actor.get_or_insert_with(&system_under_test.actor).request(random, now) {
             Request::Write(bytes) => (Access::Write, bytes),
             Request::Read(bytes) => (Access::Read, bytes),
         };
         assert!(!bytes.is_empty(), "a request has at least one byte");
-        self.send_call(client_id, &Call { access, words: (subject.notation.request)(&bytes) }, bytes, origin);
+        self.send_call(client_id, &Call { access, words: (system_under_test.notation.request)(&bytes) }, bytes, origin);
     }
 
     /// Submits the request of a plan line. The parser cannot check its words, so wrong ones end the run.
     pub(super) fn submit_call(&mut self, line: usize, client_id: u8, call: &Call) {
-        let parsed = match &self.subject {
-            Some(subject) => (subject.notation.parse)(call.access, &call.words),
+        let parsed = match &self.system_under_test {
+            Some(system_under_test) => (system_under_test.notation.parse)(call.access, &call.words),
             None => Err("these members run the store; see docs/recipes/your-own-service.md".into()),
         };
         match parsed {
@@ -44,9 +44,9 @@ impl World {
 
     /// Whether a client has asked for a version that the old program lacks.
     pub(super) fn may_old_binary_be_rejected(&self) -> bool {
-        let Some(subject) = &self.subject else { return false };
-        let Some(old) = &subject.old else { return false };
-        let is_too_new = |request: &[u8]| (subject.notation.raised_version)(request) > Some(old.version);
+        let Some(system_under_test) = &self.system_under_test else { return false };
+        let Some(old) = &system_under_test.old else { return false };
+        let is_too_new = |request: &[u8]| (system_under_test.notation.raised_version)(request) > Some(old.version);
         self.records.iter().any(|it| is_too_new(&it.request))
     }
 
@@ -62,8 +62,8 @@ impl World {
 
 /// Converts the outcome of a request to the form used in the history. The history stores the reply as an
 /// `CommandReply::Value`.
-pub(super) fn subject_history_outcome(
-    subject: &ServiceUnderTest,
+pub(super) fn system_history_outcome(
+    system_under_test: &ServiceUnderTest,
     mode: ExecutionMode,
     outcome: &Outcome,
 ) -> history::Outcome {
@@ -71,7 +71,7 @@ pub(super) fn subject_history_outcome(
     match outcome {
         Outcome::Done { revision, reply } => {
             let answers =
-                vec![CommandReply::Value { value: Data((subject.notation.reply)(access, reply).into()), metadata: None }];
+                vec![CommandReply::Value { value: Data((system_under_test.notation.reply)(access, reply).into()), metadata: None }];
             history::Outcome::Done { revision: Some(revision.0), answers }
         }
         Outcome::NotDone { .. } => history::Outcome::NotDone,
