@@ -38,7 +38,7 @@ impl FailureSaver {
         let found_by = format!("{} seed {seed}", self.source_name);
         let name = format!("{}-{seed}-{}", self.source_name, violation.oracle);
         let file = self.dir.join(format!("{name}.ios"));
-        write(&file, &scenario.with_story(&format!("Found by {found_by}: {violation}")))?;
+        write(&file, &scenario.with_explanation(&format!("Found by {found_by}: {violation}")))?;
         let mut small = None;
         if self.shrinks_left > 0 && self.shrunk_properties.insert((violation.oracle, violation.property())) {
             self.shrinks_left -= 1;
@@ -54,7 +54,7 @@ fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, Stri
     let Some(shrunk) = shrink(&failure.scenario, SHRINK_BUDGET_EVENTS, &mut workloads::new_world()) else {
         return Ok(None);
     };
-    write(file, &shrunk.scenario.with_story(&shrunk.story(&format!("seed {}", failure.seed))))?;
+    write(file, &shrunk.scenario.with_explanation(&shrunk.explanation(&format!("seed {}", failure.seed))))?;
     Ok(Some(file.to_path_buf()))
 }
 

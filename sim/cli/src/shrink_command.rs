@@ -36,7 +36,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     // would mean nothing to later readers.
     let origin =
         args.file.as_ref().and_then(|file| file.file_name()).map_or(name.as_str().into(), |it| it.to_string_lossy());
-    let text = shrunk.scenario.with_story(&shrunk.story(&origin));
+    let text = shrunk.scenario.with_explanation(&shrunk.explanation(&origin));
     let Some(out) = &args.output else {
         print(&text);
         return Ok(());
@@ -44,7 +44,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     write(out, &text)?;
     for (oracle, scenario) in &shrunk.other_violations {
         let other_file = out.with_extension(format!("{oracle}.ios"));
-        write(&other_file, &scenario.with_story(&format!("Found while {name} was shrunk.")))?;
+        write(&other_file, &scenario.with_explanation(&format!("Found while {name} was shrunk.")))?;
         eprintln!("saved as {}", other_file.display());
     }
     Ok(())

@@ -440,7 +440,7 @@ fn the_histories_in_the_help_are_linearizable() {
 }
 
 #[test]
-fn a_long_story_names_the_command_for_its_details() {
+fn a_long_explanation_names_the_command_for_its_details() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let text = "workload ops=20\nat 1s pause n0 for=1ms times=40 gap=1ms\nat 2s crash all power for=2s\nrun 5s";

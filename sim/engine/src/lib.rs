@@ -31,7 +31,7 @@ mod scenario;
 mod shrink;
 mod simulation;
 mod store_model;
-mod story;
+mod explanation;
 mod system_under_test;
 mod sweep;
 mod describe;
@@ -102,6 +102,6 @@ pub mod internals {
         outcome::{CounterKind, MessageCounts, StepCounts, expectation_mismatch, first_ineffective_line},
         rate::limits_resources,
         shrink::{Runner, SHRINK_BUDGET_EVENTS, shrink},
-        story::narrate,
+        explanation::narrate,
     };
 }

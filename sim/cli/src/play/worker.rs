@@ -119,7 +119,7 @@ pub fn work(job: Job, from: u64, limits: Limits) -> io::Result<String> {
     }
     let answer = match shrink(&scenario, SHRINK_EVENTS, world) {
         Some(shrunk) => json!({
-            "scenario": shrunk.scenario.with_story(&shrunk.violation.to_string()),
+            "scenario": shrunk.scenario.with_explanation(&shrunk.violation.to_string()),
             "lines": [shrunk.sizes.0.lines, shrunk.sizes.1.lines],
             "is_finished": !shrunk.is_budget_exhausted,
         }),

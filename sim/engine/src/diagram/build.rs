@@ -12,7 +12,7 @@ use super::{
 use crate::{
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
-    story::{Course, Overview},
+    explanation::{Course, Overview},
     describe::{duration, with_short_durations, with_short_indexes},
     world::{
         network::BlockId,
@@ -217,7 +217,7 @@ impl Builder {
         self.sort_views();
         self.diagram.spans.sort_by_key(|span| (span.from, span.lane, span.to));
         self.diagram.lines = self.commentary.lines(&self.diagram.scenario, outcome);
-        self.diagram.story = self.commentary.story();
+        self.diagram.story = self.commentary.explanation();
         self.diagram.overview = self.course.overview(0..u64::MAX, end);
         self.diagram
     }

@@ -20,7 +20,7 @@ mod text;
 use crate::{
     outcome::Outcome,
     scenario::Scenario,
-    story::is_short,
+    explanation::is_short,
     describe::clock,
     world::{
         World,

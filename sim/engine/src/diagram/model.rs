@@ -2,7 +2,7 @@
 //! each client has a *lane* (its timeline in the diagram), and is identified by the number of that lane.
 
 use crate::{
-    story::{Overview, Sentence},
+    explanation::{Overview, Sentence},
     world::timeline::Timeline,
 };
 use serde::Serialize;

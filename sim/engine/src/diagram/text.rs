@@ -4,7 +4,7 @@ use super::model::ScenarioLine;
 use crate::{
     outcome::Outcome,
     scenario::{Scenario, parse::with_line_numbers},
-    story::{Narrator, Sentence},
+    explanation::{Narrator, Sentence},
     world::trace_event::TraceEvent,
 };
 use iosdb_core::Time;
@@ -41,7 +41,7 @@ impl Commentary {
         lines
     }
 
-    pub fn story(self) -> Vec<Sentence> {
+    pub fn explanation(self) -> Vec<Sentence> {
         self.narrator.end()
     }
 }

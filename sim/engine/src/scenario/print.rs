@@ -10,19 +10,19 @@ use iosdb_core::{NodeId, Nanos, message::ReadMode};
 use std::fmt;
 
 /// The maximum line length of a scenario's descriptive comment, in bytes.
-const STORY_WIDTH: usize = 118;
+const EXPLANATION_WIDTH: usize = 118;
 
 impl Scenario {
     /// The text of the scenario, with a comment below the first line. `story` is the text of that comment, a
     /// description of the scenario in prose.
-    pub fn with_story(&self, story: &str) -> String {
+    pub fn with_explanation(&self, story: &str) -> String {
         let text = self.to_string();
         let (header, rest) = text.split_once('\n').expect("a scenario has several lines");
         let mut lines = vec![header.to_string()];
         for paragraph in story.lines() {
             let mut line = String::from("#");
             for word in paragraph.split_whitespace() {
-                if line.len() + word.len() >= STORY_WIDTH && line.len() > 1 {
+                if line.len() + word.len() >= EXPLANATION_WIDTH && line.len() > 1 {
                     lines.push(std::mem::replace(&mut line, String::from("#")));
                 }
                 line = line + " " + word;

@@ -183,7 +183,7 @@ impl Shrinker<'_> {
 
 impl Shrunk {
     /// The comment for the scenario file: the violation, and where the original scenario came from.
-    pub fn story(&self, origin: &str) -> String {
+    pub fn explanation(&self, origin: &str) -> String {
         let node_event = match lacks_disruption(&self.scenario, &self.violation) {
             true => " All lines that acted are kept: this assertion says nothing without its faults.",
             false => "",

@@ -65,7 +65,7 @@ fn irrelevant_lines_are_removed() {
                  run 51ms";
     assert_eq!(text(&shrunk.scenario), after);
     assert_eq!((shrunk.sizes.0.lines, shrunk.sizes.1.lines, shrunk.is_budget_exhausted), (13, 7, false));
-    assert!(shrunk.story("seed 77").ends_with("Shrunk from 13 lines of seed 77."));
+    assert!(shrunk.explanation("seed 77").ends_with("Shrunk from 13 lines of seed 77."));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn check_real_run_shrinks(before: &Scenario, budget_events: u64) {
     let mut world = World::default();
     let shrunk = shrink(before, budget_events, &mut world).unwrap();
     assert!(shrunk.sizes.1.lines <= 7, "{}", shrunk.scenario);
-    let reparsed: Scenario = shrunk.scenario.with_story(&shrunk.story("a test")).parse().unwrap();
+    let reparsed: Scenario = shrunk.scenario.with_explanation(&shrunk.explanation("a test")).parse().unwrap();
     assert_eq!(reparsed, shrunk.scenario);
     assert_eq!(world.run(&reparsed).violation, Some(shrunk.violation));
     let repeated = shrink(before, budget_events, &mut World::default()).unwrap();

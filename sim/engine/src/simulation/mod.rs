@@ -10,7 +10,7 @@ use crate::{
     outcome::Outcome,
     scenario::Scenario,
     shrink::{self, Runner, Shrunk},
-    story,
+    explanation,
     system_under_test::{
         Actor, AnyService, Applied, Checked, Model, News, Notation, OldBinary, OldType, Part, Random, Request,
         ServiceUnderTest, TypedActor, TypedModel,
@@ -172,7 +172,7 @@ impl Simulation {
     pub fn explain(&self, scenario: &Scenario) -> String {
         // There is no way to ask for details later, so a passing run is told in full.
         let period = self.run(scenario).violation.is_none().then_some(0..u64::MAX);
-        story::narrate(&mut self.world(), "this scenario", scenario, period).text
+        explanation::narrate(&mut self.world(), "this scenario", scenario, period).text
     }
 
     /// Draws a run as an HTML page: members and clients as lanes, with all messages, disk writes and faults.

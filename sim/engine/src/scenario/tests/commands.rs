@@ -4,7 +4,7 @@ use super::rejected;
 use crate::{
     Oracle, Scenario,
     shrink::{SHRINK_BUDGET_EVENTS, shrink},
-    story::narrate,
+    explanation::narrate,
     world::{World, run},
 };
 use iosdb_store::text::COMMANDS;

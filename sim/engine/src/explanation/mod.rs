@@ -40,7 +40,7 @@ What happened
 
 /// The explanation of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Story {
+pub struct Explanation {
     /// Several paragraphs of plain text.
     pub text: String,
     pub outcome: Outcome,
@@ -50,7 +50,7 @@ pub struct Story {
 
 /// Runs a scenario and explains the run, or a `period` of it in nanoseconds. `name` is what the text calls the
 /// scenario.
-pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Option<Range<u64>>) -> Story {
+pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Option<Range<u64>>) -> Explanation {
     let (is_whole, part) = (period.is_none(), period.unwrap_or(0..u64::MAX));
     let listeners = (Narrator::new(scenario, part.clone()), Course::new(scenario));
     let ((narrator, course), outcome) = world.listen(scenario, listeners, |(narrator, course), time, event| {
@@ -88,7 +88,7 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Optio
     if let Some(line) = first_ineffective_line(scenario, &outcome) {
         text += &format!("\nBut a line {line}\n");
     }
-    Story { text, outcome, untold }
+    Explanation { text, outcome, untold }
 }
 
 /// Whether a person wants to read all of a story: it is of a written file, and is short or has only written requests.

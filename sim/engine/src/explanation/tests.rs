@@ -4,11 +4,11 @@
 use super::*;
 use crate::{oracle::Oracle, outcome::Counter};
 
-fn story(lines: &str) -> Story {
+fn explanation(lines: &str) -> Explanation {
     narrate(&mut World::default(), "a test", &format!("ios-scenario 1\n{lines}\n").parse().unwrap(), None)
 }
 
-fn assert_contains_in_order(story: &Story, sentences: &[&str]) {
+fn assert_contains_in_order(story: &Explanation, sentences: &[&str]) {
     let mut rest = story.text.as_str();
     for sentence in sentences {
         let at =
@@ -19,7 +19,7 @@ fn assert_contains_in_order(story: &Story, sentences: &[&str]) {
 
 #[test]
 fn events_are_described_in_order() {
-    let story = story(
+    let story = explanation(
         "at 1600ms c0 put k v\nafter c0.1 partition n0 | n1 n2 for=20ms\nat 1700ms crash n2 power for=50ms\n\
          at 1800ms pause n0 for=10ms\nat 1900ms slow n1 disk 3ms for=5ms\nrun 2s\nliveness off",
     );
@@ -52,7 +52,7 @@ fn events_are_described_in_order() {
 
 #[test]
 fn link_and_clock_faults_are_described() {
-    let story = story(
+    let story = explanation(
         "network queue=1\norder slow-link n0>n1 9ms\nat 1500ms clog n0>n1 n0>n2 for=90ms times=2 gap=5ms\n\
          at 1700ms cut n1>n0 n0>n1 for=5ms times=2 gap=3ms\nat 1800ms jump n1 2s\nat 1810ms jump n2 -30ms\nrun 2s\n\
          liveness off",
@@ -80,15 +80,15 @@ fn link_and_clock_faults_are_described() {
 
 #[test]
 fn many_operations_are_summarized() {
-    let story = story("workload ops=40\nrun 2s\nliveness off");
+    let story = explanation("workload ops=40\nrun 2s\nliveness off");
     assert_contains_in_order(&story, &["leads view", "operations answered, indexes 1 to "]);
     assert!(story.text.lines().count() < 30, "{}", story.text);
 }
 
 /// A line of a scenario is *necessary* if the violation does not occur without it.
 #[test]
-fn story_lists_necessary_lines_before_the_last_steps() {
-    let story = story(
+fn explanation_lists_necessary_lines_before_the_last_steps() {
+    let story = explanation(
         "expect violation liveness\nat 100ms c0 put k v\nat 300ms pause n0 for=3ms\nrun 500ms\nliveness within=1us",
     );
     assert_eq!(story.outcome.violation.as_ref().unwrap().oracle, Oracle::Liveness);
@@ -107,14 +107,14 @@ fn absence_of_necessary_lines_is_reported() {
     let violation = crate::oracle::Violation { oracle: Oracle::Health, time: iosdb_core::Time(5), text: "no".into() };
     let outcome = Outcome { violation: Some(violation), ..Outcome::default() };
     assert_contains_in_order(
-        &Story { text: necessary_lines(&mut World::default(), &scenario, &outcome), outcome, untold: None },
+        &Explanation { text: necessary_lines(&mut World::default(), &scenario, &outcome), outcome, untold: None },
         &["What mattered", "No single line"],
     );
 }
 
 #[test]
 fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
-    let story = story("at 1ms crash leader\nat 1s c0 put k v");
+    let story = explanation("at 1ms crash leader\nat 1s c0 put k v");
     assert_contains_in_order(
         &story,
         &[
@@ -131,7 +131,7 @@ fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
 
 #[test]
 fn the_overview_tells_outages_with_their_causes() {
-    let story = story(
+    let story = explanation(
         "workload ops=200 think=50ms..100ms stale=0%\nat 1ms pause leader\nat 2s crash leader power for=100ms\n\
          at 5s partition n0 n1 n2 | c0 c1 for=1500ms\nrun 9s\nliveness off",
     );
@@ -148,7 +148,7 @@ fn the_overview_tells_outages_with_their_causes() {
 fn the_overview_stays_short_and_counts_as_the_summary_does() {
     let faults: String = (1..20).map(|n| format!("at {n}s crash all power for=10ms\n")).collect();
     let text = format!("workload ops=60 think=0s..1s lockers=1 random_clients=1\n{faults}at 3s crash c0\nrun 20s");
-    let story = story(&text);
+    let story = explanation(&text);
     assert!(story.text.lines().count() <= 33 && story.untold.is_some(), "{}", story.text);
     let scenario = format!("ios-scenario 1\n{text}").parse().unwrap();
     let (course, outcome) = World::default().listen(&scenario, Course::new(&scenario), Course::on_event);
@@ -160,7 +160,7 @@ fn the_overview_stays_short_and_counts_as_the_summary_does() {
 
 #[test]
 fn a_paused_client_is_no_outage() {
-    let story = story("at 2s c0 put k v\nat 2s pause c0 for=2s\nrun 5s\nliveness off");
+    let story = explanation("at 2s c0 put k v\nat 2s pause c0 for=2s\nrun 5s\nliveness off");
     assert_contains_in_order(&story, &["0 outages"]);
 }
 
@@ -168,12 +168,12 @@ fn a_paused_client_is_no_outage() {
 fn the_cause_of_an_outage_is_listed_among_many_faults() {
     let pauses: String = (10..40).map(|n| format!("at {n}00ms crash n4 process for=10ms\n")).collect();
     let story =
-        story(&format!("cluster members=5\n{pauses}at 6s partition n0 | n1 | n2 | n3 | n4\nrun 8s\nliveness off"));
+        explanation(&format!("cluster members=5\n{pauses}at 6s partition n0 | n1 | n2 | n3 | n4\nrun 8s\nliveness off"));
     assert_contains_in_order(&story, &["6.000 s    - partition", "OUTAGE", "steps down"]);
 }
 
 #[test]
 fn a_new_configuration_is_no_outage() {
-    let story = story("at 2s change leader window=4\nrun 3s\nliveness off");
+    let story = explanation("at 2s change leader window=4\nrun 3s\nliveness off");
     assert_contains_in_order(&story, &["0 outages", "takes effect (epoch 1)"]);
 }
