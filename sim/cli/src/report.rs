@@ -35,7 +35,7 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
         writeln!(text, "  {mark} {entry}").expect("writing to a string cannot fail");
     }
     write_counts(&mut text, outcome, false).expect("writing to a string cannot fail");
-    let situations: Vec<String> = outcome.marks.names().filter(|name| !name.contains('=')).collect();
+    let situations: Vec<String> = outcome.coverage.names().filter(|name| !name.contains('=')).collect();
     text += &format!("reaches {}\n", situations.join(" "));
     let verdict = match &outcome.violation {
         None => "ok".to_string(),
@@ -140,7 +140,7 @@ pub struct Summary {
     /// `refinement` adds `action_NAME` for each action of the proved model. It also adds `outside_REASON`, which counts
     /// the runs, events or reads that the model does not cover for that reason.
     pub counters: BTreeMap<String, u64>,
-    /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
+    /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::CoveragePoint`].
     /// Also the number of runs in which two features met, as `ONE+OTHER`.
     #[serde(default)]
     pub marks: BTreeMap<String, u64>,
@@ -381,7 +381,7 @@ pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
     let actions = action_names().map(|name| (format!("{ACTION_PREFIX}{name}"), "An action of the proved model."));
     let long_reports = || reports.iter().filter(|report| report.checked_percent(Oracle::Leak) > 0.0);
     let never_ends =
-        |mark: &coverage::Mark| long_reports().all(|it| it.marks.get(mark.name()).is_none_or(|runs| *runs == 0));
+        |mark: &coverage::CoveragePoint| long_reports().all(|it| it.marks.get(mark.name()).is_none_or(|runs| *runs == 0));
     let lifetimes = coverage::LIFETIMES.into_iter().filter(never_ends);
     let lifetimes = lifetimes.map(|mark| (format!("long:{}", mark.name()), mark.about()));
     coverage::all()

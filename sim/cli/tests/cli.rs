@@ -104,7 +104,7 @@ fn unusable_input_is_rejected_with_exit_2() {
 }
 
 #[test]
-fn an_unknown_situation_is_rejected_and_a_missed_one_is_explained() {
+fn an_unknown_coverage_point_is_rejected_and_a_missed_one_is_explained() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     for (name, code, expected) in [("transfer", 2, "transfer is no situation"), ("transfers", 1, "not reach transfers")]
@@ -140,7 +140,7 @@ fn bug_that_cannot_be_planted_is_reported_with_its_file() {
 
 #[test]
 #[ignore = "nightly"]
-fn situations_that_no_report_has_reached_are_listed() {
+fn coverage_points_that_no_report_has_reached_are_listed() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     for (name, seeds) in [("calm", "0..3"), ("service", "0..40")] {

@@ -54,7 +54,7 @@ pub mod internals {
     }
     pub mod coverage {
         pub use crate::coverage::{
-            LIFETIMES, Mark, all,
+            LIFETIMES, CoveragePoint, all,
             etcd_methods::ETCD_METHODS,
             features::{SENSELESS_PAIRS, pair_names},
             lowered::GATEWAY_PREFIX,

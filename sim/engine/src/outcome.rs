@@ -428,7 +428,7 @@ pub struct Outcome {
     pub end_time: Time,
     pub counters: Counters,
     /// The situations that the run reached.
-    pub marks: Coverage,
+    pub coverage: Coverage,
     /// Messages between members.
     pub sent: MessageCounts,
     /// The number of checks by each oracle.
@@ -454,7 +454,7 @@ impl Outcome {
     pub fn count_of(&self, name: &str) -> u64 {
         match Counter::ALL.iter().find(|counter| counter.name() == name) {
             Some(counter) => self.counters.get(*counter),
-            None => self.marks.names().any(|reached| reached == name).into(),
+            None => self.coverage.names().any(|reached| reached == name).into(),
         }
     }
 }

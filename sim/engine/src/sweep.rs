@@ -95,7 +95,7 @@ impl Campaign {
         self.events += outcome.events;
         self.operations += outcome.operations;
         self.counters.merge(&outcome.counters);
-        self.coverage.add(&outcome.marks);
+        self.coverage.add(&outcome.coverage);
         self.pairs.add(outcome);
         self.sent.merge(&outcome.sent);
         self.checks.add(&outcome.checks);

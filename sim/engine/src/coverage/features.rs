@@ -3,34 +3,34 @@
 //! A feature counts only if it has taken effect in the run's own cluster. A setting, or a line of the plan without
 //! effect, does not count.
 
-use super::Mark;
+use super::CoveragePoint;
 use crate::outcome::{Counter, Outcome};
 
 /// A feature has taken effect if a run has counted one of its events or reached one of its situations.
 struct Feature {
     name: &'static str,
     counters: &'static [Counter],
-    marks: &'static [Mark],
+    marks: &'static [CoveragePoint],
 }
 
 const fn counted(name: &'static str, counters: &'static [Counter]) -> Feature {
     Feature { name, counters, marks: &[] }
 }
 
-const fn marked(name: &'static str, marks: &'static [Mark]) -> Feature {
+const fn marked(name: &'static str, marks: &'static [CoveragePoint]) -> Feature {
     Feature { name, counters: &[], marks }
 }
 
 const FEATURES: &[Feature] = &[
     // Clients.
-    marked("native_clients", &[Mark::NativeAnswered]),
-    marked("random_clients", &[Mark::RandomAnswered]),
-    marked("bank_clients", &[Mark::BankAnswered]),
-    marked("etcd_clients", &[Mark::EtcdAnswered]),
+    marked("native_clients", &[CoveragePoint::NativeAnswered]),
+    marked("random_clients", &[CoveragePoint::RandomAnswered]),
+    marked("bank_clients", &[CoveragePoint::BankAnswered]),
+    marked("etcd_clients", &[CoveragePoint::EtcdAnswered]),
     counted("watches", &[Counter::WatchEvents]),
     counted("lockers", &[Counter::LocksTaken]),
-    marked("users", &[Mark::Authenticated]),
-    marked("load", &[Mark::LoadAnswered]),
+    marked("users", &[CoveragePoint::Authenticated]),
+    marked("load", &[CoveragePoint::LoadAnswered]),
     // Families of faults.
     counted("lost_messages", &[Counter::MessagesDropped, Counter::FramesDamaged, Counter::MessagesOverflowed]),
     counted("late_messages", &[Counter::MessagesReordered, Counter::MessagesLate, Counter::MessagesStuck]),
@@ -42,20 +42,20 @@ const FEATURES: &[Feature] = &[
     counted("disk_errors", &[Counter::DiskErrors, Counter::DiskFullErrors]),
     counted("rot", &[Counter::RotBody, Counter::RotSlot, Counter::RotSnapshot, Counter::RotSegment]),
     counted("rollbacks", &[Counter::SyncsForgotten, Counter::OldCopiesDetectable, Counter::OldCopiesUndetectable]),
-    marked("clones", &[Mark::CloneStopped]),
+    marked("clones", &[CoveragePoint::CloneStopped]),
     counted("memory_faults", &[Counter::BitsFlipped, Counter::WrongStateHashes]),
     counted("clock_drift", &[Counter::ClocksSkewed]),
     counted("clock_jumps", &[Counter::ClockJumpsForward, Counter::ClockJumpsBackward]),
     counted("wrong_dates", &[Counter::DatesSet]),
     counted("client_faults", &[Counter::ClientDisconnects, Counter::ClientCrashes, Counter::ClientCloses]),
     // What operators do and choose.
-    marked("default_settings", &[Mark::DefaultSettings]),
+    marked("default_settings", &[CoveragePoint::DefaultSettings]),
     counted("handovers", &[Counter::Transfers]),
-    marked("member_changes", &[Mark::MembersChanged]),
-    marked("automatic_replacement", &[Mark::ReplacedAutomatically]),
-    marked("undo", &[Mark::UndoApplied]),
-    marked("archive", &[Mark::ArchiveReplayed]),
-    marked("restore", &[Mark::RestoredStart]),
+    marked("member_changes", &[CoveragePoint::MembersChanged]),
+    marked("automatic_replacement", &[CoveragePoint::ReplacedAutomatically]),
+    marked("undo", &[CoveragePoint::UndoApplied]),
+    marked("archive", &[CoveragePoint::ArchiveReplayed]),
+    marked("restore", &[CoveragePoint::RestoredStart]),
     counted("leader_leases", &[Counter::LeaseReads]),
 ];
 
@@ -88,7 +88,7 @@ impl PairCounts {
     pub fn add(&mut self, outcome: &Outcome) {
         let has_taken_effect = |Feature { counters, marks, .. }: &Feature| {
             counters.iter().any(|it| outcome.counters.get(*it) > 0)
-                || marks.iter().any(|it| outcome.marks.contains(*it))
+                || marks.iter().any(|it| outcome.coverage.contains(*it))
         };
         let present: Vec<bool> = FEATURES.iter().map(has_taken_effect).collect();
         for (runs, (one, other)) in self.0.iter_mut().zip(pairs()) {
@@ -115,7 +115,7 @@ mod tests {
         for counter in [Counter::Pauses, Counter::RotSlot] {
             let mut outcome = Outcome::default();
             outcome.counters.count(counter);
-            outcome.marks.insert(Mark::UndoApplied);
+            outcome.coverage.insert(CoveragePoint::UndoApplied);
             counts.add(&outcome);
         }
         let met: Vec<String> = counts.iter().filter(|(_, runs)| *runs > 0).map(|(name, _)| name).collect();

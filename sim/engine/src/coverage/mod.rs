@@ -1,7 +1,7 @@
 //! Coverage goals of a campaign (a set of sweeps). A case that no run reaches is untested, however many seeds pass.
 //!
 //! The goals are:
-//! - situations ([`Mark`]), which `sometimes!` records where they are detected;
+//! - situations ([`CoveragePoint`]), which `sometimes!` records where they are detected;
 //! - the methods of etcd;
 //! - the variants of messages and options ([`kinds`]);
 //! - the boundary values of settings ([`limits`]);
@@ -27,33 +27,33 @@ use etcd_methods::ETCD_METHODS;
 use iosdb_core::message::{Body, ClientRequest};
 use kinds::Kind;
 
-macro_rules! marks {
+macro_rules! coverage_points {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
         /// A situation that some run should reach.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         #[repr(usize)]
-        pub enum Mark {
+        pub enum CoveragePoint {
             $($(#[doc = $doc])* $name,)*
         }
 
-        impl Mark {
+        impl CoveragePoint {
             /// All situations, in the order of their discriminants.
-            pub const ALL: &'static [Mark] = &[$(Mark::$name,)*];
+            pub const ALL: &'static [CoveragePoint] = &[$(CoveragePoint::$name,)*];
 
             /// The stable name used in reports.
             pub fn name(self) -> &'static str {
-                match self { $(Mark::$name => $text,)* }
+                match self { $(CoveragePoint::$name => $text,)* }
             }
 
             /// A description of the situation for readers.
             pub fn about(self) -> &'static str {
-                match self { $(Mark::$name => concat!($($doc),*),)* }
+                match self { $(CoveragePoint::$name => concat!($($doc),*),)* }
             }
         }
     };
 }
 
-marks! {
+coverage_points! {
     /// The members begin with the default of every setting.
     DefaultSettings = "default_settings",
     /// The cluster starts with three or five members, and with the quorum and the modes that are shipped.
@@ -264,14 +264,14 @@ marks! {
 }
 
 /// The ends of lifetimes. Short runs reach some with shortened settings; those of the profile `long` must reach all.
-pub const LIFETIMES: [Mark; 7] = [
-    Mark::SessionExpired,
-    Mark::TokenExpired,
-    Mark::DefaultLeaseExpired,
-    Mark::IdleSnapshotFreed,
-    Mark::RightsOutdated,
-    Mark::EtcdStreamStalled,
-    Mark::CompactedByAge,
+pub const LIFETIMES: [CoveragePoint; 7] = [
+    CoveragePoint::SessionExpired,
+    CoveragePoint::TokenExpired,
+    CoveragePoint::DefaultLeaseExpired,
+    CoveragePoint::IdleSnapshotFreed,
+    CoveragePoint::RightsOutdated,
+    CoveragePoint::EtcdStreamStalled,
+    CoveragePoint::CompactedByAge,
 ];
 
 /// Marks a situation as reached if the condition holds.
@@ -281,7 +281,7 @@ macro_rules! __sometimes {
     ($outcome:expr, $mark:ident, $condition:expr) => {{
         let covered: bool = $condition;
         if covered {
-            $outcome.marks.insert($crate::internals::coverage::Mark::$mark);
+            $outcome.coverage.insert($crate::internals::coverage::CoveragePoint::$mark);
         }
     }};
 }
@@ -289,14 +289,14 @@ pub use __sometimes as sometimes;
 
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
-const FIRST_METHOD: usize = Mark::ALL.len();
+const FIRST_METHOD: usize = CoveragePoint::ALL.len();
 const FIRST_KIND: usize = FIRST_METHOD + ETCD_METHODS.len();
 const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
 const FIRST_LOWERED: usize = FIRST_LIMIT + limits::COUNT;
 
 /// The name and description of each coverage goal.
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
-    let marks = Mark::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
+    let marks = CoveragePoint::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
     let marks =
         marks.chain(ETCD_METHODS.iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")));
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
@@ -317,7 +317,7 @@ impl Coverage {
         self.0[number / 64] >> (number % 64) & 1 == 1
     }
 
-    pub fn insert(&mut self, mark: Mark) {
+    pub fn insert(&mut self, mark: CoveragePoint) {
         self.set(mark as usize);
     }
 
@@ -330,7 +330,7 @@ impl Coverage {
 
     /// Records that the gateway has answered a call of the etcd method at `path`.
     pub fn record_method(&mut self, path: &str) {
-        self.insert(Mark::EtcdAnswered);
+        self.insert(CoveragePoint::EtcdAnswered);
         self.set(FIRST_METHOD + ETCD_METHODS.iter().position(|other| *other == path).expect("the method is served"));
     }
 
@@ -357,10 +357,10 @@ impl Coverage {
         self.record_variant(&options.participant);
         self.record_variant(&options.journal.seal);
         if scenario.cluster == scenario.cluster.with_default_settings() {
-            self.insert(Mark::DefaultSettings);
+            self.insert(CoveragePoint::DefaultSettings);
         }
         if scenario.cluster.has_shipped_modes() {
-            self.insert(Mark::ShippedModes);
+            self.insert(CoveragePoint::ShippedModes);
         }
         limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }
@@ -373,7 +373,7 @@ impl Coverage {
         all().enumerate().filter(|(number, _)| self.has(*number)).map(|(_, (name, _))| name)
     }
 
-    pub fn contains(&self, mark: Mark) -> bool {
+    pub fn contains(&self, mark: CoveragePoint) -> bool {
         self.has(mark as usize)
     }
 }
@@ -419,8 +419,8 @@ mod tests {
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "{names:?}");
         let (mut one, mut all) = (Coverage::default(), Coverage::default());
-        one.insert(Mark::TwoLeaders);
-        one.insert(Mark::TwoLeaders);
+        one.insert(CoveragePoint::TwoLeaders);
+        one.insert(CoveragePoint::TwoLeaders);
         one.record_variant(&ReadMode::Stale);
         (0..GOAL_COUNT).for_each(|number| all.set(number));
         let (mut covered, mut others) = (CoverageCounts::default(), CoverageCounts::default());

@@ -2,7 +2,7 @@
 //!
 //! The patterns here name every variant and field, so a new option is a compile error until it is listed.
 
-use super::{Coverage, Mark};
+use super::{Coverage, CoveragePoint};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Compare, Keys, List, Operation, OperationReply, Order, Put, PutLease, Range, Reply, Watch};
 
@@ -144,7 +144,7 @@ impl Coverage {
                 outcomes.iter().for_each(|outcome: &OperationReply<'_>| self.record_variant(outcome));
             }
             Ok(Reply::Rejected(error)) => self.record_variant(&error),
-            Ok(Reply::Summary(_)) => self.insert(Mark::ReplySummary),
+            Ok(Reply::Summary(_)) => self.insert(CoveragePoint::ReplySummary),
             Err(_) => {}
         }
     }

@@ -96,11 +96,11 @@ fn interruption(rng: &mut Sampler, scenario: &Scenario) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{coverage::Mark, generator::tests::check_situations_in};
+    use crate::{coverage::CoveragePoint, generator::tests::check_coverage_points_in};
 
     #[test]
     #[ignore = "nightly"]
     fn procedures_overlap() {
-        check_situations_in(450, combinations, &[(Mark::TransferDuringChange, 12), (Mark::ChangeDuringRepair, 6)]);
+        check_coverage_points_in(450, combinations, &[(CoveragePoint::TransferDuringChange, 12), (CoveragePoint::ChangeDuringRepair, 6)]);
     }
 }

@@ -84,13 +84,13 @@ fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, moment: &TriggerPoint) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{coverage::Mark, generator::tests::check_situations};
+    use crate::{coverage::CoveragePoint, generator::tests::check_coverage_points};
 
     #[test]
     #[ignore = "nightly"]
     fn late_message_arrives_after_three_views() {
         let add_faults =
             |rng: &mut Sampler, scenario: &mut Scenario| contested_index(&Registry::default(), rng, scenario);
-        check_situations(add_faults, &[(Mark::LateAfterThreeViews, 12)]);
+        check_coverage_points(add_faults, &[(CoveragePoint::LateAfterThreeViews, 12)]);
     }
 }

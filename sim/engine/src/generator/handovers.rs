@@ -134,16 +134,16 @@ fn unreachable_old_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
 mod tests {
     use super::*;
     use crate::{
-        coverage::Mark,
-        generator::tests::{check_situations, check_situations_in},
+        coverage::CoveragePoint,
+        generator::tests::{check_coverage_points, check_coverage_points_in},
     };
 
     #[test]
     #[ignore = "nightly"]
-    fn each_transfer_situation_is_reached() {
-        check_situations(corrupted_successor, &[(Mark::TransferToIncomplete, 4), (Mark::TransferToStateless, 4)]);
-        check_situations(blocked_quorum, &[(Mark::TransferWithoutQuorum, 12)]);
+    fn each_transfer_coverage_point_is_reached() {
+        check_coverage_points(corrupted_successor, &[(CoveragePoint::TransferToIncomplete, 4), (CoveragePoint::TransferToStateless, 4)]);
+        check_coverage_points(blocked_quorum, &[(CoveragePoint::TransferWithoutQuorum, 12)]);
         // The situation needs a leader lease, which only one seed in seven has.
-        check_situations_in(500, unreachable_old_leaders, &[(Mark::TransferFromUnreachableLeader, 4)]);
+        check_coverage_points_in(500, unreachable_old_leaders, &[(CoveragePoint::TransferFromUnreachableLeader, 4)]);
     }
 }

@@ -473,7 +473,7 @@ pub(super) mod tests {
     use super::{dry_run::without_unregistered, *};
     use crate::{
         coverage::{
-            CoverageCounts, Mark,
+            CoverageCounts, CoveragePoint,
             lowered::{Cost, LOWERED},
         },
         outcome::Counter,
@@ -500,11 +500,11 @@ pub(super) mod tests {
     }
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
-    pub(super) fn check_situations(add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(Mark, u64)]) {
-        check_situations_in(150, add_faults, expected);
+    pub(super) fn check_coverage_points(add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(CoveragePoint, u64)]) {
+        check_coverage_points_in(150, add_faults, expected);
     }
 
-    pub(super) fn check_situations_in(seeds: u64, add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(Mark, u64)]) {
+    pub(super) fn check_coverage_points_in(seeds: u64, add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(CoveragePoint, u64)]) {
         let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
         for seed in 0..seeds {
             let mut scenario = with_whole_replies(seed);
@@ -515,7 +515,7 @@ pub(super) mod tests {
             assert_eq!(check::first_error(&scenario), None, "{scenario}");
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
-            reached.add(&outcome.marks);
+            reached.add(&outcome.coverage);
         }
         for (mark, runs_min) in expected {
             let runs = reached.iter().find(|(name, _)| name == mark.name()).map_or(0, |(_, runs)| runs);

@@ -79,17 +79,17 @@ fn corruption_after_acknowledgement(rng: &mut Sampler, scenario: &mut Scenario) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{coverage::Mark, generator::tests::check_situations};
+    use crate::{coverage::CoveragePoint, generator::tests::check_coverage_points};
 
     #[test]
     #[ignore = "nightly"]
     fn corruption_moves_on_to_other_members() {
-        check_situations(moving_corruption, &[(Mark::ReliesOnRepairedCopy, 8)]);
+        check_coverage_points(moving_corruption, &[(CoveragePoint::ReliesOnRepairedCopy, 8)]);
     }
 
     #[test]
     #[ignore = "nightly"]
     fn records_rot_right_after_their_acknowledgement() {
-        check_situations(corruption_after_acknowledgement, &[(Mark::NewestRecordRots, 12)]);
+        check_coverage_points(corruption_after_acknowledgement, &[(CoveragePoint::NewestRecordRots, 12)]);
     }
 }

@@ -87,11 +87,11 @@ fn non_stable_members(rng: &mut Sampler, scenario: &Scenario) -> NodeSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{coverage::Mark, generator::tests::check_situations};
+    use crate::{coverage::CoveragePoint, generator::tests::check_coverage_points};
 
     #[test]
     #[ignore = "nightly"]
     fn stable_members_serve_while_others_fail() {
-        check_situations(spared_core, &[(Mark::ServedDuringFaults, 12)]);
+        check_coverage_points(spared_core, &[(CoveragePoint::ServedDuringFaults, 12)]);
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{Event, Kind, Verdict};
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     oracle::{Oracle, Violation},
 };
 use iosdb_core::{
@@ -110,7 +110,7 @@ impl Allowances {
             && matches!(request.body, Body::Read { mode: ReadMode::Stale, .. })
             && state.verdict(caller, Action::Use(ClusterPermission::Monitor)).is_err()
         {
-            event.tally().marks.insert(Mark::RightsOutdated);
+            event.tally().coverage.insert(CoveragePoint::RightsOutdated);
             result = result.and(rejection.map(drop).ok_or("trusts its copy of the rights for too long"));
         }
         result.or_else(|why| event.violation(Oracle::Permissions, format!("{id} {why}: {request} of {}", request.caller)))

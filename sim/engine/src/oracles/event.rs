@@ -53,7 +53,7 @@ pub struct Earlier<'a> {
 pub struct Tally {
     pub checks: Checks,
     pub counters: Counters,
-    pub marks: Coverage,
+    pub coverage: Coverage,
 }
 
 /// A `link` is a pair of the network's endpoints: members first, then clients. `local_time` is on the member's clock.

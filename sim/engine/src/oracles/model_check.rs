@@ -187,7 +187,7 @@ impl ModelCheck {
         }
         let checked = if self.runs_store { self.check_step(event, id, self.step_start, outputs) } else { Ok(()) };
         while let Some(limit) = self.model.reached_limits.get_mut().pop_first() {
-            event.tally().marks.record_limit(limit);
+            event.tally().coverage.record_limit(limit);
         }
         checked
             .or_else(|Mismatch(oracle, text)| event.violation(oracle, format!("{id} {}", with_readable_bytes(&text))))
@@ -345,7 +345,7 @@ impl ModelCheck {
             model.set_author(author);
             let (oldest, before) = (model.state().oldest, model.state().revision);
             let reply = model.write_as(caller.borrowed(), index, *position, &write.request);
-            event.tally().marks.record_operations(List::new(&write.request));
+            event.tally().coverage.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));
             executions.push(Execution {
                 key: *key,
@@ -380,7 +380,7 @@ impl ModelCheck {
                 if *revision != expected.0 || !agrees {
                     return Err(describe_mismatch(request, (*revision, payload), (expected.0, &expected.1)));
                 }
-                event.tally().marks.record_reply(payload);
+                event.tally().coverage.record_reply(payload);
             }
             ClientResponse::Read { tag, revision, payload } => {
                 let Some(request) = self.reads.get(&(id, connection, *tag)) else { return Ok(()) };
@@ -395,8 +395,8 @@ impl ModelCheck {
                     let expected = self.model.read(state, request);
                     return Err(describe_mismatch(request, (*revision, payload), (state.revision, &expected)));
                 }
-                event.tally().marks.record_operations(List::new(request));
-                event.tally().marks.record_reply(payload);
+                event.tally().coverage.record_operations(List::new(request));
+                event.tally().coverage.record_reply(payload);
             }
             ClientResponse::Rejected { request, rejection: rejection @ (Rejection::Full { .. } | Rejection::Alarm(_)) } => {
                 let request = match *request {

@@ -17,7 +17,7 @@ use super::{
     model_check::{ModelCheck, WriteKey},
 };
 use crate::{
-    coverage::{Mark, sometimes},
+    coverage::{CoveragePoint, sometimes},
     oracle::{Oracle, Violation},
     store_model::State,
 };
@@ -186,7 +186,7 @@ impl Permissions {
             event.count(Oracle::Permissions);
             let ClientResponse::Rejected { rejection, .. } = response else { continue };
             if let Rejection::Denied(denial) = rejection {
-                event.tally().marks.record_variant(&denial.kind());
+                event.tally().coverage.record_variant(&denial.kind());
             }
             match (body, rejection) {
                 (Body::Watch { .. }, Rejection::Denied(_)) => {
@@ -198,7 +198,7 @@ impl Permissions {
                 (Body::Write { session, .. }, Rejection::Expired) => {
                     let state = (event.model().model.state(), range.1);
                     if !event.model().owners.may_use(Some(*session), caller, state) {
-                        event.tally().marks.insert(Mark::ForeignSessionRefused);
+                        event.tally().coverage.insert(CoveragePoint::ForeignSessionRefused);
                     }
                 }
                 _ => {}

@@ -134,7 +134,7 @@ impl Reader {
                 self.has_client_count = rest.words.iter().any(|word| word.bytes.starts_with(b"clients="));
                 record(&mut scenario.cluster, rest)?;
             }
-            "reaches" => scenario.reaches = situations(rest)?,
+            "reaches" => scenario.reaches = coverage_points(rest)?,
             "generated" => scenario.is_generated = true,
             "lifecycle" => scenario.is_lifecycle = true,
             "unsafe" => scenario.cluster.is_unsafe = true,
@@ -332,7 +332,7 @@ fn expectation(rest: &mut Tokens<'_>) -> Result<Expect, String> {
     }
 }
 
-fn situations(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> {
+fn coverage_points(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> {
     let mut situations = Vec::new();
     while situations.is_empty() || !rest.is_at_end() {
         let word = rest.next("a situation or a counter, such as two_leaders or view_changes=2")?;

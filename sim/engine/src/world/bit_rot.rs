@@ -149,7 +149,7 @@ impl World {
             |fact: &Fact| matches!(fact, Fact::Accepted { .. } | Fact::Committed { .. } | Fact::CommitIndex { .. });
         let has_records = facts.iter().any(is_record);
         for fact in facts {
-            self.mark_durable(id, &fact);
+            self.cover_durable(id, &fact);
             let was_chosen = self.is_traced() && self.is_chosen(&fact);
             self.ghost().on_durable(now, id, &fact);
             if self.is_traced() && !was_chosen && self.is_chosen(&fact) {

@@ -2,7 +2,7 @@
 
 use super::{World, logins::SETUP};
 use crate::{
-    choice::Stream, coverage::Mark, oracles::Kind, outcome::Counter, store_model::random_key, system_under_test::AnyService,
+    choice::Stream, coverage::CoveragePoint, oracles::Kind, outcome::Counter, store_model::random_key, system_under_test::AnyService,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -76,7 +76,7 @@ impl World {
     /// executes the entry that starts a restored cluster.
     pub(super) fn observe_start(&mut self, origin: Origin) {
         if let Origin::Started { index, first } = origin {
-            self.outcome.marks.insert(Mark::RestoredStart);
+            self.outcome.coverage.insert(CoveragePoint::RestoredStart);
             self.ghost().record_restored_start(index, first);
         }
     }

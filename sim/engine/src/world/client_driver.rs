@@ -381,7 +381,7 @@ impl World {
         let now = self.now();
         let mut outputs = mem::take(&mut self.clients[usize::from(client_id)].outputs);
         self.emit(Kind::ClientStepBegins { client: client_id, input: &input });
-        self.outcome.marks.record_variant(&input);
+        self.outcome.coverage.record_variant(&input);
         self.outcome.operations += u64::from(matches!(input, ClientInput::Submit { .. }));
         if self.is_traced() {
             self.trace_side_request(client_id, &input);
@@ -491,7 +491,7 @@ impl World {
                 self.change_log.attempts.insert((*session, *sequence));
             }
         }
-        self.mark_request_limits(&request);
+        self.cover_request_limits(&request);
         let Some(request) = self.round_trip(request) else { return };
         let key = request_key(&request);
         let text = if self.is_traced() { request.to_string() } else { String::new() };
@@ -560,9 +560,9 @@ impl World {
             ReadMode::Leader if !operation.is_read() || via_log => ExecutionMode::Write,
             mode => ExecutionMode::Read(mode),
         };
-        self.outcome.marks.record_variant(&operation.mode);
+        self.outcome.coverage.record_variant(&operation.mode);
         let verbs = to_history_commands(&operation);
-        verbs.iter().for_each(|verb| self.outcome.marks.record_variant(verb));
+        verbs.iter().for_each(|verb| self.outcome.coverage.record_variant(verb));
         self.send_operation(client_id, (execution_mode, encode(&operation)), verbs, origin, &operation);
     }
 
@@ -631,7 +631,7 @@ impl World {
             Outcome::Unknown { .. } => Counter::OutcomeUnknown,
         });
         if let Outcome::NotDone { why: WhyNotDone::QueueFull { .. } } = outcome {
-            self.outcome.marks.record_limit("client_operations");
+            self.outcome.coverage.record_limit("client_operations");
         }
         let is_done = matches!(outcome, Outcome::Done { .. });
         if let ExecutionMode::Read(mode) = record.execution_mode
@@ -660,7 +660,7 @@ impl World {
         self.emit(Kind::OperationEnded { position, outcome: &outcome, is_readable: recorded.is_some() });
         if let Some(outcome) = recorded {
             if let history::Outcome::Done { answers, .. } = &outcome {
-                answers.iter().for_each(|answer| self.outcome.marks.record_variant(answer));
+                answers.iter().for_each(|answer| self.outcome.coverage.record_variant(answer));
             }
             let range_keys = self.scenario.cluster.store_limits.range_keys;
             let outcome = apply_range_limit(&mut self.history, position, range_keys, outcome);

@@ -2,7 +2,7 @@
 
 use super::{World, driver::FIRST_SEGMENT_OP, process::Process};
 use crate::{
-    coverage::{Mark, sometimes},
+    coverage::{CoveragePoint, sometimes},
     oracles::availability::has_lost_state,
 };
 use iosdb_core::{
@@ -13,7 +13,7 @@ use iosdb_core::{
 
 impl World {
     /// Marks the situations that a node's trace event reveals. Called before the ghost and the world record the event.
-    pub(super) fn mark_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
+    pub(super) fn cover_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
         match node_event {
             NodeEvent::Leading { recovered, .. } => self.mark_leader(id, *recovered),
             NodeEvent::Proposed { index, recovered: false, .. } => {
@@ -27,14 +27,14 @@ impl World {
                 sometimes!(self.outcome, LeaderRepaired, self.processes[usize::from(id.0)].leading.is_some());
             }
             NodeEvent::Opened { unknown, loss, .. } => sometimes!(self.outcome, RottenAndLost, *unknown > 0 && *loss),
-            NodeEvent::SteppedDown { why, .. } => self.outcome.marks.record_variant(why),
+            NodeEvent::SteppedDown { why, .. } => self.outcome.coverage.record_variant(why),
             NodeEvent::Committed { index, how, .. } => {
-                self.outcome.marks.record_variant(how);
+                self.outcome.coverage.record_variant(how);
                 // If everything before this index is executed but the index itself is not, the node has deferred
                 // executing it.
                 sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
             }
-            NodeEvent::Ignored(reason) => self.outcome.marks.record_variant(reason),
+            NodeEvent::Ignored(reason) => self.outcome.coverage.record_variant(reason),
             NodeEvent::LimitReached(limit) => self.on_limit_reached(*limit),
             NodeEvent::Entered { .. } => {
                 let node = self.processes[usize::from(id.0)].node.as_ref();
@@ -76,14 +76,14 @@ impl World {
     }
 
     /// Called when a member receives an `Accept` or `Accepted`.
-    pub(super) fn mark_late_message(&mut self, id: NodeId, view: View, index: Index) {
+    pub(super) fn cover_late_message(&mut self, id: NodeId, view: View, index: Index) {
         if view < self.ghost().promised(id) {
             sometimes!(self.outcome, LateAfterThreeViews, self.ghost().is_late_after_three_views(view, index));
         }
     }
 
     /// Called just before a member is asked to hand over its leadership.
-    pub(super) fn mark_transfer_command(&mut self, id: NodeId, to: Option<NodeId>) {
+    pub(super) fn cover_transfer_command(&mut self, id: NodeId, to: Option<NodeId>) {
         let Process { leading: Some(_), node: Some(node), .. } = &self.processes[usize::from(id.0)] else { return };
         let status = node.status();
         let can_accept = |other: &&Process| {
@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Called when a leader asks its successor to take over.
-    pub(super) fn mark_transfer(&mut self, id: NodeId, to: NodeSet) {
+    pub(super) fn cover_transfer(&mut self, id: NodeId, to: NodeSet) {
         self.processes[usize::from(id.0)].handed_over_at = Some(self.now());
         for successor in to.iter() {
             let Some(node) = &self.processes[usize::from(successor.0)].node else { continue };
@@ -114,36 +114,36 @@ impl World {
     }
 
     /// Called just before a process dies.
-    pub(super) fn mark_death(&mut self, id: NodeId) {
+    pub(super) fn cover_death(&mut self, id: NodeId) {
         let is_leader_behind =
             self.processes[usize::from(id.0)].leading.is_some() && self.applied(id) < self.ghost().chosen_prefix();
         sometimes!(self.outcome, LeaderDiesEarly, is_leader_behind);
         for (op, action) in self.processes[usize::from(id.0)].disk.in_flight() {
             let mark = match (action, action.file()) {
-                (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => Mark::DiesDuringStartup,
-                (DiskAction::Create { .. }, FileId::Segment(_)) => Mark::DiesInSegmentCreation,
-                (DiskAction::Reuse { .. }, _) => Mark::DiesInSegmentReuse,
-                (DiskAction::Create { .. } | DiskAction::Write { .. }, FileId::Snapshot(_)) => Mark::DiesInSnapshot,
-                (DiskAction::Write { .. }, FileId::Segment(_)) => Mark::DiesInGroupCommit,
-                (DiskAction::Write { .. }, FileId::Identity) => Mark::DiesInIdentityWrite,
-                (DiskAction::Remove { .. }, _) => Mark::DiesInSegmentRemoval,
+                (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => CoveragePoint::DiesDuringStartup,
+                (DiskAction::Create { .. }, FileId::Segment(_)) => CoveragePoint::DiesInSegmentCreation,
+                (DiskAction::Reuse { .. }, _) => CoveragePoint::DiesInSegmentReuse,
+                (DiskAction::Create { .. } | DiskAction::Write { .. }, FileId::Snapshot(_)) => CoveragePoint::DiesInSnapshot,
+                (DiskAction::Write { .. }, FileId::Segment(_)) => CoveragePoint::DiesInGroupCommit,
+                (DiskAction::Write { .. }, FileId::Identity) => CoveragePoint::DiesInIdentityWrite,
+                (DiskAction::Remove { .. }, _) => CoveragePoint::DiesInSegmentRemoval,
                 _ => continue,
             };
-            self.outcome.marks.insert(mark);
+            self.outcome.coverage.insert(mark);
         }
         let others_run = self.processes.iter().any(|process| process.id != id && process.is_running());
         sometimes!(self.outcome, NobodyRuns, !others_run && self.processes.len() > 1);
     }
 
     /// Called just before a paused node resumes.
-    pub(super) fn mark_resume(&mut self, id: NodeId) {
+    pub(super) fn cover_resume(&mut self, id: NodeId) {
         let view = self.processes[usize::from(id.0)].leading;
         let leads_higher_view = |other: &Process| other.is_running() && other.leading > view;
         sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(leads_higher_view));
     }
 
     /// Called just before the liveness phase begins, which ends all faults of the *stable members*.
-    pub(super) fn mark_healing(&mut self) {
+    pub(super) fn cover_healing(&mut self) {
         let stable = self.budget.stable_members();
         let is_unstable_leader =
             |process: &Process| process.is_running() && process.leading.is_some() && !stable.contains(process.id);
@@ -151,17 +151,17 @@ impl World {
     }
 
     /// Called just before a fact in a member's journal, such as an acceptance, becomes durable.
-    pub(super) fn mark_durable(&mut self, id: NodeId, fact: &Fact) {
+    pub(super) fn cover_durable(&mut self, id: NodeId, fact: &Fact) {
         if let Fact::Accepted { view, index, digest } = *fact
-            && !self.outcome.marks.contains(Mark::Overwritten)
+            && !self.outcome.coverage.contains(CoveragePoint::Overwritten)
         {
             sometimes!(self.outcome, Overwritten, self.ghost().has_accepted_other_batch(id, view, index, digest));
         }
     }
 
     /// Called when a member sends a message to another member.
-    pub(super) fn mark_message(&mut self, message: &PeerMessage) {
-        let marks = &mut self.outcome.marks;
+    pub(super) fn cover_message(&mut self, message: &PeerMessage) {
+        let marks = &mut self.outcome.coverage;
         marks.record_variant(message);
         match message {
             PeerMessage::Refused { why, .. } => marks.record_variant(why),
@@ -171,10 +171,10 @@ impl World {
     }
 
     /// Called when a node answers a client.
-    pub(super) fn mark_response(&mut self, response: &ClientResponse) {
-        self.outcome.marks.record_variant(response);
+    pub(super) fn cover_response(&mut self, response: &ClientResponse) {
+        self.outcome.coverage.record_variant(response);
         if let ClientResponse::Rejected { rejection, .. } = response {
-            self.outcome.marks.record_variant(rejection);
+            self.outcome.coverage.record_variant(rejection);
             sometimes!(self.outcome, RefusedNoLeader, matches!(rejection, Rejection::NotLeader { leader: None }));
         }
     }

@@ -162,7 +162,7 @@ impl World {
             }
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
-                self.outcome.marks.record_request(request);
+                self.outcome.coverage.record_request(request);
                 self.ghost().on_request(to, connection, request);
                 self.emit(Kind::Requested { id: to, connection, request });
                 Some((request_key(request).subject, None))
@@ -198,7 +198,7 @@ impl World {
     fn receive(&mut self, to: NodeId, subject: MessageFields, peer: Option<NodeId>, input: Input) {
         let MessageFields { kind, view, index } = subject;
         if let (MessageKind::Accept | MessageKind::Accepted, Some(view), Some(index)) = (kind, view, index) {
-            self.mark_late_message(to, view, index);
+            self.cover_late_message(to, view, index);
         }
         let event = ProtocolEvent { kind: EventKind::Receives(kind), node: to, view, index, peer };
         if self.trigger(&event, true) {
@@ -338,7 +338,7 @@ impl World {
                 match message {
                     PeerMessage::Delegate { .. } => self.outcome.counters.count(Counter::Delegated),
                     PeerMessage::Standing(ref status) => self.check_vote_request(id, status.request),
-                    PeerMessage::Transfer { .. } => self.mark_transfer(id, to),
+                    PeerMessage::Transfer { .. } => self.cover_transfer(id, to),
                     _ => {}
                 }
                 return self.broadcast(id, to.iter(), message);
@@ -379,7 +379,7 @@ impl World {
     /// Sends a message to each receiver. A crash may occur between any two sends.
     fn broadcast(&mut self, id: NodeId, mut to: impl Iterator<Item = NodeId>, mut message: PeerMessage) -> bool {
         self.corrupt_state_hash(id, &mut message);
-        self.mark_message(&message);
+        self.cover_message(&message);
         let MessageFields { kind, view, index } = MessageFields::of(&message);
         let output_event = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
         let Some(message) = self.round_trip(message) else { return false };
@@ -479,8 +479,8 @@ impl World {
         }
         let now = self.now();
         self.ghost().on_reply(now, id, connection, &response);
-        self.mark_response(&response);
-        self.mark_event_limits(id, &response);
+        self.cover_response(&response);
+        self.cover_event_limits(id, &response);
         self.emit(Kind::Replied { id, connection, response: &response });
         if connection == OPERATOR {
             self.on_operator_response(id, &response);
@@ -638,7 +638,7 @@ impl World {
 
     /// Handles a node that has stopped itself because of a fault.
     fn fence(&mut self, id: NodeId, fault: &Fault) {
-        self.outcome.marks.record_variant(fault);
+        self.outcome.coverage.record_variant(fault);
         if self.is_traced() {
             self.trace(TraceEvent::Fenced { node: id, fault: fault.clone() });
         }
@@ -707,7 +707,7 @@ impl World {
             self.trace(TraceEvent::NodeEvent { node: id, node_event: node_event.clone() });
         }
         self.count_node_event(node_event);
-        self.mark_node_event(id, node_event);
+        self.cover_node_event(id, node_event);
         self.emit(Kind::NodeEvent { id, node_event });
         self.observe_failover_event(node_event);
         self.observe_full_log(id, node_event);

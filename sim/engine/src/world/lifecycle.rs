@@ -84,7 +84,7 @@ impl World {
 
     /// Ends the node's process and keeps its disk. Peers and clients are notified, unless the machine lost power.
     pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) {
-        self.mark_death(id);
+        self.cover_death(id);
         self.notify(WorldEvent::MemberStops { id, is_power_loss });
         self.emit(Kind::Stops(id));
         self.free_resources(id);
@@ -298,7 +298,7 @@ impl World {
         if !mem::replace(&mut process.paused, false) {
             return false;
         }
-        self.mark_resume(id);
+        self.cover_resume(id);
         self.notify(WorldEvent::MemberResumed(id));
         self.emit(Kind::Slowed(id));
         if self.is_traced() {

@@ -48,7 +48,7 @@ impl World {
     /// disturbance, like a slow link. The disturbance applies to all members, because the limit delays the member's
     /// peers too. The liveness oracle makes no such allowance.
     pub(super) fn on_limit_reached(&mut self, limit: Limit) {
-        self.outcome.marks.record_limit(limit.name());
+        self.outcome.coverage.record_limit(limit.name());
         let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
         if is_lowered && LOWERED[lowered::position(limit.name())].cost != Cost::Nothing {
             (0..self.scenario.cluster.nodes).for_each(|id| self.emit(Kind::Disturbed(NodeId(id))));
@@ -57,21 +57,21 @@ impl World {
     }
 
     /// Records a limit of the client if `request` shows that the client has reached that limit.
-    pub(super) fn mark_request_limits(&mut self, request: &ClientRequest) {
+    pub(super) fn cover_request_limits(&mut self, request: &ClientRequest) {
         let cluster = &self.scenario.cluster;
         match request.body {
             Body::WatchCredit { credit } if credit >= cluster.watch_credit => {
-                self.outcome.marks.record_limit("watch_credit");
+                self.outcome.coverage.record_limit("watch_credit");
             }
             Body::Write { sequence, acked, .. } if sequence.0 - acked.0 >= cluster.client_in_flight as u64 => {
-                self.outcome.marks.record_limit("client_in_flight");
+                self.outcome.coverage.record_limit("client_in_flight");
             }
             _ => {}
         }
     }
 
     /// Records a limit of the store if a response with watch events shows that the store has reached that limit.
-    pub(super) fn mark_event_limits(&mut self, id: NodeId, response: &ClientResponse) {
+    pub(super) fn cover_event_limits(&mut self, id: NodeId, response: &ClientResponse) {
         let ClientResponse::Events { from, next, payload, .. } = response else { return };
         sometimes!(self.outcome, RevisionFragmented, is_fragment(response));
         let cluster = &self.scenario.cluster;
@@ -80,7 +80,7 @@ impl World {
         // A response that goes backwards is a matter for the watch oracle.
         let has_reached_scan_limit = next.0.saturating_sub(from.0) >= cluster.store_limits.scanned_changes as u64;
         if has_capacity && has_reached_scan_limit && *next <= node.service().revision() {
-            self.outcome.marks.record_limit("scanned_changes");
+            self.outcome.coverage.record_limit("scanned_changes");
         }
     }
 

@@ -92,7 +92,7 @@ impl World {
 
     fn heal(&mut self) {
         self.budget.end_suspensions();
-        self.mark_healing();
+        self.cover_healing();
         self.emit(Kind::WorkBegan(&self.progress()));
         self.plan.clear();
         // A member with a flipped bit may stop at any time, which would be a fault after the healing.

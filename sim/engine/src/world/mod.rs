@@ -299,7 +299,7 @@ impl World {
             digest: mix(scenario.seed),
             ..Outcome::default()
         };
-        self.outcome.marks.record_settings(scenario);
+        self.outcome.coverage.record_settings(scenario);
         let damages_frames = scenario.network.damage > 0 || scenario.client_network.damage > 0;
         let encodes = damages_frames || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
         self.transit.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
@@ -445,7 +445,7 @@ impl World {
         let Tally { checks, counters, marks } = self.tally.take();
         outcome.checks.add(&checks);
         outcome.counters.merge(&counters);
-        outcome.marks.merge(&marks);
+        outcome.coverage.merge(&marks);
         if let Some(ghost) = &self.ghost {
             outcome.checks.add(ghost.checks());
             outcome.model_steps = ghost.model_steps();

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     choice::Stream,
-    coverage::Mark,
+    coverage::CoveragePoint,
     oracle::Oracle,
     oracles::{Kind, ghost::Outcome},
     scenario::Action,
@@ -136,7 +136,7 @@ impl World {
             _ => survivors,
         };
         if !is_corrupted && self.budget.has_phase1_quorum(voters.intersection(self.budget.stable_members())) {
-            self.outcome.marks.insert(Mark::Rebuilt);
+            self.outcome.coverage.insert(CoveragePoint::Rebuilt);
             let problem = "the surviving disks contain a phase 1 quorum, but the recovery is incomplete";
             audit::require(recovery.is_complete(), problem)?;
         }
@@ -230,7 +230,7 @@ impl World {
 
     /// Declares all missing disks lost, as `--accept-loss` does. The result may have batches that were never chosen.
     fn accept_loss(&mut self, recovery: &mut Recovery<AnyService>) -> AuditResult {
-        self.outcome.marks.insert(Mark::RebuiltWithLoss);
+        self.outcome.coverage.insert(CoveragePoint::RebuiltWithLoss);
         recovery.declare_lost(recovery.missing());
         while let Some((index, digest)) = recovery.execute_next() {
             audit::require(self.ghost().was_proposed(index, digest), "a recovery with loss continues after a gap")?;

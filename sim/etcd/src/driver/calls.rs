@@ -417,7 +417,7 @@ impl Driver<'_> {
             self.drop_call(call);
         }
         if matches!(reply, Ok(_) | Err(Failure::Error(..))) {
-            self.world.outcome.marks.record_method(context.path);
+            self.world.outcome.coverage.record_method(context.path);
             self.world.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
         }
         let is_valid = self.report(EtcdEvent::Replied { context, reply: reply.clone() });

@@ -21,7 +21,7 @@ use iosdb_sim::{
     Oracle,
     internals::{
         choice::Stream,
-        coverage::{GATEWAY_PREFIX, Mark},
+        coverage::{GATEWAY_PREFIX, CoveragePoint},
         oracles::Kind,
         scenario::Retention,
         world::Phase,
@@ -176,7 +176,7 @@ impl Driver<'_> {
     fn time_out_connections(&mut self, id: NodeId, now: Time) {
         for (connection, _) in Vec::from_iter(self.sim_gateway(id).deadlines.extract_if(.., |_, at| *at <= now)) {
             if self.gateway(id).abort_stalled(now, connection) {
-                self.world.outcome.marks.insert(Mark::EtcdStreamStalled);
+                self.world.outcome.coverage.insert(CoveragePoint::EtcdStreamStalled);
             } else if self.gateway(id).deadline_of(connection).is_some() {
                 self.gateway(id).disconnect(connection);
                 self.close_etcd_connection(connection.0 as usize, false);
@@ -217,7 +217,7 @@ impl Driver<'_> {
                 if matches!(request.body, Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. })) {
                     self.world.emit(Kind::OperatorRequested);
                 }
-                self.world.outcome.marks.record_request(request);
+                self.world.outcome.coverage.record_request(request);
                 self.world.ghost().on_request(id, *connection, request);
                 self.world.emit(Kind::Requested { id, connection: *connection, request });
             }
@@ -243,7 +243,7 @@ impl Driver<'_> {
             self.close_etcd_connection(connection.0 as usize, false);
         }
         for name in self.gateway(id).take_reached_limits() {
-            self.world.outcome.marks.record_limit(&format!("{GATEWAY_PREFIX}{name}"));
+            self.world.outcome.coverage.record_limit(&format!("{GATEWAY_PREFIX}{name}"));
         }
         if self.gateway(id).is_active() {
             self.wake_gateway(id);

@@ -22,7 +22,7 @@ use iosdb_gateway::messages::{
     mvccpb::{KeyValue, event::EventType},
 };
 use iosdb_sim::internals::{
-    coverage::{Mark, sometimes},
+    coverage::{CoveragePoint, sometimes},
     oracles::Event,
     store_model::Change,
 };
@@ -202,7 +202,7 @@ impl EtcdCheck {
                 Request::RequestRange(range)
                     if failure.is(Reason::Compacted) && oldest_revision_read(range.revision) < self.compacted =>
                 {
-                    event.tally().marks.insert(Mark::EtcdReadCompacted);
+                    event.tally().marks.insert(CoveragePoint::EtcdReadCompacted);
                     return Ok(());
                 }
                 // In a transaction, etcd compares a negative revision with the compacted revision (initially -1).

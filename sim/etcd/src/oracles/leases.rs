@@ -26,7 +26,7 @@ use iosdb_gateway::messages::{
 use iosdb_sim::{
     Scenario,
     internals::{
-        coverage::{Mark, sometimes},
+        coverage::{CoveragePoint, sometimes},
         oracles::Event,
         scenario::LockRequestKind,
         workloads::LOCK_NAME,
@@ -285,7 +285,7 @@ impl EtcdCheck {
         if failure.is(Reason::SessionExpired) && self.lease(lease).lock_calls > 1 {
             return Ok(());
         }
-        event.tally().marks.insert(Mark::EtcdWaiterExpired);
+        event.tally().marks.insert(CoveragePoint::EtcdWaiterExpired);
         self.check_lease_ended(event, lease)
     }
 

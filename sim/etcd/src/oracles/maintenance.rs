@@ -6,7 +6,7 @@ use iosdb_gateway::messages::etcdserverpb::{
     HashKvResponse, HashResponse, Member, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
     SnapshotResponse, StatusResponse,
 };
-use iosdb_sim::internals::{coverage::Mark, oracles::Event};
+use iosdb_sim::internals::{coverage::CoveragePoint, oracles::Event};
 
 impl EtcdCheck {
     pub(super) fn check_member_list(
@@ -33,7 +33,7 @@ impl EtcdCheck {
         reply: Reply<MemberPromoteResponse>,
     ) -> Verdict {
         let Ok(MemberPromoteResponse { members, .. }) = reply else { return Ok(()) };
-        event.tally().marks.insert(Mark::EtcdMemberPromoted);
+        event.tally().marks.insert(CoveragePoint::EtcdMemberPromoted);
         self.check_changed_members(event, &members, node, true)
     }
 
@@ -44,7 +44,7 @@ impl EtcdCheck {
         reply: Reply<MemberRemoveResponse>,
     ) -> Verdict {
         let Ok(MemberRemoveResponse { members, .. }) = reply else { return Ok(()) };
-        event.tally().marks.insert(Mark::EtcdMemberRemoved);
+        event.tally().marks.insert(CoveragePoint::EtcdMemberRemoved);
         self.check_changed_members(event, &members, node, false)
     }
 

@@ -11,7 +11,7 @@ use super::{
     archive_oracle::{Archive, ArchiveEvent},
 };
 use crate::{
-    coverage::{Mark, sometimes},
+    coverage::{CoveragePoint, sometimes},
     oracles::wall_clocks::START,
     scenario::Target,
     system_under_test::Random,
@@ -288,7 +288,7 @@ impl Driver<'_> {
             }
             Task::Delete(object) => {
                 objects.remove(object);
-                self.world.outcome.marks.insert(Mark::ArchivePruned);
+                self.world.outcome.coverage.insert(CoveragePoint::ArchivePruned);
                 self.trace_archiver(|| format!("prunes {}", describe(*object)));
             }
             other => unreachable!("{other:?} needs the cluster"),

@@ -6,7 +6,7 @@ mod archiver;
 mod copy_oracle;
 
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     oracles::{Kind, WorkloadState},
     scenario::{Action, Scenario},
     world::{
@@ -211,7 +211,7 @@ impl Driver<'_> {
             );
             return self.schedule_backup_request(from, Nanos::millis(1), request);
         }
-        self.world.outcome.marks.insert(Mark::BackupCopied);
+        self.world.outcome.coverage.insert(CoveragePoint::BackupCopied);
         let stream = &std::mem::take(&mut self.state_mut().copy.stream);
         let blank =
             &self.world.initial_state(&self.world.config.as_ref().expect("set before any node starts").configuration);

@@ -15,7 +15,7 @@ mod waits;
 use super::LOCK_CLIENT_IDS;
 use crate::{
     choice::Stream,
-    coverage::{Mark, sometimes},
+    coverage::{CoveragePoint, sometimes},
     oracles::{Event, Kind, Verdict, WorkloadState, repairs::LEASE_MAX, waiters::ClientWaits},
     scenario::{Action, LockRequestKind, Scenario},
     world::{
@@ -369,7 +369,7 @@ impl Driver<'_> {
             }
             LockStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
         };
-        self.world.outcome.marks.record_variant(&input);
+        self.world.outcome.coverage.record_variant(&input);
         let is_store_reply = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
         let is_rejected = matches!(&input, RecipeInput::Outcome { outcome, .. } if is_final_rejection(outcome));
         let now = self.world.now();
@@ -505,7 +505,7 @@ impl Driver<'_> {
     fn handle_report(&mut self, client_id: u8, id: u64, clock: Clock, report: Report) {
         let now = self.world.now();
         let is_ending = self.are_lock_requests_ending();
-        self.world.outcome.marks.record_variant(&report);
+        self.world.outcome.coverage.record_variant(&report);
         sometimes!(self.world.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
@@ -532,11 +532,11 @@ impl Driver<'_> {
                 }
             }
             Report::Proclaimed { revision } => {
-                self.world.outcome.marks.insert(Mark::Proclaimed);
+                self.world.outcome.coverage.insert(CoveragePoint::Proclaimed);
                 self.world
                     .trace_lock_request(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
             }
-            Report::NotProclaimed { .. } => self.world.outcome.marks.insert(Mark::ProclamationRefused),
+            Report::NotProclaimed { .. } => self.world.outcome.coverage.insert(CoveragePoint::ProclamationRefused),
             Report::Leader(leader) => {
                 let leader = leader.as_ref();
                 if self.report(LockEvent::LeaderObserved { client: client_id, leader }) {
@@ -554,7 +554,7 @@ impl Driver<'_> {
         let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.start_holding(client_id, &holding) {
-            self.world.outcome.marks.record_variant(&kind);
+            self.world.outcome.coverage.record_variant(&kind);
             let is_ending = self.are_lock_requests_ending();
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim reports that it is held");
             let hold_time = if is_ending { Nanos::ZERO } else { claim.hold_time };

@@ -2,7 +2,7 @@
 
 use super::{Driver, State, generate_key_group};
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     store_model::{KeyGroup, StoreModel},
     system_under_test::Random,
 };
@@ -116,7 +116,7 @@ impl Driver<'_> {
         };
         let is_page_done = undo.applier.request().is_none();
         if is_applying && is_page_done {
-            self.world.outcome.marks.insert(Mark::UndoApplied);
+            self.world.outcome.coverage.insert(CoveragePoint::UndoApplied);
             for step in undo.applier.steps() {
                 self.world.check(|state: &mut State, event| {
                     state.undos.check_reported_step(event, &step, undo.planner.scope())

@@ -5,7 +5,7 @@
 //! rules also hold if a delayed copy of the undo's request is executed.
 
 use crate::{
-    coverage::{Mark, sometimes},
+    coverage::{CoveragePoint, sometimes},
     oracle::Oracle,
     oracles::{Event, Kind, Verdict, model_check::Execution},
     store_model::{Change, StoreModel},
@@ -50,7 +50,7 @@ impl Undos {
             }
             Action::Conflict => {
                 if step.changed <= scope.last {
-                    event.tally().marks.insert(Mark::UndoConflict);
+                    event.tally().marks.insert(CoveragePoint::UndoConflict);
                 }
                 newer.next().is_some()
             }

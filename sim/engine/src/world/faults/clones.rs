@@ -6,7 +6,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     choice::Stream,
-    coverage::Mark,
+    coverage::CoveragePoint,
     oracles::Kind,
     scenario::faults::CloneMember,
     system_under_test::AnyService,
@@ -146,7 +146,7 @@ impl World {
             || clone.step(now, Input::Peer { from: peer, message: *rejection })
         {
             self.emit(Kind::CloneStops { id, peer, is_voter: self.is_voter_for(&clone, peer) });
-            self.outcome.marks.insert(Mark::CloneStopped);
+            self.outcome.coverage.insert(CoveragePoint::CloneStopped);
             self.describe_clone(id, format!("stops, because {peer} refuses it"));
         } else {
             *slot = Some(clone);

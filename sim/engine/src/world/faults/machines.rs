@@ -49,7 +49,7 @@ impl Fault for Transfer {
             return false;
         }
         world.outcome.counters.count(Counter::TransfersCommanded);
-        world.mark_transfer_command(occurrence.node(), self.to);
+        world.cover_transfer_command(occurrence.node(), self.to);
         world.send_operator_request(
             occurrence.node(),
             ClientRequest::new(TRANSFER_TAG, Admin::Transfer { to: self.to }),

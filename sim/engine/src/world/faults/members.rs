@@ -3,7 +3,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     choice::Stream,
-    coverage::{Mark, sometimes},
+    coverage::{CoveragePoint, sometimes},
     outcome::Counter,
     scenario::{
         Target,
@@ -116,7 +116,7 @@ impl World {
         self.stop(id, false, None);
         self.budget.record_removal(id);
         self.processes[usize::from(id.0)].is_spare = true;
-        self.outcome.marks.insert(Mark::MemberLeft);
+        self.outcome.coverage.insert(CoveragePoint::MemberLeft);
         let initial_members = self.scenario.cluster.initial_members();
         let is_gone = |id: &NodeId| self.processes[usize::from(id.0)].is_spare || self.has_joined(*id);
         let all_gone = initial_members.len() > 1 && initial_members.iter().all(is_gone);

@@ -2,7 +2,7 @@
 
 use super::{Fault, Occurrence};
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     oracle::Oracle,
     oracles::Kind,
     outcome::Counter,
@@ -66,7 +66,7 @@ impl World {
             return;
         }
         let Some(request) = self.round_trip(request) else { return };
-        self.outcome.marks.record_request(&request);
+        self.outcome.coverage.record_request(&request);
         self.ghost().on_request(node, OPERATOR, &request);
         self.emit(Kind::Requested { id: node, connection: OPERATOR, request: &request });
         self.emit(Kind::OperatorRequested);
@@ -82,10 +82,10 @@ impl World {
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
             }
-            ClientResponse::Done { tag: TRANSFER_TAG } => Mark::TransferDone,
+            ClientResponse::Done { tag: TRANSFER_TAG } => CoveragePoint::TransferDone,
             ClientResponse::Rejected { request: RequestKey::Tag(TRANSFER_TAG), rejection } => match rejection {
-                Rejection::NoTransfer(_) => Mark::TransferRefused,
-                Rejection::Deposed { .. } => Mark::TransferLost,
+                Rejection::NoTransfer(_) => CoveragePoint::TransferRefused,
+                Rejection::Deposed { .. } => CoveragePoint::TransferLost,
                 _ => return,
             },
             ClientResponse::Snapshot { .. } | ClientResponse::SnapshotBlock { .. } => {
@@ -93,7 +93,7 @@ impl World {
             }
             _ => return,
         };
-        self.outcome.marks.insert(mark);
+        self.outcome.coverage.insert(mark);
     }
 
     /// Builds duplicates of the first and the last answered write. Each duplicate must get the same answer as the

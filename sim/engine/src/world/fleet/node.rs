@@ -88,7 +88,7 @@ impl World {
     }
 
     fn send_to_peers(&mut self, at: NodeId, to: NodeSet, message: &PeerMessage) {
-        self.mark_message(message);
+        self.cover_message(message);
         for peer in to.iter() {
             let Some(socket) = self.linked_socket(at, peer) else { continue };
             self.outcome.sent.count(MessageFields::of(message).kind);

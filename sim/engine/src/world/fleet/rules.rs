@@ -8,7 +8,7 @@
 //! - No caller takes the place of a voter whose link works.
 
 use super::{machine_at, startup::Stage};
-use crate::{coverage::Mark, oracle::Oracle, system_under_test::AnyService, world::World};
+use crate::{coverage::CoveragePoint, oracle::Oracle, system_under_test::AnyService, world::World};
 use iosdb_core::{
     ClusterId, DataDirectoryId, Fault, NodeId, Output, Revision, Time, View,
     message::{ClientResponse, Quarantine},
@@ -164,7 +164,7 @@ impl World {
     }
 
     pub(super) fn check_quarantine(&mut self, at: NodeId, reason: &Quarantine) {
-        self.outcome.marks.record_variant(reason);
+        self.outcome.coverage.record_variant(reason);
         self.directory(at).past.is_retired |= reason.mark().is_some();
         let cluster = self.cluster_at(at);
         let (oracle, has_cause) = match reason {
@@ -192,7 +192,7 @@ impl World {
     }
 
     pub(super) fn check_stop(&mut self, at: NodeId, fault: &Fault) {
-        self.outcome.marks.record_variant(fault);
+        self.outcome.coverage.record_variant(fault);
         let has_cause = match fault {
             Fault::Removed { .. } => true,
             Fault::Superseded { .. } => self.fleet.truth.copied_disks.contains(&self.disk_at(at)),
@@ -217,7 +217,7 @@ impl World {
             && !self.fleet.sockets[old].was_broken
             && node.status().reachable.contains(&other.id())
             && other.is_linked(node.id());
-        self.outcome.marks.insert(Mark::LinkReplaced);
+        self.outcome.coverage.insert(CoveragePoint::LinkReplaced);
         self.demand(Oracle::Lifecycle, !works, || {
             format!("{at} closes its working link to {incumbent} when {caller} calls")
         });

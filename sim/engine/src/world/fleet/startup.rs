@@ -3,7 +3,7 @@
 use super::{Directory, Driver, FleetStep, STEP_TIME, TICK, addresses_of, rules::Past};
 use crate::{
     choice::Stream,
-    coverage::Mark,
+    coverage::CoveragePoint,
     oracle::Oracle,
     scenario::faults::{CommandLine, Mode},
     system_under_test::AnyService,
@@ -131,7 +131,7 @@ impl World {
                 delay = self.begin_takeover(at);
             }
             Ok(Step::IgnoreForce) => {
-                self.outcome.marks.insert(Mark::ForceIgnored);
+                self.outcome.coverage.insert(CoveragePoint::ForceIgnored);
                 self.tell(at, "flag ignored", || "ignores --force-new-cluster, which its previous start had".into());
             }
             Ok(Step::Listen) => (self.driver(at).start.stage, delay) = (Stage::Listening, LISTEN_TIME),
@@ -236,7 +236,7 @@ impl World {
 
     fn decide_takeover(&mut self, at: NodeId, survivor: Box<Survivor<AnyService>>, answers: &[Handshake]) {
         if let Err(rejection) = survivor.check(answers, survivor.missing) {
-            self.outcome.marks.insert(Mark::TakeoverRefused);
+            self.outcome.coverage.insert(CoveragePoint::TakeoverRefused);
             self.driver(at).observed = Default::default();
             return self.tell(at, "no takeover", || format!("refuses to take over: {rejection}"));
         }
