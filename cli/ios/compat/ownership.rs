@@ -172,7 +172,7 @@ fn assert_vault_is_untouched(cluster: &Cluster) {
 }
 
 #[test]
-fn root_opens_nothing_that_the_owner_has_planted_in_a_data_directory() {
+fn root_opens_nothing_that_the_owner_has_placed_in_a_data_directory() {
     let cluster = site();
     drop(start(&cluster, &format!("{AS_OWNER} {SERVE}")));
     run(&cluster, &format!("{MAKE_VAULT}; mv n0 intact"));
@@ -180,8 +180,8 @@ fn root_opens_nothing_that_the_owner_has_planted_in_a_data_directory() {
         "identity genesis metadata metadata.copy space events log snap log/00000001.seg snap/000000000009.snap";
     let around = "member member/LOCK member/ios member/ios.next member/snap member/wal".split(' ').map(str::to_owned);
     for name in around.chain(of_disk.split(' ').map(|name| format!("member/ios/{name}"))) {
-        for (plant, why) in TRAPS {
-            run(&cluster, &format!("rm -rf n0; cp -al intact n0; rm -rf n0/{name}; {plant} n0/{name}"));
+        for (create, why) in TRAPS {
+            run(&cluster, &format!("rm -rf n0; cp -al intact n0; rm -rf n0/{name}; {create} n0/{name}"));
             for line in [SERVE, &as_etcd(&cluster), "./ios fsck n0", "./ios recover seal n0"] {
                 assert_rejected(&cluster, line, why);
             }
@@ -219,7 +219,7 @@ fn root_follows_no_link_in_its_own_directory_if_others_may_write_there() {
 }
 
 #[test]
-fn root_follows_no_link_that_is_planted_while_its_member_runs() {
+fn root_follows_no_link_that_is_created_while_its_member_runs() {
     let cluster = site();
     let _member = start(&cluster, SERVE);
     run(&cluster, &format!("{MAKE_VAULT}; rmdir n0/member/ios/snap; ln -s $PWD/vault n0/member/ios/snap"));
@@ -274,7 +274,7 @@ fn root_hands_over_an_archive_but_no_other_backup() {
 }
 
 #[test]
-fn root_opens_nothing_that_the_owner_has_planted_among_backups_and_certificates() {
+fn root_opens_nothing_that_the_owner_has_placed_among_backups_and_certificates() {
     let cluster = site();
     let _member = start(&cluster, &format!("{AS_OWNER} {SERVE}"));
     run(
@@ -288,8 +288,8 @@ fn root_opens_nothing_that_the_owner_has_planted_among_backups_and_certificates(
         ("tls/authority/issued", "./ios tls renew"),
         ("tls/authority", "./ios tls renew"),
     ] {
-        for (plant, why) in TRAPS {
-            run(&cluster, &format!("rm -rf {name}; {plant} {name}"));
+        for (create, why) in TRAPS {
+            run(&cluster, &format!("rm -rf {name}; {create} {name}"));
             assert_rejected(&cluster, line, why);
         }
     }

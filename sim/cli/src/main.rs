@@ -14,8 +14,8 @@ mod failover_command;
 mod floors;
 mod overview;
 mod pairs;
-mod planted;
-mod planted_command;
+mod mutants;
+mod mutants_command;
 mod play;
 mod report;
 mod run_command;
@@ -38,7 +38,7 @@ use iosdb_sim::{
         run_catching_panics, scenario::parse,
     },
 };
-use planted_command::PlantedArgs;
+use mutants_command::MutantsArgs;
 use report::Summary;
 use run_command::RunArgs;
 use shrink_command::ShrinkArgs;
@@ -124,7 +124,8 @@ enum Command {
     /// Open a run in the browser, and change it by clicks: crash members, drop messages, shrink, save
     Play(play::PlayArgs),
     /// Insert known bugs into a copy of the source tree; succeeds if the simulator finds each
-    Planted(PlantedArgs),
+    #[command(alias = "planted")]
+    Mutants(MutantsArgs),
     /// List the oracles, faults, counters and situations
     List,
 }
@@ -160,8 +161,8 @@ fn main() -> ExitCode {
             EXIT_OK
         }),
         Some(Command::Play(args)) => play::run(&args).map(|()| EXIT_OK),
-        Some(Command::Planted(args)) => {
-            let all_passed = planted_command::planted(&args, &print);
+        Some(Command::Mutants(args)) => {
+            let all_passed = mutants_command::mutants(&args, &print);
             all_passed.map(|all_passed| if all_passed { EXIT_OK } else { EXIT_VIOLATION })
         }
         Some(Command::List) => {
@@ -178,7 +179,7 @@ fn main() -> ExitCode {
 
 /// `clap` has only one heading for all commands.
 fn with_grouped_help(root: clap::Command) -> clap::Command {
-    const FOR_MAINTAINERS: [&str; 4] = ["merge", "covers", "failover", "planted"];
+    const FOR_MAINTAINERS: [&str; 4] = ["merge", "covers", "failover", "mutants"];
     let style = *root.get_styles().get_header();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, is_for_maintainers) in [("Commands", false), ("Commands for maintainers of Ios", true)] {

@@ -86,8 +86,8 @@ fn unusable_input_is_rejected_with_exit_2() {
     for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
-        &["planted", "--check", "--keep"],
-        &["planted", "--refinement", "--keep"],
+        &["mutants", "--check", "--keep"],
+        &["mutants", "--refinement", "--keep"],
     ] {
         check(dir, conflicting_args, 2, "cannot be used with");
     }
@@ -116,10 +116,10 @@ fn an_unknown_coverage_point_is_rejected_and_a_missed_one_is_explained() {
 }
 
 #[test]
-fn bug_that_cannot_be_planted_is_reported_with_its_file() {
+fn mutant_that_cannot_be_applied_is_reported_with_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let check = |args: &[&str], code, expected: &str| check(dir, &[&["planted"], args].concat(), code, expected);
+    let check = |args: &[&str], code, expected: &str| check(dir, &[&["mutants"], args].concat(), code, expected);
     check(&["--check"], 2, "cannot read sim/mutants");
     std::fs::create_dir_all(dir.join("sim/mutants")).unwrap();
     std::fs::write(dir.join("a.rs"), "one two two").unwrap();
@@ -129,7 +129,7 @@ fn bug_that_cannot_be_planted_is_reported_with_its_file() {
             .unwrap();
     };
     write_spec("one");
-    check(&["--check"], 0, "1 bugs can be planted");
+    check(&["--check"], 0, "1 mutants can be applied");
     check(&["other", "--check"], 2, "no other.toml in sim/mutants");
     check(&["--sample", "1"], 2, "--by");
     check(&["--sample", "1", "--by", "xyz"], 2, "not a hexadecimal number");
@@ -464,7 +464,7 @@ fn list_command_prints_known_names_and_show_command_prints_a_scenario() {
     let text = check(dir.path(), &["list"], 0, "linearizability       A single store");
     let help = check(dir.path(), &["--help"], 0, "");
     let (for_users, for_maintainers) = help.split_once("for maintainers").unwrap();
-    assert!(for_users.contains("\n  replay") && for_maintainers.contains("\n  planted"), "{help}");
+    assert!(for_users.contains("\n  replay") && for_maintainers.contains("\n  mutants"), "{help}");
     assert!(text.contains("crashes_power") && text.contains("view_changes"), "{text}");
     check(dir.path(), &["show", "7"], 0, "ios-scenario 1");
     check(dir.path(), &["show", "7", "--profile", "beyond"], 0, "beyond=on");

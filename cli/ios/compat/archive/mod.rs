@@ -148,12 +148,12 @@ fn a_follower_replaces_a_corrupted_base_without_the_secret_key() {
 fn an_unencrypted_file_does_not_override_an_encrypted_archive() {
     let (cluster, archive, recipient) = start_encrypted();
     drop(archive.follow(&cluster, &format!("--flush-every 50ms {recipient}")));
-    cluster.ios(&["put", "conf/a", "planted"]);
+    cluster.ios(&["put", "conf/a", "injected"]);
     archive.expect(&cluster, "backup TARGET/ios-21000101T000000Z.backup", 0, "");
     for line in ["backup inspect TARGET", "restore TARGET --data new"] {
         archive.expect(&cluster, line, 4, "is not encrypted");
     }
-    archive.expect(&cluster, "get conf/a --archive TARGET --allow-unencrypted", 0, "planted");
+    archive.expect(&cluster, "get conf/a --archive TARGET --allow-unencrypted", 0, "injected");
 }
 
 #[test]

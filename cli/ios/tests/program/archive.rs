@@ -102,12 +102,12 @@ fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_ne
     // High revisions, as after a restore or an import, do not make a cluster a successor.
     elsewhere.expect(&outsider, "backup TARGET/", 0, "");
     let other = elsewhere.restore(1, "");
-    let (plant, restore) = ("backup TARGET/ios-21000101T000000Z.backup", "restore TARGET --data new");
+    let (create, restore) = ("backup TARGET/ios-21000101T000000Z.backup", "restore TARGET --data new");
     archive.expect(&cluster, "backup TARGET/", 0, "");
-    archive.expect(&cluster, plant, 0, "");
+    archive.expect(&cluster, create, 0, "");
     archive.expect(&cluster, restore, 4, "has a wrong date");
     other.ios(&["put", "conf/a", "foreign"]);
-    archive.expect(&other, plant, 0, "");
+    archive.expect(&other, create, 0, "");
     archive.expect(&cluster, restore, 4, "Choose one with --timeline");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
     for line in [restore, "backup inspect TARGET"] {

@@ -1,4 +1,4 @@
-//! Planted bugs (mutation testing): proves that the simulator finds known bugs.
+//! Mutants (mutation testing): proves that the simulator finds known bugs.
 //!
 //! Each bug is a file `sim/mutants/NAME.toml` ([`Spec`]): a description, the bug's history in real systems, the source
 //! text to replace, and the oracles that must find the bug. `core/` therefore needs no hooks for planting bugs. If the
@@ -8,7 +8,7 @@
 //!
 //! The specs are applied to a copy of the source tree ([`Tree`]), and [`Bench`] builds the simulator there. Most bugs
 //! share one build ([`switches`]). Then each bug gets three campaigns on one processor core. Each campaign starts at a
-//! different seed, and tries one seed after another until it finds the bug. A bug may also have a [`witness`].
+//! different seed, and tries one seed after another until it finds the bug. A bug may also have a [`regression`].
 //!
 //! No bugs are planted in the simulator itself, because each oracle already has a test that makes it fire. This module
 //! does not judge runs: the simulator is built with the bug, and reports the failing runs itself.
@@ -19,14 +19,14 @@ mod spec;
 mod switches;
 mod table;
 mod tree;
-mod witness;
+mod regression;
 
 pub use bench::Bench;
 pub use search::{Simulator, Trial};
 pub use spec::{Spec, load, sample};
 pub use table::{table, verdict};
 pub use tree::Tree;
-pub use witness::scenario_files;
+pub use regression::scenario_files;
 
 fn read(file: &std::path::Path) -> Result<String, String> {
     std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))

@@ -1,4 +1,4 @@
-//! The specification of a planted bug: its description, its edits, and the oracles that must find it.
+//! The specification of a mutant: its description, its edits, and the oracles that must find it.
 
 use iosdb_sim::{
     Oracle,
@@ -21,7 +21,7 @@ const SEEDS_MAX: u64 = 100_000;
 /// changes the failover times. Such a bug is found at the end of a campaign, when `sim failover` compares those times.
 pub const FAILOVER: &str = "failover";
 
-/// A planted bug, or a harmless change.
+/// A mutant, or a harmless change.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Spec {

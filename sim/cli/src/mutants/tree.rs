@@ -1,4 +1,4 @@
-//! Maintains a copy of the workspace's sources, so that bugs can be planted in the copy. All bugs use the same copy.
+//! Maintains a copy of the workspace's sources, so that mutants can be applied in the copy. All bugs use the same copy.
 //!
 //! A file is only written if its contents differ. Unchanged files thus keep their modification times, and cargo does
 //! not compile their crates again.

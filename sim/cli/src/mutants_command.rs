@@ -1,6 +1,6 @@
-//! `sim planted`: checks that the simulator finds known bugs.
+//! `sim mutants`: checks that the simulator finds known bugs.
 
-use crate::planted::{self, Bench, Simulator, Spec, Trial};
+use crate::mutants::{self, Bench, Simulator, Spec, Trial};
 use clap::Args;
 use std::{
     collections::BTreeMap,
@@ -8,26 +8,26 @@ use std::{
 };
 
 #[derive(Args)]
-pub struct PlantedArgs {
+pub struct MutantsArgs {
     /// Run only these bugs. A bug's name is the name of its file, without `.toml`
     names: Vec<String>,
     /// Directory of the bug specifications
     #[arg(long, value_name = "DIR", default_value = "sim/mutants")]
     dir: PathBuf,
     /// Directory for the copy of the source tree and its build
-    #[arg(long, value_name = "DIR", default_value = "target/planted/tree")]
+    #[arg(long, value_name = "DIR", default_value = "target/mutants/tree")]
     scratch: PathBuf,
-    /// Only check that every bug can be planted, without building anything
+    /// Only check that every mutant can be applied, without building anything
     #[arg(long, conflicts_with_all = ["scratch", "keep", "sample", "by"])]
     check: bool,
     /// Search with only the oracle `refinement`. If no bug is named, run all bugs that break a rule of the proved model
     #[arg(long, conflicts_with = "keep")]
     refinement: bool,
-    /// Run no campaigns: check that each witness in `scenarios/` fails with its bug, and passes without it
-    #[arg(long, conflicts_with_all = ["check", "refinement", "campaigns"])]
-    witnesses: bool,
-    /// Replace each witness that fails this check: search for a failure with the bug on, and shrink it
-    #[arg(long, requires = "witnesses")]
+    /// Run no campaigns: check that each regression scenario in `scenarios/` fails with its bug, and passes without it
+    #[arg(long, alias = "witnesses", conflicts_with_all = ["check", "refinement", "campaigns"])]
+    regressions: bool,
+    /// Replace each regression scenario that fails this check: search for a failure with the bug on, and shrink it
+    #[arg(long, requires = "regressions")]
     renew: bool,
     /// Leave the bugs of the last build in the copy of the source tree, for inspection
     #[arg(long)]
@@ -46,32 +46,32 @@ pub struct PlantedArgs {
 
 /// Plants the bugs, and searches for each. Returns whether every bug was found. Some specs describe a harmless change
 /// instead of a bug; the result is also false if such a change caused a violation.
-pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
+pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
-    let mut specs = planted::load(&args.dir, root, &args.names)?;
+    let mut specs = mutants::load(&args.dir, root, &args.names)?;
     if args.refinement && args.names.is_empty() {
         specs.retain(|spec| spec.refinement);
     }
     if args.check {
-        print(&format!("{} bugs can be planted\n", specs.len()));
+        print(&format!("{} mutants can be applied\n", specs.len()));
         return Ok(true);
     }
-    let files = if args.witnesses { planted::scenario_files(root)? } else { BTreeMap::new() };
-    let is_sought = |spec: &Spec| if args.witnesses { files.contains_key(&spec.name) } else { spec.seeds.is_some() };
+    let files = if args.regressions { mutants::scenario_files(root)? } else { BTreeMap::new() };
+    let is_sought = |spec: &Spec| if args.regressions { files.contains_key(&spec.name) } else { spec.seeds.is_some() };
     if let Some(Spec { name, .. }) = specs.iter().find(|spec| !args.names.is_empty() && !is_sought(spec)) {
-        return Err(match args.witnesses {
-            true => format!("{name} has no witness: there is no scenarios/*/{name}.ios"),
-            false => format!("{name} has no `seeds`; check its witness with: sim planted --witnesses {name}"),
+        return Err(match args.regressions {
+            true => format!("{name} has no regression scenario: there is no scenarios/*/{name}.ios"),
+            false => format!("{name} has no `seeds`; check its regression scenario with: sim mutants --regressions {name}"),
         });
     }
     specs.retain(is_sought);
     let specs = match (args.sample, args.by) {
-        (Some(count), Some(key)) => planted::sample(specs, count, key),
+        (Some(count), Some(key)) => mutants::sample(specs, count, key),
         _ => specs,
     };
     let bench = Bench::new(root, &args.scratch, cargo())?;
-    let all_passed = if args.witnesses {
-        check_witnesses(&bench, &specs, &files, args.renew, print)
+    let all_passed = if args.regressions {
+        check_regressions(&bench, &specs, &files, args.renew, print)
     } else if args.refinement {
         check_refinement(&bench, &specs, print)
     } else {
@@ -83,7 +83,7 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     all_passed
 }
 
-fn check_witnesses(
+fn check_regressions(
     bench: &Bench,
     specs: &[Spec],
     files: &BTreeMap<String, PathBuf>,
@@ -92,12 +92,12 @@ fn check_witnesses(
 ) -> Result<bool, String> {
     let check = |simulator: &Simulator| {
         let (name, file) = (&simulator.spec.name, &files[&simulator.spec.name]);
-        Ok(match simulator.check_witness(file)? {
-            Err(why) if renews => match simulator.renew_witness(file)? {
+        Ok(match simulator.check_regression(file)? {
+            Err(why) if renews => match simulator.renew_regression(file)? {
                 Some(oracle) => Ok(format!("{oracle}, RENEWED; check that its comment is still true")),
-                None => Err(format!("{why}, and no seed gives a new witness; write one by hand")),
+                None => Err(format!("{why}, and no seed gives a new regression scenario; write one by hand")),
             },
-            verdict => verdict.map_err(|why| format!("{why}; try: sim planted --witnesses --renew {name}")),
+            verdict => verdict.map_err(|why| format!("{why}; try: sim mutants --regressions --renew {name}")),
         })
     };
     let mut passed = 0;
@@ -106,7 +106,7 @@ fn check_witnesses(
         print(&format!("{}: {}\n", files[&spec.name].display(), verdict.unwrap_or_else(|why| format!("WRONG: {why}"))));
         Ok(())
     })?;
-    print(&format!("{passed} of {} witnesses fail with their bug and pass without it\n", specs.len()));
+    print(&format!("{passed} of {} regression scenarios fail with their bug and pass without it\n", specs.len()));
     Ok(passed == specs.len())
 }
 
@@ -125,7 +125,7 @@ fn check_refinement(bench: &Bench, specs: &[Spec], print: &dyn Fn(&str)) -> Resu
 
 /// Runs the campaigns of all specs. Prints each result at once, because all of them take a long time.
 fn run_trials(
-    args: &PlantedArgs,
+    args: &MutantsArgs,
     bench: &Bench,
     root: &Path,
     specs: &[Spec],
@@ -133,12 +133,12 @@ fn run_trials(
 ) -> Result<bool, String> {
     let mut trials = Vec::new();
     let record = |_: &Spec, trial: Trial| {
-        eprintln!("{}", planted::verdict(&trial));
+        eprintln!("{}", mutants::verdict(&trial));
         trials.push(trial);
         Ok(())
     };
     bench.for_each(specs, |simulator| simulator.trial(root, args.campaigns.into()), record)?;
-    print(&planted::table(&trials));
+    print(&mutants::table(&trials));
     Ok(trials.iter().all(|trial| trial.error().is_none()))
 }
 

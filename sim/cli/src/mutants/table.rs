@@ -1,4 +1,4 @@
-//! The results of planted bugs as a table.
+//! The results of mutants as a table.
 
 use super::Trial;
 

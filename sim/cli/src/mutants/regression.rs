@@ -1,5 +1,5 @@
-//! A *witness* is a regression file with the name of a planted bug. It has a violation with that bug, and passes
-//! without it. A witness is *blind* once it passes with the bug, usually because the timing of the code has changed.
+//! A regression scenario is a regression file with the name of a mutant. It has a violation with that bug, and passes
+//! without it. A regression scenario is *blind* once it passes with the bug, usually because the timing of the code has changed.
 
 use super::{Simulator, read};
 use crate::{failing::write, workloads};
@@ -35,15 +35,15 @@ pub fn scenario_files(root: &Path) -> Result<BTreeMap<String, PathBuf>, String> 
     Ok(files)
 }
 
-/// Why the scenario does not pass in this process, which has no planted bug.
+/// Why the scenario does not pass in this process, which has no mutant.
 fn problem_without_bug(scenario: &Scenario) -> Option<String> {
     let outcome = run_catching_panics(&mut workloads::run, scenario);
     expectation_mismatch(scenario, &outcome).or_else(|| first_ineffective_line(scenario, &outcome))
 }
 
 impl Simulator<'_> {
-    /// Returns the oracle that fires with the bug, or why the file is no witness.
-    pub fn check_witness(&self, file: &Path) -> Result<Result<String, String>, String> {
+    /// Returns the oracle that fires with the bug, or why the file is no regression scenario.
+    pub fn check_regression(&self, file: &Path) -> Result<Result<String, String>, String> {
         let scenario = crate::read(file)?;
         if let Some(problem) = problem_without_bug(&scenario) {
             return Ok(Err(format!("it fails without its bug: {problem}")));
@@ -53,8 +53,8 @@ impl Simulator<'_> {
         Ok(summary.violations.into_iter().next().map(|it| it.oracle).ok_or("it passes with its bug".into()))
     }
 
-    /// Replaces `file` by a new witness, and keeps its comment. Returns the oracle that fires, if a witness is found.
-    pub fn renew_witness(&self, file: &Path) -> Result<Option<String>, String> {
+    /// Replaces `file` by a new regression scenario, and keeps its comment. Returns the oracle that fires, if a regression scenario is found.
+    pub fn renew_regression(&self, file: &Path) -> Result<Option<String>, String> {
         let (path, old_text) = (file.to_string_lossy(), read(file)?);
         let comment: String = old_text.split_inclusive('\n').filter(|line| line.starts_with('#')).collect();
         let generated = (["--profile", self.spec.profile.name()], self.spec.seeds.unwrap_or(GENERATED_SEEDS));
@@ -66,7 +66,7 @@ impl Simulator<'_> {
                 let text = Scenario { expect: Expect::Ok, is_generated: false, ..shrunk }.to_string();
                 let (text, candidate) = (text.replacen('\n', &format!("\n{comment}"), 1), self.out_dir.join("new.ios"));
                 write(&candidate, &text)?;
-                if let Ok(oracle) = self.check_witness(&candidate)? {
+                if let Ok(oracle) = self.check_regression(&candidate)? {
                     return write(file, &text).map(|()| Some(oracle));
                 }
             }
@@ -92,14 +92,14 @@ mod tests {
         *,
     };
 
-    fn is_witness_or_script(name: &str, scenario: &Scenario, specs: &[Spec]) -> bool {
+    fn has_mutant_or_is_script(name: &str, scenario: &Scenario, specs: &[Spec]) -> bool {
         specs.iter().any(|spec| spec.name == name) || scenario.has_assertion()
     }
 
     #[test]
     fn a_file_without_a_bug_and_without_an_assertion_is_rejected() {
         let specs = [trial("bug", &["commit"], &[]).spec];
-        let is_accepted = |name, text: &str| is_witness_or_script(name, &text.parse().unwrap(), &specs);
+        let is_accepted = |name, text: &str| has_mutant_or_is_script(name, &text.parse().unwrap(), &specs);
         assert!(!is_accepted("luck", "at 1s crash leader\nc0 put k a"));
         assert!(is_accepted("bug", "at 1s crash leader"));
         assert!(is_accepted("script", "at 1s crash leader\nreaches view_changes=2"));
@@ -107,19 +107,19 @@ mod tests {
     }
 
     #[test]
-    fn each_regression_file_is_a_witness_or_a_script_and_each_bug_is_looked_for() {
+    fn each_regression_file_has_a_mutant_or_is_a_script_and_each_mutant_is_searched_for() {
         let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let specs = load(&root.join("sim/mutants"), root, &[]).unwrap();
         let files = scenario_files(root).unwrap();
         let mut problems = Vec::new();
         for (name, file) in &files {
             let is_exempt = ["gallery", "prototype"].iter().any(|dir| file.parent().unwrap().ends_with(dir));
-            if !is_exempt && !is_witness_or_script(name, &crate::read(file).unwrap(), &specs) {
-                problems.push(format!("{} needs a planted bug of its name, or an assertion", file.display()));
+            if !is_exempt && !has_mutant_or_is_script(name, &crate::read(file).unwrap(), &specs) {
+                problems.push(format!("{} needs a mutant of its name, or an assertion", file.display()));
             }
         }
         let unsought = specs.iter().filter(|spec| spec.seeds.is_none() && !files.contains_key(&spec.name));
-        problems.extend(unsought.map(|spec| format!("the bug {} has neither `seeds` nor a witness", spec.name)));
+        problems.extend(unsought.map(|spec| format!("the bug {} has neither `seeds` nor a regression scenario", spec.name)));
         assert!(problems.is_empty(), "{}\nSee CONTRIBUTING.md.", problems.join("\n"));
     }
 }

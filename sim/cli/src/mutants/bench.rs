@@ -1,4 +1,4 @@
-//! Builds simulators that contain the planted bugs, and runs a search with each bug.
+//! Builds simulators that contain the mutants, and runs a search with each bug.
 
 use super::{Simulator, Spec, Tree, switches};
 use std::{
@@ -15,7 +15,7 @@ use std::{
 };
 
 /// The cargo profile for a build with one bug. It is optimised for quick rebuilds.
-const SINGLE_PROFILE: &str = "planted";
+const SINGLE_PROFILE: &str = "mutants";
 /// The cargo profile for a build with many bugs, whose searches take longer than the build.
 const SHARED_PROFILE: &str = "release";
 

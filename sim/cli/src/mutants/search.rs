@@ -1,4 +1,4 @@
-//! Searches for a planted bug with a simulator that contains it. A campaign runs a range of seeds until one fails.
+//! Searches for a mutant with a simulator that contains it. A campaign runs a range of seeds until one fails.
 
 use super::{Spec, read, spec::FAILOVER};
 use crate::{
@@ -54,7 +54,7 @@ pub struct CampaignResult {
     pub caught: Option<(String, PathBuf)>,
 }
 
-/// The results of all campaigns for one planted bug.
+/// The results of all campaigns for one mutant.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Trial {
     pub spec: Spec,
@@ -67,7 +67,7 @@ pub struct Trial {
     pub shrunk: Option<ShrunkScenario>,
 }
 
-/// A failing scenario after shrinking. The simulator that shrank it contains the planted bug.
+/// A failing scenario after shrinking. The simulator that shrank it contains the mutant.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ShrunkScenario {
     /// The number of lines in the file, without comments and blank lines.
@@ -161,7 +161,7 @@ impl Simulator<'_> {
         let limit = TIMEOUT_SECONDS + self.spec.campaign(0).end / SEEDS_PER_SECOND_MIN;
         let script = format!(r#"ulimit -c 0; ulimit -S -t {limit}; "$0" "$@"; code=$?; times >&2; exit $code"#);
         let mut command = Command::new("sh");
-        command.args(["-c", &script]).arg(self.program).args(arguments).env("IOS_PLANTED", &self.spec.name);
+        command.args(["-c", &script]).arg(self.program).args(arguments).env("IOS_MUTANT", &self.spec.name);
         let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.program.display()))?;
         if output.status.code() == Some(EXIT_TIMEOUT) {
             return Err(format!("{arguments:?} timed out after {limit} s of processor time"));
@@ -180,7 +180,7 @@ fn seconds_of_children(times: &str) -> Option<f64> {
     times.lines().last()?.split(' ').map(parse).sum()
 }
 
-/// The digest of these seeds when they run in the current process, which has no planted bug.
+/// The digest of these seeds when they run in the current process, which has no mutant.
 fn digest_without_bug(profile: Profile, seeds: Range<u64>) -> String {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let sweep = Sweep { source: profile.into(), seeds, shard: Shard::WHOLE, jobs };
@@ -262,7 +262,7 @@ pub(super) mod tests {
         let spec = trial("bug", &[], &[]).spec;
         let shell = Simulator { spec: &spec, program: Path::new("sh"), out_dir: PathBuf::new() };
         let run = |script: &str| shell.run(&["-c".as_ref(), script.as_ref()]);
-        let (output, seconds) = run("echo $IOS_PLANTED; ulimit -t; sleep 1; exit 1").unwrap();
+        let (output, seconds) = run("echo $IOS_MUTANT; ulimit -t; sleep 1; exit 1").unwrap();
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"bug\n610\n"[..]));
         assert!(seconds < 1.0);
         assert!(run("kill -XCPU $$").unwrap_err().ends_with("timed out after 610 s of processor time"));

@@ -6,17 +6,17 @@
 use super::{Spec, read};
 use std::{collections::BTreeMap, path::Path};
 
-/// A file, and the text to append to it, so that the copy has the switches. `IOS_PLANTED` holds the name of the
+/// A file, and the text to append to it, so that the copy has the switches. `IOS_MUTANT` holds the name of the
 /// active bug.
 const SWITCH_MODULE: (&str, &str) = (
     "core/node/src/lib.rs",
     r#"
 extern crate self as iosdb_core;
-pub mod planted {
+pub mod mutants {
     extern crate std;
     pub static ACTIVE: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        let name = std::env::var("IOS_PLANTED").unwrap_or_default();
-        super::PLANTED.iter().position(|bug| *bug == name).expect("IOS_PLANTED names a bug of this build")
+        let name = std::env::var("IOS_MUTANT").unwrap_or_default();
+        super::MUTANTS.iter().position(|bug| *bug == name).expect("IOS_MUTANT names a bug of this build")
     });
 }
 "#,
@@ -47,7 +47,7 @@ pub fn combine(root: &Path, specs: &[&Spec]) -> Result<BTreeMap<String, String>,
     }
     let names: Vec<&String> = specs.iter().map(|spec| &spec.name).collect();
     *files.entry(SWITCH_MODULE.0.into()).or_default() +=
-        &format!("{}const PLANTED: &[&str] = &{names:?};\n", SWITCH_MODULE.1);
+        &format!("{}const MUTANTS: &[&str] = &{names:?};\n", SWITCH_MODULE.1);
     Ok(files)
 }
 
@@ -58,7 +58,7 @@ fn merge(original: &str, versions: &[(usize, String)]) -> String {
     for (position, part) in split(original).into_iter().enumerate() {
         let bodies = versions.iter().map(|(switch, parts)| (switch, parts[position])).filter(|(_, body)| *body != part);
         let branches: String = bodies
-            .map(|(switch, body)| format!("if *iosdb_core::planted::ACTIVE == {switch} {{\n{body}}} else "))
+            .map(|(switch, body)| format!("if *iosdb_core::mutants::ACTIVE == {switch} {{\n{body}}} else "))
             .collect();
         merged += &if branches.is_empty() { part.to_string() } else { format!("{branches}{{\n{part}}}\n") };
     }
@@ -147,9 +147,9 @@ pub(super) fn last(_: impl Counter) -> u8 {
         let (before, after) = SOURCE.split_once("    6\n").unwrap();
         let merged = merge(SOURCE, &versions);
         expect![[r"
-            if *iosdb_core::planted::ACTIVE == 0 {
+            if *iosdb_core::mutants::ACTIVE == 0 {
                 60
-            } else if *iosdb_core::planted::ACTIVE == 7 {
+            } else if *iosdb_core::mutants::ACTIVE == 7 {
                 67
             } else {
                 6
