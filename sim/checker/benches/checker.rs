@@ -11,7 +11,7 @@
 #![expect(clippy::disallowed_types, reason = "a benchmark reads the clock")]
 
 use iosdb_checker::{
-    Verdict, check, check_with_witness,
+    Verdict, check, check_with_linearization_order,
     history::{CommandReply, Data, History, Outcome, StoreCommand, foreign},
     internals::{
         Store,
@@ -41,7 +41,7 @@ fn main() {
     let other_times = against.map_or(BTreeMap::new(), |file| read_times(Path::new(file)));
     let histories = dir.map_or_else(generate_histories, |dir| read_directory(Path::new(dir)));
     report(&histories, &other_times);
-    measure_witness_replay();
+    measure_reported_order_replay();
     measure_many_clients();
 }
 
@@ -186,10 +186,10 @@ fn generate_histories() -> Vec<(String, History)> {
     histories
 }
 
-fn measure_witness_replay() {
+fn measure_reported_order_replay() {
     let (history, order) = history(7, 1_000_000, 64, 0, Workload::Store { keys: 10_000 });
     let micros = median_micros(ROUNDS_LARGE, || {
-        assert!(matches!(check_with_witness(&history, &order), Verdict::Ok { .. }), "the order must replay");
+        assert!(matches!(check_with_linearization_order(&history, &order), Verdict::Ok { .. }), "the order must replay");
     });
     println!("replay of {} operations in their order: {:.1} ms", order.len(), micros / 1000.0);
 }

@@ -21,7 +21,7 @@ pub mod history;
 mod linearize;
 
 pub use linearize::{
-    Illegal, Layer, Verdict, check, check_with_witness, decide, picture, search, shrink_contradiction,
+    Illegal, Layer, Verdict, check, check_with_linearization_order, decide, picture, search, shrink_contradiction,
 };
 
 /// Internals that only the benchmark uses.

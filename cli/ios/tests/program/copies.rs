@@ -62,7 +62,7 @@ fn a_clone_stops_and_its_original_goes_on() {
 }
 
 #[test]
-fn an_old_copy_is_rejected_by_a_witness_that_has_restarted() {
+fn an_old_copy_is_rejected_by_a_peer_that_has_restarted() {
     let mut cluster = Cluster::start(3, "");
     let copy = copy_of(&mut cluster, 2);
     cluster.kill(2);

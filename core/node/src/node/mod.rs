@@ -299,7 +299,7 @@ impl<S: Service> Node<S> {
             replies: Vec::new(),
             latencies: Latencies::default(),
         };
-        node.replica.witness.record_state_hash(node.applied, node.memory.state_hash);
+        node.replica.peer_evidence.record_state_hash(node.applied, node.memory.state_hash);
         node.check_replay(recorded)
     }
 
@@ -342,7 +342,7 @@ impl<S: Service> Node<S> {
             }
             Input::Quarantine(reason) => self.set_quarantine(out, reason),
             Input::Newcomer(hello) if self.participates() => {
-                self.with_context(out, |replica, context| replica.witness.newcomer(context, &replica.member, &hello));
+                self.with_context(out, |replica, context| replica.peer_evidence.newcomer(context, &replica.member, &hello));
             }
             Input::Transferring { .. } | Input::Newcomer(_) => {
                 out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)))
@@ -594,7 +594,7 @@ impl<S: Service> Node<S> {
             is_left_out: self.machine.capacities().leaves_out(self.id()),
             scrub: self.scrub_status(),
             quarantine: self.quarantine().cloned(),
-            forks: self.replica.witness.known_forks.iter().collect(),
+            forks: self.replica.peer_evidence.known_forks.iter().collect(),
             rejection: self.replica.member.rejection(self.now),
             foreign_members: Vec::new(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
@@ -913,7 +913,7 @@ impl<S: Service> Node<S> {
             self.memory.state_hash = state_hash;
             self.batch_work += self.watches.observe_changes(self.machine.service());
             self.batch_work += self.machine.service().work() - work_before;
-            self.replica.witness.record_state_hash(index, state_hash);
+            self.replica.peer_evidence.record_state_hash(index, state_hash);
             let Self { now, rng, journal, replica, replies, latencies, .. } = self;
             let context = &mut StepContext { now: *now, rng, journal, out };
             for (position, waiter) in replica.forwards.take_forwarded_waiters(context, &replica.member, index) {

@@ -9,7 +9,7 @@
 //! | [`reads`] | [`Reads`] | linearizable reads, and leases |
 //! | [`catch_up`] | [`CatchUp`] | fetching batches, snapshots, eviction and compaction |
 //! | [`membership`] | [`Epochs`] | changes of the configuration, and learners |
-//! | [`identity`] | [`Links`], [`Witness`] | the handshake and the bootstrap; copied disks, forks and diverged states |
+//! | [`identity`] | [`Links`], [`PeerEvidence`] | the handshake and the bootstrap; copied disks, forks and diverged states |
 //!
 //! A part changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the *handlers*: they
 //! connect the parts, and they alone change the member, and so Paxos. Each is in the directory of its message.
@@ -60,7 +60,7 @@ use flow::{
     forwarding::Forwards,
     request_queue::{HasExecuted, RequestQueue},
 };
-use identity::{Witness, copies::challenge_received, links::Links};
+use identity::{PeerEvidence, copies::challenge_received, links::Links};
 use member::{Member, Role};
 use membership::{Epochs, is_from_later_epoch, may_process};
 use rand_chacha::ChaCha8Rng;
@@ -82,7 +82,7 @@ pub struct Replica {
     pub(crate) catch_up: CatchUp,
     pub(crate) reads: Reads,
     replication: Replication,
-    pub(crate) witness: Witness,
+    pub(crate) peer_evidence: PeerEvidence,
     /// When unanswered requests are repeated next.
     retry_at: Time,
     /// The last batch that had commands or changed the revision, and when it was executed.
@@ -135,7 +135,7 @@ impl Replica {
             retry_at: now,
             last_write: (Index::ZERO, now),
             execution_delay: ExecutionDelay::new(last_stored),
-            witness: Witness::new(votes),
+            peer_evidence: PeerEvidence::new(votes),
             fault: None,
             retirement: None,
         };
@@ -151,7 +151,7 @@ impl Replica {
         if !self.member.is_peer(from) {
             return context.ignore(Ignored::NotAMember);
         }
-        if self.witness.has_fork_with(from) {
+        if self.peer_evidence.has_fork_with(from) {
             return self.receive_across_fork(context, from, &message);
         }
         match message {
@@ -160,7 +160,7 @@ impl Replica {
                 return self.link_rejection_received(context, from, nonce, incarnation, why);
             }
             PeerMessage::Challenge(start) => return challenge_received(context, &self.member, from, start),
-            PeerMessage::ChallengeAck(start) => return self.witness.challenge_acked(context, &self.member, from, start),
+            PeerMessage::ChallengeAck(start) => return self.peer_evidence.challenge_acked(context, &self.member, from, start),
             _ => {}
         }
         if let Some(why) = reason_to_ignore(&self.member, from, &message) {
@@ -216,7 +216,7 @@ impl Replica {
             | PeerMessage::Refused { .. }
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_) => unreachable!("the caller handles these"),
-            PeerMessage::Progress(seen) => self.witness.progress_received(context, &self.member, from, *seen),
+            PeerMessage::Progress(seen) => self.peer_evidence.progress_received(context, &self.member, from, *seen),
             PeerMessage::Launched(startup_options) => self.startup_options_received(context, from, startup_options),
             PeerMessage::Standing(status) => self.status_received(context, from, status),
             PeerMessage::Ping(ping) => self.ping_received(context, from, ping),
@@ -242,7 +242,7 @@ impl Replica {
                     self.member.links.unverify(from);
                     return context.ignore(Ignored::Unverified);
                 }
-                self.witness.observe_acceptance(context, &self.member, (from, incarnation), view, index);
+                self.peer_evidence.observe_acceptance(context, &self.member, (from, incarnation), view, index);
                 self.accepted_received(context, from, Proposal { view, index, digest });
             }
             PeerMessage::Chosen { view, index, digest } => {
@@ -322,7 +322,7 @@ impl Replica {
                 }
                 Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
                     context.emit_event(NodeEvent::Accepted { view, index, digest });
-                    self.witness.record_own_acceptance(index);
+                    self.peer_evidence.record_own_acceptance(index);
                     self.requests.record_durable(index, context.now);
                     if coordinator == self.member.id {
                         self.accepted_received(context, self.member.id, proposal);

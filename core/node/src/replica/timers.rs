@@ -59,9 +59,9 @@ impl Replica {
     fn retry(&mut self, context: &mut StepContext) {
         let late = context.now.since(self.retry_at);
         self.retry_at = context.now + self.member.retry_interval();
-        self.witness.retry_hello(context, &self.member);
-        self.witness.retry_challenges(context, &self.member);
-        self.witness.report_forks(context);
+        self.peer_evidence.retry_hello(context, &self.member);
+        self.peer_evidence.retry_challenges(context, &self.member);
+        self.peer_evidence.report_forks(context);
         if self.member.is_running() {
             self.measure_pace(context, late);
             self.record_last_write(context);
@@ -77,7 +77,7 @@ impl Replica {
             self.reads.retry_read_index(context, &self.member);
             self.observe_old_disk(context.now);
             report_on_learner_links(context, &self.member);
-            self.witness.exchange_progress(context, &self.member);
+            self.peer_evidence.exchange_progress(context, &self.member);
             self.leave_if_removed(context);
             if self.member.paxos.is_leader() && !self.member.links.learner_ids().is_empty() {
                 self.promote_learner(context);

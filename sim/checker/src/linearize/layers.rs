@@ -162,7 +162,7 @@ fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut 
         tally.zones += u32::from(method == Method::Zones);
     }
     assert_eq!(check(history).is_ok(), legal, "{history}");
-    assert_eq!(check_with_witness(history, executed).is_ok(), legal, "{history}");
+    assert_eq!(check_with_linearization_order(history, executed).is_ok(), legal, "{history}");
     tally.legal += u32::from(legal);
     tally.illegal += u32::from(!legal);
 }

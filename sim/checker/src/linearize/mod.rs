@@ -44,7 +44,7 @@ mod tests;
 mod unseen;
 mod values;
 mod visited;
-mod witness;
+mod reported_order;
 mod zones;
 
 use crate::history::{CommandReply, History, Operation, Outcome, StoreCommand};
@@ -70,7 +70,7 @@ pub enum Verdict {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Layer {
     /// Replay of the reported order of execution.
-    Witness,
+    ReportedOrder,
     /// Order by revisions.
     Revision,
     /// The zones algorithm, for a single key whose written values are unique.
@@ -92,7 +92,7 @@ pub struct Illegal {
 impl fmt::Display for Layer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Layer::Witness => "witness",
+            Layer::ReportedOrder => "witness",
             Layer::Revision => "revision",
             Layer::Zones => "zones",
             Layer::Search => "search",
@@ -149,7 +149,7 @@ pub fn check(history: &History) -> Verdict {
 pub fn shrink_contradiction(history: &History, illegal: Illegal) -> Illegal {
     match illegal.layer {
         Layer::Zones | Layer::Search => contradiction::shrink(history, &illegal.operations, illegal.layer),
-        Layer::Witness | Layer::Revision | Layer::Naive => illegal,
+        Layer::ReportedOrder | Layer::Revision | Layer::Naive => illegal,
     }
 }
 
@@ -201,14 +201,14 @@ fn has_revisions(history: &History) -> bool {
 
 /// Checks a history with the help of `executed`, the operation numbers in the order of their execution by the cluster.
 /// If that order does not replay, the history is checked without the hint, because another order may still be valid.
-pub fn check_with_witness(history: &History, executed: &[usize]) -> Verdict {
+pub fn check_with_linearization_order(history: &History, executed: &[usize]) -> Verdict {
     // Fast path: if every operation was executed through the log, `executed` is already a complete order.
     if executed.len() == history.operations().len() && certify(history, executed).is_ok() {
-        return Verdict::Ok { layer: Layer::Witness, order: executed.to_vec() };
+        return Verdict::Ok { layer: Layer::ReportedOrder, order: executed.to_vec() };
     }
-    let order = witness::order(history, executed);
+    let order = reported_order::order(history, executed);
     if certify(history, &order).is_ok() {
-        return Verdict::Ok { layer: Layer::Witness, order };
+        return Verdict::Ok { layer: Layer::ReportedOrder, order };
     }
     check(history)
 }
@@ -235,21 +235,21 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
             return Err(Illegal {
                 operations: vec![id],
                 why: "an operation takes effect twice".into(),
-                layer: Layer::Witness,
+                layer: Layer::ReportedOrder,
             });
         }
         if operation.outcome == Outcome::NotDone {
             return Err(Illegal {
                 operations: vec![id],
                 why: "an operation that is not done takes effect".into(),
-                layer: Layer::Witness,
+                layer: Layer::ReportedOrder,
             });
         }
         if let Some(before) = last_begun.filter(|before| operations[*before].earliest() > operation.deadline()) {
             return Err(Illegal {
                 operations: vec![before, id],
                 why: REAL_TIME_VIOLATION.into(),
-                layer: Layer::Witness,
+                layer: Layer::ReportedOrder,
             });
         }
         if last_begun.is_none_or(|before| operations[before].earliest() < operation.earliest()) {
@@ -263,7 +263,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
         Some(id) => Err(Illegal {
             operations: vec![id],
             why: "an operation that is done is not in the order".into(),
-            layer: Layer::Witness,
+            layer: Layer::ReportedOrder,
         }),
         None => Ok(()),
     }

@@ -303,8 +303,8 @@ fn every_layer_accepts_the_histories_of_an_atomic_object() {
         let (history, executed) = sample.history();
         assert!(naive_accepts(&history), "seed {seed}\n{history}");
         assert!(revision_accepts(&history), "seed {seed}\n{history}");
-        let verdict = check_with_witness(&history, &executed);
-        assert!(matches!(verdict, Verdict::Ok { layer: Layer::Witness, .. }), "seed {seed}: {verdict:?}\n{history}");
+        let verdict = check_with_linearization_order(&history, &executed);
+        assert!(matches!(verdict, Verdict::Ok { layer: Layer::ReportedOrder, .. }), "seed {seed}: {verdict:?}\n{history}");
         assert!(naive_accepts(&without_revisions(&sample).history().0), "seed {seed}\n{history}");
     }
 }
@@ -322,7 +322,7 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
             let (history, executed) = sample.history();
             let legal = naive_accepts(&history);
             assert_eq!(revision_accepts(&history), legal, "{mutation:?}, seed {seed}\n{history}");
-            assert_eq!(check_with_witness(&history, &executed).is_ok(), legal, "{mutation:?}, seed {seed}\n{history}");
+            assert_eq!(check_with_linearization_order(&history, &executed).is_ok(), legal, "{mutation:?}, seed {seed}\n{history}");
             tried += 1;
             caught += u32::from(!legal);
             caught_without_revisions += u32::from(!naive_accepts(&without_revisions(&sample).history().0));
@@ -448,8 +448,8 @@ fn search_over_budget_is_undecided() {
 fn large_histories_need_one_pass() {
     let sample = Sample::draw(7, 10_000);
     let (history, executed) = sample.history();
-    let verdict = check_with_witness(&history, &executed);
-    assert!(matches!(verdict, Verdict::Ok { layer: Layer::Witness, .. }));
+    let verdict = check_with_linearization_order(&history, &executed);
+    assert!(matches!(verdict, Verdict::Ok { layer: Layer::ReportedOrder, .. }));
     let done = sample.done();
     let mut known = Sample {
         planned: done.iter().map(|id| sample.planned[*id].clone()).collect(),
@@ -541,7 +541,7 @@ fn a_stale_read_sees_only_states_that_once_existed() {
         if !read_before_second_put {
             read(&mut history);
         }
-        assert_eq!(check_with_witness(&history, &[first, second]).is_ok(), is_legal, "{history}");
+        assert_eq!(check_with_linearization_order(&history, &[first, second]).is_ok(), is_legal, "{history}");
         assert_eq!(check(&history).is_ok(), is_legal, "{history}");
         assert_eq!(naive::order(&history).is_ok(), is_legal, "{history}");
     }

@@ -14,7 +14,7 @@ use crate::{
     describe::cited,
 };
 use iosdb_checker::{
-    Illegal, Verdict as Checked, check, check_with_witness,
+    Illegal, Verdict as Checked, check, check_with_linearization_order,
     history::{self, CommandReply},
     picture, search,
 };
@@ -64,7 +64,7 @@ impl HistoryCheck {
             }
         } else {
             let executed = self.execution_order(event);
-            check_with_witness(event.cluster.history(), &executed)
+            check_with_linearization_order(event.cluster.history(), &executed)
         };
         match verdict {
             Checked::Ok { .. } => {}

@@ -21,7 +21,7 @@ fn allowance(name: &str, cluster: &Cluster) -> u64 {
     let is_in = |fields: &[&str]| fields.iter().any(|field| name.starts_with(field));
     match name {
         // Rings that take more than an hour to fill.
-        "replica.witness.checkpoints.own" => 8192,
+        "replica.peer_evidence.checkpoints.own" => 8192,
         "machine.sessions.ended.ids" => 1024,
         "replica.member.paxos.log.compacted_digests" => 4096,
         // The send window to a dead follower fills up to its limit in bytes.

@@ -238,7 +238,7 @@ impl World {
         let capacity = self.scenario.cluster.capacities.then(|| self.generate_capacity(id));
         let (service, may_be_rejected) = (self.empty_service(), self.may_old_binary_be_rejected());
         let old_service = self.system_under_test.as_ref().and_then(|system| Some(system.old.as_ref()?.service.clone()));
-        let (has_syncs, config) = (self.has_witnesses(id), self.config_of(id));
+        let (has_syncs, config) = (self.has_peer_evidence(id), self.config_of(id));
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = !is_healed

@@ -128,10 +128,10 @@ impl World {
             || self.ghost().is_incarnation_durable(id, copied_in)
                 && self.budget.may_lose_data_undetected(id)
                 && !self.ghost().has_campaigned(id)
-                && (!self.has_witnesses(id) || self.budget.may_wipe(id, self.is_bootstrapped()));
+                && (!self.has_peer_evidence(id) || self.budget.may_wipe(id, self.is_bootstrapped()));
         let next = Incarnation(copied_in.0 + 1);
         let will_be_rejected = self.budget.may_restore_outdated_copy(id, self.is_bootstrapped())
-            && self.has_witnesses(id)
+            && self.has_peer_evidence(id)
             && self.peers_saw_incarnation(id, next);
         if !undetected && !will_be_rejected {
             self.outcome.counters.count(Counter::CopiesRefused);
@@ -142,7 +142,7 @@ impl World {
             self.schedule_after(Some(RESTART_DELAY), Scheduled::Start { node: id, incarnation });
         }
         self.break_links(id);
-        let disk_version = match (undetected, self.has_witnesses(id)) {
+        let disk_version = match (undetected, self.has_peer_evidence(id)) {
             (false, _) => DiskVersion::OldCopy,
             (true, true) => DiskVersion::RolledBack,
             (true, false) => DiskVersion::Current,
@@ -194,7 +194,7 @@ impl World {
     /// Whether peers remember the votes of a member. If its disk will lie, or is rolled back although the liveness
     /// phase needs it, the member declares that it does not sync. That is the worst case: nobody notices the loss.
     /// An unsafe run shows what a real member would do instead.
-    pub(super) fn has_witnesses(&self, id: NodeId) -> bool {
+    pub(super) fn has_peer_evidence(&self, id: NodeId) -> bool {
         let may_hit = |target| !matches!(target, Target::Node(other) if other != id);
         self.scenario.disk.has_syncs
             && !self.scenario.plan.iter().any(|line| match &line.action {

@@ -409,7 +409,7 @@ impl Replica {
             self.catch_up.retention.exempt = (0, 0);
         }
         self.member.paxos.install(meta, history);
-        self.witness.record_state_hash(index, state_hash);
+        self.peer_evidence.record_state_hash(index, state_hash);
         let leader = self.member.other_leader();
         self.requests.reject_up_to(context, index, leader);
         self.forwards.reject_up_to(context, index, leader);

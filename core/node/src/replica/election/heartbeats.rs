@@ -95,7 +95,7 @@ impl Replica {
         self.learn_commit_index(context, view, commit_index);
         let (lacks_state, prefix) = (self.catch_up.lacks_state(&self.member), self.member.log().prefix());
         let incomplete_until = if lacks_state { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
-        let checkpoint = self.witness.checkpoint().map(Box::new);
+        let checkpoint = self.peer_evidence.checkpoint().map(Box::new);
         let can_lead = self.can_take_over(context, from);
         let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, prefix };
         if self.member.paxos.is_promise_durable(context.journal) {

@@ -117,7 +117,7 @@ impl Replica {
                 self.member.followed_leader = Some(self.member.id);
                 self.catch_up.candidacy_ended();
                 self.end_election(context);
-                self.witness.reset_comparisons();
+                self.peer_evidence.reset_comparisons();
                 self.propose_recovered_range(context);
                 self.heartbeat_due(context);
             }

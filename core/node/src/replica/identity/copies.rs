@@ -26,7 +26,7 @@
 //! accepted. Version 1.0.0-rc.3 sends none after a challenge. A clone that meets only such witnesses does not retire,
 //! but it gets no link, and so cannot vote, for as long as its original responds.
 
-use super::{Witness, links::reason_to_reject};
+use super::{PeerEvidence, links::reason_to_reject};
 use crate::{
     ids::{DataDirectoryId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, Output},
@@ -74,7 +74,7 @@ impl From<Conflict> for LinkRejection {
     }
 }
 
-impl Witness {
+impl PeerEvidence {
     pub(super) fn judge_self(&self, context: &StepContext, member: &Member, hello: &Hello) -> Option<LinkRejection> {
         let seen = hello.lineage.sighting(member.id, member.links.nonce())?;
         context.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, seen).map(Into::into)
@@ -245,14 +245,14 @@ impl Replica {
             return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, why });
         }
         let (with_loss, lineage) =
-            (RecoveredVotes { last: Index::MAX, ..self.witness.copies.recovered }, &context.journal.identity().lineage);
+            (RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copies.recovered }, &context.journal.identity().lineage);
         let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
         let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
         if lacks_more || !context.journal.was_torn || self.member.is_leader_or_candidate() {
             self.retire(Quarantine::OldCopy);
         } else if context.journal.lose_tail(context.now, context.out) {
             // The next `Hello` reports the loss.
-            self.witness.copies.recovered = with_loss;
+            self.peer_evidence.copies.recovered = with_loss;
             self.member.paxos.restart_incomplete();
         }
     }
@@ -284,28 +284,28 @@ mod tests {
         let mut restarted = original.clone();
         restarted.stop(NodeId(1));
         restarted.start(NodeId(1)).unwrap();
-        let hello = restarted.take(1).with_context(|replica, context| replica.witness.hello(context, &replica.member, true));
-        original.take(0).with_context(|Replica { witness, member, .. }, context| {
+        let hello = restarted.take(1).with_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, true));
+        original.take(0).with_context(|Replica { peer_evidence, member, .. }, context| {
             let retries = member.options.election_timeout.times(CHALLENGE_TIMEOUTS).0 / member.retry_interval().0;
             for retry in 0..=retries {
-                witness.newcomer(context, member, &hello);
+                peer_evidence.newcomer(context, member, &hello);
                 let is_admitted = matches!(context.out.last(), Some(Output::Newcomer { rejection: None, .. }));
                 assert_eq!(is_admitted, retry == retries, "retry {retry}");
-                witness.retry_challenges(context, member);
+                peer_evidence.retry_challenges(context, member);
             }
         });
     }
 
     #[test]
     fn sightings_are_stored_after_a_delay() {
-        cluster().take(0).with_context(|Replica { witness, member, .. }, context| {
+        cluster().take(0).with_context(|Replica { peer_evidence, member, .. }, context| {
             let due = context.now + member.options.election_timeout.times(STORE_TIMEOUTS);
-            witness.copies.unstored_since = Some(context.now);
+            peer_evidence.copies.unstored_since = Some(context.now);
             // A pause at the start of the cluster would lengthen the delay.
             member.paces = Default::default();
             for (now, is_stored) in [(due - Nanos::nanos(1), false), (due, true)] {
                 context.now = now;
-                witness.exchange_progress(context, member);
+                peer_evidence.exchange_progress(context, member);
                 assert_eq!(context.out.iter().any(|output| matches!(output, Output::Disk { .. })), is_stored);
             }
         });

@@ -18,7 +18,7 @@
 //! The comparison has no other effect, and each heartbeat triggers a new report. So late, lost and repeated reports do
 //! no harm.
 
-use super::Witness;
+use super::PeerEvidence;
 use crate::{
     ids::{Index, NodeId},
     interface::{Fault, Ignored, NodeEvent},
@@ -55,7 +55,7 @@ impl Checkpoints {
     }
 }
 
-impl Witness {
+impl PeerEvidence {
     /// Records the hash of the state after `index`, which an execution or a snapshot has brought about.
     #[inline]
     pub fn record_state_hash(&mut self, index: Index, state_hash: u64) {
@@ -85,8 +85,8 @@ impl Replica {
     /// Compares a follower's checkpoint with this leader's.
     pub(crate) fn compare_state(&mut self, context: &mut StepContext, from: NodeId, checkpoint: Option<(Index, u64)>) {
         let Some((index, follower_hash)) = checkpoint else { return };
-        let Some(state_hash) = self.witness.checkpoints.at(index) else { return };
-        let compared = &mut self.witness.checkpoints.compared;
+        let Some(state_hash) = self.peer_evidence.checkpoints.at(index) else { return };
+        let compared = &mut self.peer_evidence.checkpoints.compared;
         if follower_hash == state_hash {
             compared.insert(from, Comparison::Agrees(index));
             return;
@@ -123,7 +123,7 @@ impl Replica {
         if !self.member.is_accepted_voter(from) {
             return context.ignore(Ignored::Unverified);
         }
-        match self.witness.checkpoints.at(index) {
+        match self.peer_evidence.checkpoints.at(index) {
             Some(own) if own != state_hash => self.stop_with_fault(Fault::State { index }),
             _ => context.ignore(Ignored::Unsolicited),
         }
@@ -137,12 +137,12 @@ mod tests {
 
     #[test]
     fn only_the_newest_checkpoints_are_kept() {
-        let (mut witness, last) = (Witness::new(RecoveredVotes::NONE), CHECKPOINTS_MAX as u64 + 1);
-        let hashes = |witness: &Witness| [1, 2, last, last + 1].map(|index| witness.checkpoints.at(Index(index)));
-        (0..=last).for_each(|index| witness.record_state_hash(Index(index), index));
-        assert_eq!(hashes(&witness), [None, Some(2), Some(last), None]);
+        let (mut peer_evidence, last) = (PeerEvidence::new(RecoveredVotes::NONE), CHECKPOINTS_MAX as u64 + 1);
+        let hashes = |peer_evidence: &PeerEvidence| [1, 2, last, last + 1].map(|index| peer_evidence.checkpoints.at(Index(index)));
+        (0..=last).for_each(|index| peer_evidence.record_state_hash(Index(index), index));
+        assert_eq!(hashes(&peer_evidence), [None, Some(2), Some(last), None]);
         // A snapshot skips indexes.
-        witness.record_state_hash(Index(last + 2), 7);
-        assert_eq!((hashes(&witness), witness.checkpoint()), ([None; 4], Some((Index(last + 2), 7))));
+        peer_evidence.record_state_hash(Index(last + 2), 7);
+        assert_eq!((hashes(&peer_evidence), peer_evidence.checkpoint()), ([None; 4], Some((Index(last + 2), 7))));
     }
 }

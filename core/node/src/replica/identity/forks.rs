@@ -17,7 +17,7 @@
 //!
 //! A committed prefix never changes. So without a fork no comparison fails, however late a message is.
 
-use super::Witness;
+use super::PeerEvidence;
 use crate::{
     ids::{DataDirectoryId, NodeId, NodeSet},
     interface::{Ignored, NodeEvent},
@@ -26,7 +26,7 @@ use crate::{
     replica::{Replica, step_context::StepContext},
 };
 
-impl Witness {
+impl PeerEvidence {
     pub(crate) fn report_forks(&self, context: &mut StepContext) {
         for (peer, prefix) in &self.forks {
             context.emit_event(NodeEvent::StateDiffers { from: *peer, index: prefix.index });
@@ -47,18 +47,18 @@ impl Replica {
         Prefix { index, hash }: Prefix,
     ) -> bool {
         let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };
-        self.witness.forks.insert(peer, Prefix { index, hash });
+        self.peer_evidence.forks.insert(peer, Prefix { index, hash });
         // The log of a learner says nothing about a member that has the same id.
         if let Some(disk) = disk
             && self.member.links.voter(peer) == Some(disk)
         {
-            self.witness.known_forks.insert(peer);
+            self.peer_evidence.known_forks.insert(peer);
             if self.member.is_disk_of_voter(peer, disk) {
-                self.witness.forked_voters.insert(peer);
+                self.peer_evidence.forked_voters.insert(peer);
             }
         }
         self.member.links.unverify(peer);
-        self.witness.report_forks(context);
+        self.peer_evidence.report_forks(context);
         true
     }
 
@@ -68,7 +68,7 @@ impl Replica {
             let has_no_other_leader =
                 self.member.followed_leader == Some(from) || self.election.misses_leader(&self.member, context.now);
             let is_led_by_other_side =
-                self.witness.forked_voters.contains(from) && *view >= self.member.promised() && has_no_other_leader;
+                self.peer_evidence.forked_voters.contains(from) && *view >= self.member.promised() && has_no_other_leader;
             if is_led_by_other_side || self.is_outvoted(context) {
                 self.retire(Quarantine::Forked);
             }
@@ -81,13 +81,13 @@ impl Replica {
     pub(crate) fn observe_unverified(&mut self, context: &StepContext, from: NodeId, message: &PeerMessage) {
         match message {
             PeerMessage::Forked(Prefix { index, hash })
-                if self.witness.rejected_copies.contains(from)
+                if self.peer_evidence.rejected_copies.contains(from)
                     && self.member.log().hash_at(*index).is_some_and(|own| own != *hash) =>
             {
-                self.witness.unverified_forks.insert(from);
-                self.witness.known_forks.insert(from);
+                self.peer_evidence.unverified_forks.insert(from);
+                self.peer_evidence.known_forks.insert(from);
             }
-            PeerMessage::Heartbeat { .. } if self.witness.unverified_forks.contains(from) && self.is_outvoted(context) => {
+            PeerMessage::Heartbeat { .. } if self.peer_evidence.unverified_forks.contains(from) && self.is_outvoted(context) => {
                 self.retire(Quarantine::Forked)
             }
             _ => {}
@@ -96,7 +96,7 @@ impl Replica {
 
     fn is_outvoted(&self, context: &StepContext) -> bool {
         self.election.misses_leader(&self.member, context.now)
-            && prevents_election(self.member.quorums(), self.witness.forked_voters, self.witness.unverified_forks)
+            && prevents_election(self.member.quorums(), self.peer_evidence.forked_voters, self.peer_evidence.unverified_forks)
     }
 }
 

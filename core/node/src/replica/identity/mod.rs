@@ -1,7 +1,7 @@
 //! Which disk is at the other end of a link, and whether its votes, its log and its state can be trusted.
 //!
 //! Paxos assumes that a member is one disk that forgets nothing unnoticed. [`links`] admits only such peers, and
-//! [`Witness`] keeps the evidence against the others. The handlers may refuse a peer, put this member's own log in
+//! [`PeerEvidence`] keeps the evidence against the others. The handlers may refuse a peer, put this member's own log in
 //! doubt, or stop the member.
 //!
 //! # Only a voter may stop a member
@@ -34,7 +34,7 @@ use copies::Copies;
 use divergence::Checkpoints;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Witness {
+pub(crate) struct PeerEvidence {
     copies: Copies,
     checkpoints: Checkpoints,
     /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
@@ -62,7 +62,7 @@ impl Member {
     }
 }
 
-impl Witness {
+impl PeerEvidence {
     pub(super) fn new(recovered: RecoveredVotes) -> Self {
         Self {
             copies: Copies::new(recovered),

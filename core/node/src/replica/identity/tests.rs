@@ -36,7 +36,7 @@ struct Accuser {
 
 fn hello_of(cluster: &mut Cluster, id: NodeId) -> Box<Hello> {
     let node = cluster.member(id).node.as_mut().unwrap();
-    node.with_context(|replica, context| replica.witness.hello(context, &replica.member, false))
+    node.with_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, false))
 }
 
 /// Three voters and a reader, led by [`OTHER_VOTER`], after the removal of a fifth member.
@@ -200,7 +200,7 @@ fn a_member_is_reported_as_forked_only_on_its_own_evidence() {
 fn only_a_voter_proves_that_the_state_has_diverged() {
     let accusers = successful_accusers(|cluster, accuser| {
         let node = cluster.member(VICTIM).node.as_mut().unwrap();
-        let (index, state_hash) = node.with_context(|replica, _| replica.witness.checkpoint()).unwrap();
+        let (index, state_hash) = node.with_context(|replica, _| replica.peer_evidence.checkpoint()).unwrap();
         accuser.connect(cluster, |_| ());
         accuser.send_heartbeat(cluster);
         accuser.send(cluster, PeerMessage::Diverged { index, state_hash: !state_hash });
@@ -280,10 +280,10 @@ fn a_clone_retires_on_the_verdict_of_a_voter_that_hears_the_original() {
     let hello = hello_of(&mut copy, VICTIM);
     let start: Start = hello.start();
 
-    let mut witness = original.take(VOTER.0);
+    let mut peer_evidence = original.take(VOTER.0);
     let mut outputs = Vec::new();
-    witness.step(copy.now, Input::Newcomer(hello), &mut outputs);
-    witness.step(copy.now, Input::Peer { from: VICTIM, message: PeerMessage::ChallengeAck(start) }, &mut outputs);
+    peer_evidence.step(copy.now, Input::Newcomer(hello), &mut outputs);
+    peer_evidence.step(copy.now, Input::Peer { from: VICTIM, message: PeerMessage::ChallengeAck(start) }, &mut outputs);
 
     copy.step(VICTIM, Input::Link { peer: VOTER, up: true });
     for output in outputs {

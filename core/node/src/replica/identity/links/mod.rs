@@ -38,7 +38,7 @@
 //! - *A late `Hello`* of the old disk may make a link appear to belong to that disk. Then votes of the new disk are
 //!   ignored until the next handshake, but every vote that is counted was really sent.
 
-use super::{Witness, copies::judge_sender};
+use super::{PeerEvidence, copies::judge_sender};
 use crate::{
     configuration::{capacity::Capacity, feature_level, binary::BinaryInfo, membership::Addresses},
     history::EpochConfiguration,
@@ -460,7 +460,7 @@ impl Member {
     }
 }
 
-impl Witness {
+impl PeerEvidence {
     /// Repeats `Hello` on links whose peer has not answered.
     pub(crate) fn retry_hello(&mut self, context: &mut StepContext, member: &Member) {
         let silent = member.links.connected.difference(member.links.known());
@@ -503,7 +503,7 @@ impl Replica {
     pub fn start(&mut self, context: &mut StepContext) {
         self.bootstrap(context, None);
         self.complete_bootstrap(context, false);
-        self.witness.send_hello(context, &self.member, self.member.links.connected, true);
+        self.peer_evidence.send_hello(context, &self.member, self.member.links.connected, true);
         self.await_leader(context);
     }
 
@@ -527,7 +527,7 @@ impl Replica {
             return context.ignore(Ignored::NotAMember);
         }
         // The peer may have restarted.
-        self.witness.link_reset(context, &self.member, peer);
+        self.peer_evidence.link_reset(context, &self.member, peer);
         self.member.links.unlink(peer, context.now);
         self.member.paces.forget(peer);
         self.catch_up.link_reset(peer);
@@ -535,7 +535,7 @@ impl Replica {
         if up {
             self.member.links.connected.insert(peer);
             if sends_hello {
-                self.witness.send_hello(context, &self.member, NodeSet::only(peer), true);
+                self.peer_evidence.send_hello(context, &self.member, NodeSet::only(peer), true);
             }
         } else {
             self.member.links.connected.remove(peer);
@@ -554,7 +554,7 @@ impl Replica {
             if matches!(why, LinkRejection::OldCopy | LinkRejection::Incarnation)
                 && self.member.links.voter(from) == Some(hello.nonce)
             {
-                self.witness.rejected_copies.insert(from);
+                self.peer_evidence.rejected_copies.insert(from);
             }
             context.emit_event(NodeEvent::LinkRejected { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
@@ -575,10 +575,10 @@ impl Replica {
         if self.detect_fork(context, from, Some(hello.nonce), hello.prefix) {
             return;
         }
-        if let Some(why) = self.witness.judge_self(context, &self.member, &hello) {
+        if let Some(why) = self.peer_evidence.judge_self(context, &self.member, &hello) {
             return self.accused(context, &hello, why);
         }
-        self.witness.known_forks.remove(from);
+        self.peer_evidence.known_forks.remove(from);
         let is_learner = self.member.links.is_learner(from, &hello);
         let is_newly_bound = self.member.links.record_hello(from, &hello, context.now);
         if is_newly_bound {
@@ -592,13 +592,13 @@ impl Replica {
         } else {
             self.bootstrap(context, None);
         }
-        self.witness.observe_hello(context, &self.member, &hello);
+        self.peer_evidence.observe_hello(context, &self.member, &hello);
         self.complete_bootstrap(context, hello.complete);
         if self.member.paxos.has_recovered() {
             self.update_capacities();
         }
         if hello.answer {
-            self.witness.send_hello(context, &self.member, NodeSet::only(from), false);
+            self.peer_evidence.send_hello(context, &self.member, NodeSet::only(from), false);
         }
         // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
         // peer's `Hello` arrived, or just now in reply.
@@ -643,7 +643,7 @@ impl Replica {
         self.member.links.is_bootstrap_durable = true;
         self.member.links.bootstrapped_members.insert(self.member.id);
         self.complete_bootstrap(context, false);
-        self.witness.send_hello(context, &self.member, self.member.links.connected, true);
+        self.peer_evidence.send_hello(context, &self.member, self.member.links.connected, true);
     }
 
     /// Step 2 of the bootstrap.
@@ -659,7 +659,7 @@ impl Replica {
             let cluster = self.member.links.cluster().expect("the bootstrap is durable here");
             context.emit_event(NodeEvent::Bootstrapped { cluster });
             self.await_leader(context);
-            self.witness.send_hello(context, &self.member, self.member.links.connected, false);
+            self.peer_evidence.send_hello(context, &self.member, self.member.links.connected, false);
         }
     }
 
