@@ -359,7 +359,7 @@ impl Coverage {
         if scenario.cluster == scenario.cluster.with_default_settings() {
             self.insert(CoveragePoint::DefaultSettings);
         }
-        if scenario.cluster.has_shipped_modes() {
+        if scenario.cluster.has_default_modes() {
             self.insert(CoveragePoint::ShippedModes);
         }
         limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));

@@ -9,15 +9,15 @@ use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Nanos
 
 /// Whether the cluster starts with three or five members, and with the quorum and the modes that are shipped. Some
 /// faults change those later, so the share is well above one half.
-pub(super) fn has_shipped_modes(seed: u64) -> bool {
-    Sampler::substream(seed, Substream::ShippedModes).range(1, 10) <= 7
+pub(super) fn has_default_modes(seed: u64) -> bool {
+    Sampler::substream(seed, Substream::DefaultModes).range(1, 10) <= 7
 }
 
 /// Draws the cluster's size and settings.
 pub(super) fn cluster(rng: &mut Sampler, seed: u64) -> Cluster {
     let substream = &mut Sampler::substream(seed, Substream::ByteLimits);
     let mut cluster = Cluster { nodes: *rng.pick(&[3, 3, 3, 3, 3, 5]), ..Cluster::default() };
-    if !has_shipped_modes(seed) {
+    if !has_default_modes(seed) {
         generate_modes(rng, &mut cluster);
     }
     cluster.window = if rng.one_in(4) { 1 } else { rng.log_uniform(1, 64) };

@@ -44,7 +44,7 @@ use crate::{
     world::workload::Registry,
 };
 use changes::changes;
-use cluster::{clocks, cluster, disk, has_shipped_modes, links, pipeline, workload};
+use cluster::{clocks, cluster, disk, has_default_modes, links, pipeline, workload};
 use contested_index::contested_index;
 pub(crate) use sampler::Sampler;
 use sampler::Substream;
@@ -285,7 +285,7 @@ fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
 
 /// Leader leases are not among the shipped modes.
 fn generates_lease(rng: &mut Sampler, seed: u64) -> bool {
-    rng.coin() && !has_shipped_modes(seed)
+    rng.coin() && !has_default_modes(seed)
 }
 
 /// Draws the properties of links, disks and clocks.
@@ -535,19 +535,19 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn most_seeds_have_the_shipped_modes() {
+    fn most_seeds_have_the_default_modes() {
         check_default_modes(20);
     }
 
     #[test]
     #[ignore = "nightly"]
-    fn most_seeds_have_the_shipped_modes_in_many_seeds() {
+    fn most_seeds_have_the_default_modes_in_many_seeds() {
         check_default_modes(200);
     }
 
     fn check_default_modes(seeds: u64) {
         let shipped = (0..seeds)
-            .filter(|seed| generate(&Registry::default(), Profile::Mixed, *seed).cluster.has_shipped_modes())
+            .filter(|seed| generate(&Registry::default(), Profile::Mixed, *seed).cluster.has_default_modes())
             .count();
         assert!(2 * shipped as u64 > seeds, "{shipped} of {seeds}");
     }

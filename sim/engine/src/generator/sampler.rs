@@ -77,7 +77,7 @@ pub(crate) enum Substream {
     /// The profile of a seed in a mixed sweep.
     Profile,
     /// Whether the cluster has the shipped quorum and modes.
-    ShippedModes,
+    DefaultModes,
     /// Whether a leader fails with a gap in the logs of its followers.
     Gap,
     /// Whether the acceptances of one batch are split between two views.

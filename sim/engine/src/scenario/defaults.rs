@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Whether the cluster starts with three or five voters, and differs from the shipped one only in sizes and times.
-    pub(crate) fn has_shipped_modes(&self) -> bool {
+    pub(crate) fn has_default_modes(&self) -> bool {
         let modes = |Self { quorum, lease, options, .. }: &Self| {
             let Options { explicit_commit, thrifty, delegate, participant, participant_read, batch_interval, .. } =
                 *options;
