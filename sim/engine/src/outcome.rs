@@ -130,7 +130,7 @@ counters! {
     /// Whole log files damaged by bit rot.
     RotSegment: Fault = "rot_segment",
     /// Disks whose unreadable bytes became readable again.
-    DisksMended: Fault = "disks_mended",
+    DisksMadeReadable: Fault = "disks_mended",
     /// Disks that lost everything.
     DisksWiped: Fault = "disks_wiped",
     /// Disks replaced by an empty disk, which then joined the cluster.

@@ -27,17 +27,17 @@ fn variants<'a>(source: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
 }
 
 fn is_complete(tree: &Tree, row: &str) -> bool {
-    let [_, cause, effect, way_back, mark] = Vec::from_iter(row.split(" | "))[..] else { return false };
+    let [_, cause, effect, recovery_procedure, mark] = Vec::from_iter(row.split(" | "))[..] else { return false };
     let exists =
         |test| tree.files.iter().any(|(path, text)| path == test || text.contains(&format!("#[test]\nfn {test}()")));
     let needs_test = mark != "none |" || effect == "quarantine";
-    ![cause, way_back].contains(&"")
+    ![cause, recovery_procedure].contains(&"")
         && EFFECTS.iter().any(|known| effect.starts_with(known))
         && (!needs_test || mark.contains('`') && backticked(mark).all(exists))
 }
 
 #[test]
-fn the_reference_has_a_way_back_from_every_stop() {
+fn the_reference_has_a_recovery_procedure_for_every_stop() {
     let tree = Tree::of_this_workspace();
     let (introduction, table) = tree.files[PAGE].split_once(HEADING).expect(HEADING);
     let mut rows = Vec::new();
@@ -51,7 +51,7 @@ fn the_reference_has_a_way_back_from_every_stop() {
     let [exits, waits, quarantines] = EFFECTS.map(|effect| effects().filter(|cell| cell.starts_with(effect)).count());
     expect_test::expect_file![format!("{}/../../{PAGE}", env!("CARGO_MANIFEST_DIR"))].assert_eq(&format!(
         "{introduction}{HEADING}There are {exits} exits, {waits} waits and {quarantines} ways into quarantine.\n\n\
-         | name | cause | effect | way back | mark, and the test of the way back |\n\
+         | name | cause | effect | recovery procedure | mark, and the test of the recovery procedure |\n\
          | --- | --- | --- | --- | --- |\n{}\n",
         rows.join("\n")
     ));

@@ -114,7 +114,7 @@ struct Subject<'a> {
 
 /// Checks for current problems. Causes are listed before their consequences.
 const ROOT_CAUSE_CHECKS: &[Check] = &[
-    Local(&conditions::QUARANTINED, quarantine::way_back),
+    Local(&conditions::QUARANTINED, quarantine::recovery_procedure),
     Local(&conditions::LOG_FORKED, quarantine::forked),
     CrossMember("other-cluster", cluster_mismatch),
     CrossMember(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmful_loopback),

@@ -17,7 +17,7 @@ use iosdb_core::{
 
 const SAVE_WRITES: &str = "`ios recover --help` says how to save the writes of the side that is given up";
 
-pub(super) fn way_back(subject: &Subject<'_>) -> Hint {
+pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
     let member = subject.member;
     let revision = subject.status.revision;
     let resume = |text: &str| match &member.start {

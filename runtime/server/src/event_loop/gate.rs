@@ -55,7 +55,7 @@ impl<S: Service> EventLoop<S> {
         directory_handle.resume_if_requested(&mut gate.metadata);
         self.peers.close_links(now, |peer| Some(peer) == refuser, &mut self.state.inputs);
         self.publish_metadata();
-        self.log_way_back();
+        self.log_recovery_procedure();
         // Only then does a quorum of the new voters hold all earlier entries.
         let has_begun = self.node.applied() >= self.node.in_force().first;
         if self.node.votes() && has_begun && std::mem::take(&mut self.gate.is_joining) {
@@ -87,7 +87,7 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Such a member never serves without an operator, who may have nothing but its log.
-    fn log_way_back(&mut self) {
+    fn log_recovery_procedure(&mut self) {
         let Some(overview) = &self.overview.latest else { return };
         let found = [QUARANTINED, REFUSED].into_iter().find(|condition| condition.describe(&overview.own).is_some());
         let name = found.map(|condition| condition.name);

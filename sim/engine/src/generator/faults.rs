@@ -8,7 +8,7 @@ use crate::{
         Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
         Percent, Scenario, Target, Trigger,
         faults::{
-            CopyDisk, Crash, CrashAll, Corruption, Isolate, Lie, Mend, Partition, Pause, Power, Ppm, RestoreDisk, Rot,
+            CopyDisk, Crash, CrashAll, Corruption, Isolate, Lie, MakeReadable, Partition, Pause, Power, Ppm, RestoreDisk, Rot,
             BitRotPart, Sides, Skew, WipeDisk,
         },
     },
@@ -440,7 +440,7 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     if damage == Corruption::Unreadable && rng.coin() {
         let at = Time(rng.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
-        for action in [Mend { node }.into(), Crash { node, power: Power(rng.coin()), restart_after: downtime }.into()]
+        for action in [MakeReadable { node }.into(), Crash { node, power: Power(rng.coin()), restart_after: downtime }.into()]
         {
             scenario.plan.push(Line { condition: Condition::At(at), action });
         }

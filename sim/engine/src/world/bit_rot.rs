@@ -46,7 +46,7 @@ impl World {
             return false;
         }
         if damage == Corruption::Bit && self.budget.record_flip(id, (file, offset, length)) {
-            self.ghost().on_disk_mended();
+            self.ghost().on_disk_made_readable();
         }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
         self.emit(Kind::Rotted(id));
@@ -71,16 +71,16 @@ impl World {
     }
 
     /// Makes all bytes of a node's disk readable, if the fault budget allows. Returns whether any were unreadable.
-    pub(super) fn mend(&mut self, id: NodeId) -> bool {
-        if !self.budget.may_mend(id) || !self.processes[usize::from(id.0)].disk.make_readable() {
+    pub(super) fn make_readable(&mut self, id: NodeId) -> bool {
+        if !self.budget.may_make_readable(id) || !self.processes[usize::from(id.0)].disk.make_readable() {
             return false;
         }
         self.emit(Kind::Rotted(id));
         self.budget.mark_corrupted(id);
-        self.ghost().on_disk_mended();
-        self.outcome.counters.count(Counter::DisksMended);
+        self.ghost().on_disk_made_readable();
+        self.outcome.counters.count(Counter::DisksMadeReadable);
         self.describe(id, || FaultText {
-            label: "mended",
+            label: "readable again",
             trace: "disk is readable again".into(),
             story: format!("The unreadable bytes of {id} are readable again."),
         });

@@ -296,10 +296,10 @@ fn a_completely_corrupted_log_file_is_repaired_from_peers() {
 
 #[test]
 fn a_log_file_that_is_readable_again_needs_no_second_repair() {
-    use Counter::{DisksMended, IncompleteLogsFound};
+    use Counter::{DisksMadeReadable, IncompleteLogsFound};
     let lines = "at 1200ms rot n1 segment unreadable\nat 1210ms crash n1 process for=50ms\n\
                  at 1900ms mend n1\nat 1900ms crash n1 process for=50ms";
-    check(lines, &[(DisksMended, 1), (IncompleteLogsFound, 1)]);
+    check(lines, &[(DisksMadeReadable, 1), (IncompleteLogsFound, 1)]);
 }
 
 #[test]

@@ -172,7 +172,7 @@ pub fn resume(global: &Global, data: &Path) -> Result<Exit, CommandError> {
     if let Some(why) = Directory::peek_identity(data).and_then(|identity| Quarantine::of_mark(identity.incarnation)) {
         return Err(CommandError::new(
             Exit::NotDone,
-            format!("this member cannot resume: {why}. `ios doctor` prints the way back"),
+            format!("this member cannot resume: {why}. `ios doctor` prints the recovery procedure"),
         ));
     }
     let lifted = Directory::resume(data).map_err(|error| CommandError::server(error.into()))?;

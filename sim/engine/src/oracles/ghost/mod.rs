@@ -329,7 +329,7 @@ impl Ghost {
 
     /// Called when damaged bytes of a disk become intact again, so that lost records may reappear. The proved model has
     /// no such step, so the oracle `refinement` stops checking this run.
-    pub fn on_disk_mended(&mut self) {
+    pub fn on_disk_made_readable(&mut self) {
         if let Some(mapping) = &mut self.mapping {
             mapping.end();
         }

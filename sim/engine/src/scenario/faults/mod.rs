@@ -167,7 +167,7 @@ faults! {
         example "c0 put k a\nwait 100ms\nrot n0 body bit"
     /// All unreadable bytes of a node become readable again. The next start may then recover other records than those
     /// that earlier starts relied on, so the fault budget treats this like damage.
-    "mend" Mend { node: Target }
+    "mend" MakeReadable { node: Target }
         example "rot n0 identity unreadable\nmend n0"
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
     /// be a *stable member*: one that must make progress in the liveness phase. Before the cluster is bootstrapped,

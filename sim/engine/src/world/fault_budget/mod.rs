@@ -364,7 +364,7 @@ impl FaultBudget {
 
     /// Whether rules 2, 5 and 6 allow the unreadable bytes of this disk to become readable again. The budget counts
     /// that change as new damage.
-    pub(super) fn may_mend(&self, id: NodeId) -> bool {
+    pub(super) fn may_make_readable(&self, id: NodeId) -> bool {
         let disk = &self.disks[usize::from(id.0)];
         disk.before_lie.is_none() && !disk.is_rejected && self.may_corrupt(id)
     }

@@ -4,7 +4,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{Component, CopyDisk, FailDisk, FillDisk, Lie, Mend, RestoreDisk, Rot, SlowDown, WipeDisk},
+    scenario::faults::{Component, CopyDisk, FailDisk, FillDisk, Lie, MakeReadable, RestoreDisk, Rot, SlowDown, WipeDisk},
     world::{
         World,
         event_queue::Class,
@@ -128,9 +128,9 @@ impl Fault for Rot {
     }
 }
 
-impl Fault for Mend {
+impl Fault for MakeReadable {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.mend(occurrence.node())
+        world.make_readable(occurrence.node())
     }
 }
 

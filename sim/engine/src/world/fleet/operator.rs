@@ -65,7 +65,7 @@ impl World {
             if self.now() >= began + within {
                 let states: Vec<_> =
                     reports.iter().map(|(at, it)| format!("{at} is {}", it.status.role.name())).collect();
-                let text = format!("the operator knows no further way back: {}", states.join(", "));
+                let text = format!("the operator knows no further recovery procedure: {}", states.join(", "));
                 self.report_violation(Oracle::Liveness, text);
             } else if let Some((&at, _)) =
                 reports.iter().find(|(at, it)| is_superseded(it) && operator.done.insert(("restart", **at, None)))
