@@ -56,7 +56,7 @@ pub enum BackupError {
     #[error("the backup is cut off: {member}: {error}. Run the command again")]
     StreamCutOff { member: String, error: io::Error },
     #[error("a thread of the follower has ended")]
-    ThreadEnded,
+    ThreadExited,
 }
 
 /// A mistake of the caller, which no retry corrects.

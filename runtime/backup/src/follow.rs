@@ -118,7 +118,7 @@ fn follow_cluster<S: Copy>(
             return Ok(Some(signal));
         }
         if threads.iter().any(|(_, thread)| thread.is_finished()) {
-            return Err(BackupError::ThreadEnded);
+            return Err(BackupError::ThreadExited);
         }
         for task in follower.poll(clock.now()) {
             // The send fails only if the thread has ended, which the next iteration of the outer loop detects.

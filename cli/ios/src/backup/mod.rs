@@ -127,7 +127,7 @@ impl From<BackupError> for CommandError {
             }
             Unreachable(why) => Self::new(Exit::Unreachable, message).caused_by(why.errors()),
             OtherCluster | NoSource(_) | CopiesFailed(_) | StreamCutOff { .. } => Self::new(Exit::Unreachable, message),
-            ThreadEnded => Self::new(Exit::Invariant, message),
+            ThreadExited => Self::new(Exit::Invariant, message),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::authority::{FRAME_HEADER_LENGTH, RST_STREAM};
 pub(super) const RESET_STREAMS_MAX: usize = 2048;
 const RESET_STREAM_BYTES: usize = 512;
 /// The part of a stream's memory that remains allocated after its end.
-const ENDED_STREAM_BYTES: usize = 1 << 10;
+const CLOSED_STREAM_BYTES: usize = 1 << 10;
 /// About as much as the table of headers can keep alive. It cannot keep more than was received.
 const RECEIVE_BUFFER_BYTES_MAX: usize = 1 << 20;
 
@@ -59,7 +59,7 @@ impl RetainedMemory {
 
     pub fn bytes(&self, open_streams: usize) -> usize {
         self.received_bytes.min(RECEIVE_BUFFER_BYTES_MAX)
-            + self.peak_streams.saturating_sub(open_streams) * ENDED_STREAM_BYTES
+            + self.peak_streams.saturating_sub(open_streams) * CLOSED_STREAM_BYTES
             + self.sent_resets * RESET_STREAM_BYTES
     }
 }

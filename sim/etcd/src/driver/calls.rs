@@ -340,7 +340,7 @@ impl Driver<'_> {
             };
             // Like a load balancer, the client may reconnect after a member has been unavailable.
             let is_unavailable =
-                matches!(reply, Err(Failure::Rejected(why, _) | Failure::Unknown(why, _)) if why != Reason::CallEnded);
+                matches!(reply, Err(Failure::Rejected(why, _) | Failure::Unknown(why, _)) if why != Reason::CallClosed);
             should_disconnect |=
                 is_unavailable && (self.world.phase != Phase::Safety || self.world.now().0.is_multiple_of(2));
             self.handle_reply(client, call_index, reply);

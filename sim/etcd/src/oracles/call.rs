@@ -95,11 +95,11 @@ impl Failure {
     }
 
     pub fn call_ended() -> Self {
-        Self::Unknown(Reason::CallEnded, "the call has ended".into())
+        Self::Unknown(Reason::CallClosed, "the call has ended".into())
     }
 
     pub fn is_end_of_call(&self) -> bool {
-        matches!(self, Self::Unknown(Reason::CallEnded, _))
+        matches!(self, Self::Unknown(Reason::CallClosed, _))
     }
 
     pub fn is_denial(&self) -> bool {

@@ -96,7 +96,7 @@ impl EtcdCheck {
     ) -> Verdict {
         let mut chunk = match reply {
             Ok(reply) => reply.range_response.ok_or("a chunk is empty")?,
-            Err(Failure::Unknown(Reason::CallEnded, _)) if pairs.is_none() => return Ok(()),
+            Err(Failure::Unknown(Reason::CallClosed, _)) if pairs.is_none() => return Ok(()),
             Err(failure) => return self.check_kv_failure(event, context, request, &failure),
         };
         let mut kvs = pairs.take().ok_or("a chunk follows the last one")?;

@@ -139,8 +139,8 @@ impl EtcdCheck {
         let capacity = |it: GatewayLimits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
         let (Failure::Rejected(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
         match (reason, &call.query) {
-            (Reason::CallEnded, Query::KeepAlive(ids)) => call.replies == ids.len(),
-            (Reason::CallEnded, Query::Watch) => false,
+            (Reason::CallClosed, Query::KeepAlive(ids)) => call.replies == ids.len(),
+            (Reason::CallClosed, Query::Watch) => false,
             (Reason::Learner, _) => setbacks.is_some_and(|it| it.learner_at >= began_at),
             _ if has_own_timers(&call.query) || setbacks.is_some_and(|it| it.at >= began_at) => true,
             // The oracle `availability` checks that a healthy member does not stay unavailable.

@@ -41,7 +41,7 @@ pub enum Reason {
     Browser,
     TooManyOperations,
     /// A stream has ended normally, or the `Timeout::After` of a call has expired.
-    CallEnded,
+    CallClosed,
     Other,
 }
 
