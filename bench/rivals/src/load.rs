@@ -87,9 +87,9 @@ pub struct Metrics {
     pub p50_us: f64,
     /// The 99th percentile of the latency.
     pub p99_us: f64,
-    /// Processor time of all servers per request.
+    /// CPU time of all servers per request.
     pub servers_cpu_us: f64,
-    /// Processor time of the load generator per request.
+    /// CPU time of the load generator per request.
     pub client_cpu_us: f64,
 }
 

@@ -22,7 +22,7 @@ const COLUMNS: [Column; 6] = [
     ("operations/s", "", |run| run.metrics.per_second),
     ("p50", " ms", |run| run.metrics.p50_us / 1000.0),
     ("p99", " ms", |run| run.metrics.p99_us / 1000.0),
-    ("servers' processor time", " us", |run| run.metrics.servers_cpu_us),
+    ("servers' CPU time", " us", |run| run.metrics.servers_cpu_us),
     ("written to disk", " B", |run| run.written_bytes.unwrap_or(f64::NAN)),
     ("load generator's time", " us", |run| run.metrics.client_cpu_us),
 ];

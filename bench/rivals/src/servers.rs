@@ -158,7 +158,7 @@ impl Drop for Servers {
     }
 }
 
-/// Processor time of one process in microseconds. `pid` is a number or `self`.
+/// CPU time of one process in microseconds. `pid` is a number or `self`.
 pub fn cpu_time_us(pid: &str) -> Result<u64, BoxError> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     Ok(ticks(&stat).ok_or("/proc/PID/stat has an unexpected format")? * TICK_US)

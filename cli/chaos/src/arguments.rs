@@ -41,7 +41,7 @@ pub struct ChaosOptions {
     /// Number of clients, each with one request at a time. About half of the clients use the protocol of etcd
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub clients: u8,
-    /// Shortest time between two requests of a client. Raise it to save processor time
+    /// Shortest time between two requests of a client. Raise it to save CPU time
     #[arg(long, value_name = "TIME", default_value = "8ms", value_parser = span)]
     pub pace: Nanos,
     /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]

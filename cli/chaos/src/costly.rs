@@ -72,7 +72,7 @@ pub struct CostlyOptions {
     /// Stop after the attacks on TLS, which do not need root
     #[arg(long)]
     only_tls: bool,
-    /// Highest accepted processor time of one step
+    /// Highest accepted CPU time of one step
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = span)]
     step_at_most: Nanos,
     /// Decides the random requests and their members
@@ -281,7 +281,7 @@ impl Report {
                 "peak_mib": peak_mib, "step_us": step_us, "refresh_ms": refresh_ms, "violations": violations,
             }))?;
         } else {
-            let step = step_us.map_or("not known".to_owned(), |us| format!("{} ms of processor time", us / 1000));
+            let step = step_us.map_or("not known".to_owned(), |us| format!("{} ms of CPU time", us / 1000));
             line(format!(
                 "batches: {} of the limited user, with {} successful answers; {} of the unauthenticated client\n\
                  peak memory of the members: {peak_mib:?} MiB\n\

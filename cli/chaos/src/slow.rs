@@ -15,7 +15,7 @@ use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 
 /// The limit for each step while the cluster is slow. A first start needs the most syncs.
 const SLOW_STEP_MAX: Nanos = Nanos::secs(240);
-const QUICK_FAILOVER_MAX: Nanos = Nanos::secs(4);
+const FAST_FAILOVER_MAX: Nanos = Nanos::secs(4);
 
 /// The clusters mostly wait, so they run side by side.
 pub fn run() -> Result<Exit, CommandError> {
@@ -55,7 +55,7 @@ fn check(nodes: u8, round_trip: Nanos, sync: Nanos) -> Result<(), CommandError> 
     disks.delay_syncs(Nanos::ZERO)?;
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
     std::thread::sleep(Duration::from_secs(60));
-    fail_over(&name("failover after a quick minute"), &(Nanos::ZERO..=QUICK_FAILOVER_MAX), &mut members)
+    fail_over(&name("failover after a quick minute"), &(Nanos::ZERO..=FAST_FAILOVER_MAX), &mut members)
 }
 
 /// Pauses the leader until a write succeeds. Its connections stay open, so only a timeout reveals the failure.

@@ -37,7 +37,7 @@ networkPolicy:
 settings: {}
 
 # A member takes half of the memory limit as its budget, and almost a quarter as its quota. There is no limit on
-# processor time, because a throttled leader misses its heartbeats.
+# CPU time, because a throttled leader misses its heartbeats.
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }

@@ -137,7 +137,7 @@ settings! {
     promised history_time: duration() => file.history_time;
     /// The number of worker threads for client connections: sockets, TLS, HTTP/2 and protobuf. Each has an equal share
     /// of `clients_max` and `clients_memory`. With zero, the node's own thread does that work, which takes the least
-    /// processor time in total.
+    /// CPU time in total.
     promised threads: number().within(0..=THREADS_MAX, "a whole number from 0 to 32") => file.limits.threads;
     /// The limit of client connections, for all protocols and addresses together. The default follows from
     /// `memory`, and is at most 16384.

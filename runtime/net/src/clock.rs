@@ -39,8 +39,8 @@ const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: ClockId = ClockId::Monotonic;
 
-/// Processor time used by the calling thread.
-pub fn thread_processor_time() -> Nanos {
+/// CPU time used by the calling thread.
+pub fn thread_cpu_time() -> Nanos {
     Nanos(read_ns(ClockId::ThreadCPUTime))
 }
 
@@ -60,14 +60,14 @@ impl CpuBudget {
     /// Call this before each step, and skip the step if the result is false. The first call always returns true. Each
     /// call makes a system call.
     pub fn begin_step(&mut self) -> bool {
-        let now = thread_processor_time();
+        let now = thread_cpu_time();
         let started_at = self.started_at.get_or_insert(now);
         now.0 - started_at.0 <= self.limit.0
     }
 }
 
-/// Processor time used by all threads of this process.
-pub fn process_processor_time() -> Nanos {
+/// CPU time used by all threads of this process.
+pub fn process_cpu_time() -> Nanos {
     Nanos(read_ns(ClockId::ProcessCPUTime))
 }
 

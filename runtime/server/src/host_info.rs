@@ -12,7 +12,7 @@ use iosdb_core::{
     message::{Host, ListenerReport, PeerMessage, Storage, Utilization},
 };
 use iosdb_net::{
-    clock::{process_processor_time, unix_ns},
+    clock::{process_cpu_time, unix_ns},
     names,
 };
 use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
@@ -226,7 +226,7 @@ pub(crate) fn declare_process_metrics(registry: &Registry) {
     let gauge = |name, help, read: fn() -> u64| registry.sampled(name, help, move || ConstGauge::new(read()));
     let help = "The Unix time at which the process started";
     registry.sampled("process_start_time_seconds", help, move || ConstGauge::new(started));
-    let cpu = || ConstCounter::new(seconds(process_processor_time()));
+    let cpu = || ConstCounter::new(seconds(process_cpu_time()));
     registry.sampled("process_cpu_seconds_total", "CPU time that the process has used", cpu);
     gauge("process_resident_memory_bytes", "Resident memory of the process", || process_bytes("VmRSS:"));
     gauge("process_virtual_memory_bytes", "Virtual memory of the process", || process_bytes("VmSize:"));

@@ -14,18 +14,18 @@
 
 use crate::usage::{Sample, Vocabulary};
 use iosdb_core::{Index, NodeEvent, Nanos, Time};
-use iosdb_net::{LogLimiter, clock::thread_processor_time};
+use iosdb_net::{LogLimiter, clock::thread_cpu_time};
 use std::collections::BTreeMap;
 use tracing::{Level, field::display};
 
-/// The log target `steps` shows steps of at least this processor time at the level `debug`, and the others at `trace`.
+/// The log target `steps` shows steps of at least this CPU time at the level `debug`, and the others at `trace`.
 const LONG_STEP: Nanos = Nanos::millis(5);
 
-/// Runs one iteration of the event loop. Reading the processor time is a system call, so it happens only for the log.
+/// Runs one iteration of the event loop. Reading the CPU time is a system call, so it happens only for the log.
 pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
-    let start = tracing::enabled!(target: "steps", Level::DEBUG).then(thread_processor_time);
+    let start = tracing::enabled!(target: "steps", Level::DEBUG).then(thread_cpu_time);
     let result = step();
-    match start.map(|start| Nanos(thread_processor_time().0 - start.0)) {
+    match start.map(|start| Nanos(thread_cpu_time().0 - start.0)) {
         Some(took) if took >= LONG_STEP => tracing::debug!(target: "steps", processor_us = micros(took), "step"),
         Some(took) => tracing::trace!(target: "steps", processor_us = micros(took), "step"),
         None => {}

@@ -75,15 +75,15 @@ fn browser_draws_all_events() {
 
 /// The prefix `timed_` marks a test that measures time. `.ci/run` runs such tests in a separate step.
 #[test]
-fn timed_handlers_of_a_large_page_are_quick() {
+fn timed_handlers_of_a_large_page_are_fast() {
     let page = html(&draw(BUSY_SCENARIO));
-    let is_quick = |_| {
+    let is_fast = |_| {
         let measured = run_self_test(&page).measured;
         println!("medians in ms: {measured:?}");
         ["zoom", "filter", "search", "pan", "point"].iter().all(|handler| measured[*handler] < HANDLER_MAX_MS)
     };
     // Other load on the machine may slow down the handlers in one attempt, but is unlikely to do so in all three.
-    assert!((0..3).any(is_quick), "a handler takes {HANDLER_MAX_MS} ms or more");
+    assert!((0..3).any(is_fast), "a handler takes {HANDLER_MAX_MS} ms or more");
 }
 
 /// Runs the page's self-test in the browser and returns its results.

@@ -108,7 +108,7 @@ fn bad_and_endless_scenarios_get_an_error() {
     browser.expect("#lines .error", "crush");
     browser.expect("#problems", "Line 3: unknown action \"crush\"");
     type_scenario(&mut browser, "cluster members=9 heartbeat=1ms\nrun 3600s");
-    browser.expect("#status", "stopped after 2 s of processor time");
+    browser.expect("#status", "stopped after 2 s of CPU time");
 
     let markup = "</script><img/src/onerror=x>";
     type_scenario(&mut browser, &format!("# {markup}\nat 1s c0 put k \"{markup}\""));

@@ -153,7 +153,7 @@ impl Display for Security {
 impl Display for Resource {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Processor => "processor time",
+            Self::Processor => "CPU time",
             Self::Memory => "memory",
             Self::Disk => "disk writes",
         })

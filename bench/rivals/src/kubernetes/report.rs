@@ -222,7 +222,7 @@ const MEASUREMENTS: [Row; 20] = [
     ("the same during compactions", |it| vec![quantile_ms(&it.stats.gets_during_compaction.all, 0.999)]),
     ("list, s", |it| seconds(it.stats.list_time)),
     ("restart, s", |it| seconds(it.stats.restart_time)),
-    ("servers' processor time for a write, us", |it| vec![it.load.servers_cpu_us / it.load.writes]),
+    ("servers' CPU time for a write, us", |it| vec![it.load.servers_cpu_us / it.load.writes]),
     ("load generator's time for a write, us", |it| vec![it.load.client_cpu_us / it.load.writes]),
     ("objects at the end, MiB", |it| vec![mib(Some(it.object_bytes))]),
     ("peak RSS of each member, with the preload, MiB", |it| it.stats.peak_memory.map(|peak| mib(Some(peak))).into()),

@@ -15,7 +15,7 @@ pub enum Bench {
     #[command(before_help = "Examples:\n  ios bench put\n  ios bench put --nodes 1 --count 5000\n  \
                              ios bench put --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
     Put(BenchPut),
-    /// Measure throughput, latency and processor time with many clients, in a closed or an open loop
+    /// Measure throughput, latency and CPU time with many clients, in a closed or an open loop
     #[command(before_help = "Examples:\n  ios bench run --clients 256\n  \
                              ios bench run --clients 256 --reads 90 --read stale --seconds 10\n  \
                              ios bench run --rate 5000 --clients 500\n  \

@@ -11,7 +11,7 @@ use iosdb_core::{
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_harness::{LocalCluster, MemberProcess};
-use iosdb_net::{clock::thread_processor_time, names::Address};
+use iosdb_net::{clock::thread_cpu_time, names::Address};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -82,11 +82,11 @@ impl Servers {
         Self { found_members: pids.len(), members: cluster.members().len(), pids }
     }
 
-    /// Reads the processor time used so far.
+    /// Reads the CPU time used so far.
     pub fn cpu_time(&self) -> CpuTime {
-        let client = thread_processor_time();
+        let client = thread_cpu_time();
         // If a server process has ended, the sum would be incomplete, so the servers' time is reported as unknown.
-        let sum: Option<u64> = self.pids.iter().map(|pid| processor_time(*pid)).sum();
+        let sum: Option<u64> = self.pids.iter().map(|pid| cpu_time(*pid)).sum();
         let servers = sum.filter(|_| !self.pids.is_empty()).map(Nanos);
         CpuTime { client, servers }
     }
@@ -152,12 +152,12 @@ fn socket_owners(sockets: &BTreeSet<u64>) -> BTreeMap<u64, u32> {
     socket_owners
 }
 
-/// Nanoseconds of processor time of one process, in user and system mode.
-fn processor_time(pid: u32) -> Option<u64> {
-    processor_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?).map(|ticks| TICK.times(ticks).0)
+/// Nanoseconds of CPU time of one process, in user and system mode.
+fn cpu_time(pid: u32) -> Option<u64> {
+    cpu_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?).map(|ticks| TICK.times(ticks).0)
 }
 
-fn processor_ticks(stat: &str) -> Option<u64> {
+fn cpu_ticks(stat: &str) -> Option<u64> {
     // The second field is a name in parentheses, which may contain anything. `utime` and `stime` are fields 14 and 15.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(parse_listener(&line.replace(" 0A ", " 01 ")), None, "connected, not listening");
         assert_eq!(parse_listener("nonsense"), None);
         let stat = "77 (a (strange) name) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 100 0 0";
-        assert_eq!(processor_ticks(stat), Some(300));
+        assert_eq!(cpu_ticks(stat), Some(300));
     }
 
     #[test]

@@ -181,7 +181,7 @@ enum Phase {
     },
     Measuring {
         since: Time,
-        /// The processor time that was used before the measurement window began.
+        /// The CPU time that was used before the measurement window began.
         cpu_time: CpuTime,
     },
     /// The generator waits for the requests in flight, and sends no new ones.

@@ -29,7 +29,7 @@ pub struct Measurement {
     pub unsent_requests: u64,
     /// Requests due in the window that were sent more than once.
     pub retried_requests: u64,
-    /// Processor time used in the window.
+    /// CPU time used in the window.
     pub cpu_time: CpuTime,
 }
 
@@ -104,7 +104,7 @@ impl Measurement {
         self.bytes_in_window as f64 * 8.0 / 1000.0 / self.seconds()
     }
 
-    /// Microseconds of processor time per successful request: of the load generator, and of the servers if known.
+    /// Microseconds of CPU time per successful request: of the load generator, and of the servers if known.
     pub fn cpu_us_per_request(&self) -> (f64, Option<f64>) {
         let per_request = |cpu_time: Nanos| cpu_time.0 as f64 / 1000.0 / self.done_in_window.max(1) as f64;
         (per_request(self.cpu_time.client), self.cpu_time.servers.map(per_request))

@@ -80,7 +80,7 @@ pub fn run(
             "background load: {watches} watches and {leases} leases; events that did not arrive: {missing_events}"
         ));
     }
-    add_line(format!("processor time per request: {}", describe_cpu_time(servers, measurement)));
+    add_line(format!("CPU time per request: {}", describe_cpu_time(servers, measurement)));
     data(text.as_bytes())
 }
 
@@ -109,7 +109,7 @@ fn sweep_row(measurement: &Measurement) -> Vec<String> {
     row
 }
 
-/// The processor time per request. The servers' time is known only if they run on this machine.
+/// The CPU time per request. The servers' time is known only if they run on this machine.
 fn describe_cpu_time(servers: &Servers, measurement: &Measurement) -> String {
     let (client_us, servers_us) = measurement.cpu_us_per_request();
     let Servers { found_members, members, .. } = servers;

@@ -2,7 +2,7 @@
 //!
 //! Under load a member's log grows until a snapshot replaces most of it. The freed memory is needed again within
 //! seconds. By default mimalloc returns part of it to the system in the meantime, and the system must clear each page
-//! before reuse. With 256 clients, the clearing took 5 % of the members' processor time. Also, a virtual machine may
+//! before reuse. With 256 clients, the clearing took 5 % of the members' CPU time. Also, a virtual machine may
 //! get its memory from the host on demand. A single page fault can then stall all clients for milliseconds.
 //!
 //! mimalloc purges (returns free memory to the system) only during allocator calls. So a background thread triggers

@@ -183,7 +183,7 @@ fn a_workload_file_sets_the_options_and_flags_override_it() {
 }
 
 #[test]
-fn servers_on_this_machine_are_found_and_their_processor_time_is_counted() {
+fn servers_on_this_machine_are_found_and_their_cpu_time_is_counted() {
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let endpoint = cluster.client_address(leader).to_string();

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_waits_for_the_quickest_of_all_quorums() {
+    fn a_write_waits_for_the_fastest_of_all_quorums() {
         let round_trip = |one: NodeId, other: NodeId| Nanos::millis(u64::from((one.0 + 2) * (other.0 + 2) % 7 * 10));
         for layout in layouts() {
             let members = layout.members();

@@ -18,7 +18,7 @@ const WORK_PER_STEP: Work = 300_000;
 /// The time between two passes, in pauses between steps.
 const PAUSES_BETWEEN_PASSES: u64 = 50;
 /// After this many steps a pass slows down. So a small store is checked soon, and a large one keeps no disk busy.
-const QUICK_STEPS: u64 = 100;
+const FAST_STEPS: u64 = 100;
 const PAUSES_PER_SLOW_STEP: u64 = 4;
 /// The scrubber takes one in this many parts of a disk's time.
 const DISK_TIME_PARTS: u64 = 20;
@@ -71,7 +71,7 @@ impl<S: Service> Node<S> {
             let passes = scrubber.passes + 1;
             return self.scrubber = Scrubber::new(now, pause).map(|next| Scrubber { passes, ..next });
         }
-        let pause = if scrubber.steps < QUICK_STEPS { pause } else { pause.times(PAUSES_PER_SLOW_STEP) };
+        let pause = if scrubber.steps < FAST_STEPS { pause } else { pause.times(PAUSES_PER_SLOW_STEP) };
         scrubber.next_step_at = now + pause;
         if self.phase == Phase::Running
             && scrubber.next_read_at <= now
@@ -114,9 +114,9 @@ mod tests {
         let pause = node.config.options.scrub_pause;
         node.scrubber = Scrubber::new(node.now, pause);
         // No read ends, so the pass goes on.
-        for step in 1..=QUICK_STEPS {
+        for step in 1..=FAST_STEPS {
             node.scrub(&mut Vec::new());
-            let pauses = if step < QUICK_STEPS { 1 } else { PAUSES_PER_SLOW_STEP };
+            let pauses = if step < FAST_STEPS { 1 } else { PAUSES_PER_SLOW_STEP };
             assert_eq!(node.scrub_due(), Some(node.now + pause.times(pauses)), "step {step}");
         }
     }

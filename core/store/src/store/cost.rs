@@ -30,7 +30,7 @@ impl Store {
 
     /// Counts both branches of a transaction, and ignores most operations on single keys.
     pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Nanos {
-        if List::new(request).into_iter().all(|operation| operation.is_some_and(is_quick)) {
+        if List::new(request).into_iter().all(|operation| operation.is_some_and(is_fast)) {
             return Nanos::ZERO;
         }
         let before = self.meter.reading();
@@ -55,7 +55,7 @@ impl Store {
     fn dry_run(&self, operations: List<'_, Operation<'_>>, writer: &mut Writer<'_>) -> Result<Work, ExecutionError> {
         let mut changes = 0;
         // The bytes come from a peer, so they may be malformed.
-        for operation in operations.into_iter().map_while(|it| it).filter(|it| !is_quick(*it)) {
+        for operation in operations.into_iter().map_while(|it| it).filter(|it| !is_fast(*it)) {
             match operation {
                 Operation::Put(put) => changes += self.get(put.key).map_or(0, |(value, _)| work::copying(value.len())),
                 Operation::Revoke { lease } => changes += self.leases.deletion_work(lease),
@@ -81,7 +81,7 @@ impl Store {
     }
 }
 
-fn is_quick(operation: Operation<'_>) -> bool {
+fn is_fast(operation: Operation<'_>) -> bool {
     match operation {
         Operation::Put(Put { value, .. }) => value.is_some(),
         Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => matches!(keys, Keys::One(_)),

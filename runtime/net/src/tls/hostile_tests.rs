@@ -2,7 +2,7 @@
 //! many more chains, and compares the verdicts with those of etcd.
 
 use super::*;
-use crate::clock::thread_processor_time;
+use crate::clock::thread_cpu_time;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, GeneralSubtree, IsCa, Issuer, KeyPair,
     NameConstraints, date_time_ymd,
@@ -168,9 +168,9 @@ fn repeated_intermediate_certificates_cost_little() {
             chain.extend(vec![authority; copies]);
         }
         let parties = Parties::new(&[&trusted], &chain);
-        let started_at = thread_processor_time();
+        let started_at = thread_cpu_time();
         parties.assert_rejected("issuer");
-        thread_processor_time().0 - started_at.0
+        thread_cpu_time().0 - started_at.0
     };
     let single = cpu_time(1);
     let repeated = cpu_time(4);

@@ -29,7 +29,7 @@ pub const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
 /// time: this many seconds, and one more for every [`SEEDS_PER_SECOND_MIN`] seeds of a campaign.
 const TIMEOUT_SECONDS: u64 = 600;
 const SEEDS_PER_SECOND_MIN: u64 = 10;
-/// The exit code of a shell whose command has exceeded its processor time: 128 plus `SIGXCPU`.
+/// The exit code of a shell whose command has exceeded its CPU time: 128 plus `SIGXCPU`.
 const EXIT_TIMEOUT: i32 = 152;
 
 /// A simulator that contains one active bug.
@@ -72,7 +72,7 @@ pub struct Trial {
 pub struct ShrunkScenario {
     /// The number of lines in the file, without comments and blank lines.
     pub lines: usize,
-    /// The processor time of shrinking.
+    /// The CPU time of shrinking.
     pub seconds: f64,
     /// Whether replaying the shrunk scenario produces the expected violation.
     pub reproduces_failure: bool,
@@ -132,7 +132,7 @@ impl Simulator<'_> {
         Ok(CampaignResult { seeds: summary.clusters, seconds, digest: summary.digest, caught })
     }
 
-    /// Runs seeds of the `source` options until one fails. Returns the report, and the seconds of processor time.
+    /// Runs seeds of the `source` options until one fails. Returns the report, and the seconds of CPU time.
     pub(super) fn sweep(&self, source: &[&str], seeds: Range<u64>) -> Result<(Summary, f64), String> {
         let range = format!("{seeds:?}");
         let options = [source, &["--seeds", &range, "--jobs=1", "--first", "--no-shrink", "--json", "--out"]].concat();
@@ -155,7 +155,7 @@ impl Simulator<'_> {
         Ok(ShrunkScenario { lines, seconds, reproduces_failure, file })
     }
 
-    /// Runs the simulator, and returns its output and the seconds of processor time that it took. Unlike wall time,
+    /// Runs the simulator, and returns its output and the seconds of CPU time that it took. Unlike wall time,
     /// they do not depend on other work on the machine.
     fn run(&self, arguments: &[&OsStr]) -> Result<(Output, f64), String> {
         let limit = TIMEOUT_SECONDS + self.spec.campaign(0).end / SEEDS_PER_SECOND_MIN;
@@ -164,10 +164,10 @@ impl Simulator<'_> {
         command.args(["-c", &script]).arg(self.program).args(arguments).env("IOS_MUTANT", &self.spec.name);
         let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.program.display()))?;
         if output.status.code() == Some(EXIT_TIMEOUT) {
-            return Err(format!("{arguments:?} timed out after {limit} s of processor time"));
+            return Err(format!("{arguments:?} timed out after {limit} s of CPU time"));
         }
         let seconds = seconds_of_children(&String::from_utf8_lossy(&output.stderr));
-        Ok((output, seconds.ok_or("the shell reported no processor time")?))
+        Ok((output, seconds.ok_or("the shell reported no CPU time")?))
     }
 }
 
@@ -220,7 +220,7 @@ impl Trial {
         seeds.get(seeds.len() / 2).copied().unwrap_or(0)
     }
 
-    /// The median processor time of a campaign in seconds.
+    /// The median CPU time of a campaign in seconds.
     pub fn median_seconds(&self) -> f64 {
         let mut seconds: Vec<f64> = self.results.iter().map(|result| result.seconds).collect();
         seconds.sort_by(f64::total_cmp);
@@ -258,14 +258,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn run_reports_exit_code_switch_and_processor_time() {
+    fn run_reports_exit_code_switch_and_cpu_time() {
         let spec = trial("bug", &[], &[]).spec;
         let shell = Simulator { spec: &spec, program: Path::new("sh"), out_dir: PathBuf::new() };
         let run = |script: &str| shell.run(&["-c".as_ref(), script.as_ref()]);
         let (output, seconds) = run("echo $IOS_MUTANT; ulimit -t; sleep 1; exit 1").unwrap();
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"bug\n610\n"[..]));
         assert!(seconds < 1.0);
-        assert!(run("kill -XCPU $$").unwrap_err().ends_with("timed out after 610 s of processor time"));
+        assert!(run("kill -XCPU $$").unwrap_err().ends_with("timed out after 610 s of CPU time"));
         assert_eq!(seconds_of_children("0m9.0s 0m9.0s\n1m2.5s 0m0,25s\n"), Some(62.75));
     }
 

@@ -27,7 +27,7 @@ const SHRINK_EVENTS: u64 = SHRINK_BUDGET_EVENTS / if cfg!(debug_assertions) { 20
 
 #[derive(Args, Clone, Copy)]
 pub struct Limits {
-    /// Stop a run after this many seconds of processor time. Shrinking gets ten times as much
+    /// Stop a run after this many seconds of CPU time. Shrinking gets ten times as much
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     /// Stop a run that needs more memory than this
@@ -80,7 +80,7 @@ impl Workers {
         Err(io::Error::other(match status.signal().and_then(Signal::from_named_raw) {
             _ if status.success() => return answer,
             Some(Signal::XCPU) => format!(
-                "stopped after {} s of processor time. Shorten the scenario, raise --seconds, or build with --release.",
+                "stopped after {} s of CPU time. Shorten the scenario, raise --seconds, or build with --release.",
                 self.limits.seconds_for(job)
             ),
             Some(Signal::ABORT) => {

@@ -4,7 +4,7 @@ use super::sampler::{Sampler, Substream};
 use std::str::FromStr;
 
 /// In a mixed sweep, one seed out of this many is of the profile `service`. Such a seed costs five times as much as one
-/// of `protocol`, so each profile gets half of the processor time.
+/// of `protocol`, so each profile gets half of the CPU time.
 pub(super) const SERVICE_ONE_IN: u64 = 6;
 /// One out of this many of the other seeds is of the profile `lifecycle`.
 const LIFECYCLE_ONE_IN: u64 = 10;

@@ -14,7 +14,7 @@ pub const START: Nanos = Nanos::secs(1_800_000_000);
 /// The error of a clock that counts as right.
 pub const JITTER: Nanos = Nanos::millis(40);
 /// A slower reading of a clock only bounds its error.
-const QUICK_ROUND_TRIP: Nanos = Nanos::millis(500);
+const FAST_ROUND_TRIP: Nanos = Nanos::millis(500);
 /// Moves below [`UnixTime::TOLERANCE`] are not reported, and several may lie between two batches.
 const CERTAIN_STEP: Nanos = Nanos::secs(10);
 
@@ -49,8 +49,8 @@ impl ClockCheck {
         match event.kind {
             Kind::Starts(id) => _ = self.read.remove(&id),
             Kind::StepBegins { id, local_time, input: Input::Peer { from, message: PeerMessage::Clock(reading) } } => {
-                let is_quick = |sent| sent <= local_time && local_time.since(sent) <= QUICK_ROUND_TRIP;
-                if reading.echo.is_some_and(is_quick) && event.cluster.node(id).is_some_and(|it| it.is_linked(*from)) {
+                let is_fast = |sent| sent <= local_time && local_time.since(sent) <= FAST_ROUND_TRIP;
+                if reading.echo.is_some_and(is_fast) && event.cluster.node(id).is_some_and(|it| it.is_linked(*from)) {
                     self.read.entry(id).or_default().insert(*from);
                 }
             }

@@ -195,7 +195,7 @@ impl World {
                 let delay = self.network.notification_delay(node.0, client_end, connection.0);
                 self.break_connection(connection, delay);
             }
-            self.enqueue_for_processor(client_end, node, item);
+            self.enqueue_for_cpu(client_end, node, item);
             return;
         }
         let why = if process.is_running() { Loss::ConnectionClosed } else { Loss::ReceiverDown };

@@ -54,7 +54,7 @@ impl World {
         match item {
             Scheduled::Deliver { from, to, .. } => {
                 self.network.arrived(from.0, to.0);
-                self.enqueue_for_processor(from.0, to, item);
+                self.enqueue_for_cpu(from.0, to, item);
             }
             Scheduled::BulkQueueSignal(signal) => self.on_bulk_queue_signal(signal),
             Scheduled::Processed { node } => self.finish_processing(node.0),

@@ -147,7 +147,7 @@ impl World {
 
     /// Queues a message for a member's processor. The node gets the message once the processing time has passed.
     #[inline]
-    pub(super) fn enqueue_for_processor(&mut self, from: u8, to: NodeId, item: Scheduled) {
+    pub(super) fn enqueue_for_cpu(&mut self, from: u8, to: NodeId, item: Scheduled) {
         if !self.scenario.processor.has_limited_speed() || !self.processes[usize::from(to.0)].is_running() {
             return self.deliver_to_member(to, item);
         }

@@ -2,7 +2,7 @@
 
 #![expect(unsafe_code, reason = "only an allocator can count what is allocated")]
 
-use iosdb_net::clock::thread_processor_time;
+use iosdb_net::clock::thread_cpu_time;
 use mimalloc::MiMalloc;
 use std::{
     alloc::{GlobalAlloc, Layout},
@@ -90,7 +90,7 @@ struct Steps;
 
 impl<S: Subscriber> tracing_subscriber::Layer<S> for Steps {
     fn on_event(&self, _: &Event<'_>, _: Context<'_, S>) {
-        let now = thread_processor_time().0;
+        let now = thread_cpu_time().0;
         let Some((start, bytes)) = STEP.replace(Some((now, 0))) else {
             *STAT.lock().unwrap() = Some(File::open("/proc/thread-self/stat").unwrap());
             return;

@@ -14,7 +14,7 @@
 //!   last answer. That is enough for a client that sends its next request at once, and costs the others little.
 //! - With larger batches, the delay is half the time from proposal to execution. Both are at most one millisecond.
 //! - A *busy* leader waits four times as long. Otherwise the members would sync as often as their disks allow. Each
-//!   sync costs processor time, and rewrites a partly filled block and often an inode. Large batches make a leader
+//!   sync costs CPU time, and rewrites a partly filled block and often an inode. Large batches make a leader
 //!   busy. Many requests in progress do not: the members may just be far apart.
 //!
 //! This file affects when a batch is proposed, never which batch is proposed.

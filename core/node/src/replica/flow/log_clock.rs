@@ -68,7 +68,7 @@ pub(crate) struct LogClock {
     pub(super) guard: ExpiryGuard,
     last_timestamp: Time,
     /// The longest step while commits are quick.
-    quick_step_max: Nanos,
+    fast_step_max: Nanos,
     /// The times from proposal to commit of the last batches that did not overlap, the newest first.
     latencies: [Nanos; 3],
     /// When the newest of them was committed.
@@ -77,12 +77,12 @@ pub(crate) struct LogClock {
 
 impl LogClock {
     pub(super) fn new(start: Time, now: Time, options: &Options) -> Self {
-        let quick_step_max = TIMESTAMP_STEP_MAX.max(options.heartbeat.times(2));
-        Self { start, reading: (start, now), last_timestamp: start, quick_step_max, ..Self::default() }
+        let fast_step_max = TIMESTAMP_STEP_MAX.max(options.heartbeat.times(2));
+        Self { start, reading: (start, now), last_timestamp: start, fast_step_max, ..Self::default() }
     }
 
     fn step_max(&self) -> Nanos {
-        self.latencies.into_iter().fold(SLOW_STEP_MAX, Nanos::min).max(self.quick_step_max)
+        self.latencies.into_iter().fold(SLOW_STEP_MAX, Nanos::min).max(self.fast_step_max)
     }
 
     pub(crate) fn read(&self, now: Time) -> Time {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn step_follows_the_quickest_of_three_commits_up_to_a_bound() {
+    fn step_follows_the_fastest_of_three_commits_up_to_a_bound() {
         assert_eq!(step_after(&[(0, 3), (3, 6)]), 1);
         assert_eq!(step_after(&[(0, 3), (3, 5), (5, 9)]), 2);
         assert_eq!(step_after(&[(0, 60), (60, 120), (120, 180)]), 10);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn one_quick_commit_shortens_the_step() {
+    fn one_fast_commit_shortens_the_step() {
         assert_eq!(step_after(&[(0, 5), (5, 10), (10, 15), (15, 15)]), 1);
         assert_eq!(step_after(&[(0, 5), (5, 10), (10, 15), (14, 15)]), 1);
     }

@@ -340,7 +340,7 @@ impl Files {
     }
 
     /// Reads a whole file, to check that it is readable. On Linux `io::copy` to `/dev/null` copies nothing to user
-    /// space, which leaves more processor time for serving clients.
+    /// space, which leaves more CPU time for serving clients.
     fn check_readable(&self, id: FileId) -> io::Result<()> {
         let mut null = File::options().write(true).open("/dev/null")?;
         io::copy(&mut self.directory_handle.file(id, OFlags::RDONLY)?, &mut null).map(drop)
