@@ -13,7 +13,7 @@ use crate::{
 use iosdb_client::driver::send_request;
 use iosdb_core::{
     NodeId, Nanos, Time,
-    message::{Admin, ClientRequest, Role},
+    message::{Admin, ClientRequest, ReportedRole},
 };
 use rand::{Rng, seq::IndexedRandom};
 use std::{
@@ -135,7 +135,7 @@ fn count_step_downs(cluster: &TestCluster, id: u8) -> usize {
 }
 
 fn log_time(cluster: &TestCluster, id: u8) -> Option<Time> {
-    cluster.members.get(id).status().filter(|status| status.role == Role::Leader).map(|status| status.log_time)
+    cluster.members.get(id).status().filter(|status| status.role == ReportedRole::Leader).map(|status| status.log_time)
 }
 
 /// Transfers the leadership to a member; returns false if the transfer does not succeed in time.

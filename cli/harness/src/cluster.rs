@@ -8,7 +8,7 @@ use crate::{
     unique_loopback_address,
 };
 use iosdb_client::Tls;
-use iosdb_core::{Nanos, message::Role};
+use iosdb_core::{Nanos, message::ReportedRole};
 use iosdb_net::clock::Clock;
 use std::{
     cmp::Ordering,

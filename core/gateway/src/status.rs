@@ -4,7 +4,7 @@ pub use iosdb_core::member_id;
 
 use iosdb_core::{
     Revision, Unavailability,
-    message::{Role, Status, Storage, Usage},
+    message::{ReportedRole, Status, Storage, Usage},
     permissions::AuthStatus,
 };
 
@@ -32,7 +32,7 @@ impl MemberStatus {
 
     /// Whether the member is a learner. As in etcd, a learner refuses calls that need the leader.
     pub(crate) fn is_learner(&self) -> bool {
-        self.status.role == Role::Learner
+        self.status.role == ReportedRole::Learner
     }
 
     pub(crate) fn cluster_id(&self) -> u64 {

@@ -65,7 +65,7 @@ pub use configuration::{
     layout::{Delays, Fate, Layout, Progress, Survival},
     feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
     binary::{BinaryInfo, MemberBinaries, Versions},
-    role::{Placement, Role},
+    role::{Placement, ConfiguredRole},
     membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},
     units,
 };

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::Response;
 use iosdb_core::{
     ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Revision, SessionId, Nanos, Time, View,
-    message::{Body, ClientRequest, ClientResponse, ReadMode, Role, Status},
+    message::{Body, ClientRequest, ClientResponse, ReadMode, ReportedRole, Status},
     service::{Access, ApplyContext, Service, Watchable},
 };
 use iosdb_gateway::{
@@ -85,7 +85,7 @@ fn member_status(revision: Revision) -> MemberStatus {
         node: NodeId(0),
         incarnation: Incarnation(1),
         cluster: Some(ClusterId(1)),
-        role: Role::Leader,
+        role: ReportedRole::Leader,
         view,
         leader: Some(NodeId(0)),
         members: vec![NodeId(0)],

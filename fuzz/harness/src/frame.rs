@@ -7,7 +7,7 @@ use iosdb_core::{
     lifecycle::Metadata,
     message::{
         Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Handshake, PeerMessage, Promise,
-        PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, Role, Status, ClusterQueryMessage, Unknown,
+        PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, ReportedRole, Status, ClusterQueryMessage, Unknown,
     },
     wire::{
         Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Chunk, Received, SmallPayloads, VERSION,
@@ -225,7 +225,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         node: NodeId(0),
         incarnation: Incarnation(4),
         cluster: Some(ClusterId(5)),
-        role: Role::Follower,
+        role: ReportedRole::Follower,
         view: VIEW,
         leader: Some(NodeId(1)),
         members: vec![NodeId(0), NodeId(1), NodeId(2)],

@@ -124,7 +124,7 @@ mod tests {
         sample::{member, silent},
     };
     use expect_test::expect;
-    use iosdb_core::{NodeId, message::Role};
+    use iosdb_core::{NodeId, message::ReportedRole};
 
     #[test]
     fn current_problems_come_first() {

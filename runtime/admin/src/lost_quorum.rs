@@ -15,7 +15,7 @@ use iosdb_config::{
 };
 use iosdb_core::{
     Configuration, NodeSet, QuorumSystem,
-    message::{Quarantine, Role, Status, Storage},
+    message::{Quarantine, ReportedRole, Status, Storage},
 };
 use iosdb_net::names::{host_of, is_loopback};
 
@@ -32,7 +32,7 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
         return Some(diagnostic("no member has any data", mount, restore.into()));
     }
     let has_lost_disk = |member: &&PolledMember| {
-        member.lacks_data() || member.status().is_some_and(|it| matches!(it.role, Role::Learner | Role::Quarantined))
+        member.lacks_data() || member.status().is_some_and(|it| matches!(it.role, ReportedRole::Learner | ReportedRole::Quarantined))
     };
     let lost_members: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
@@ -94,14 +94,14 @@ fn survivors(members: &[PolledMember]) -> impl Iterator<Item = (&PolledMember, &
 }
 
 fn freshest(members: &[PolledMember]) -> Option<(&PolledMember, &Status)> {
-    let takes_part = |it: &Status| !matches!(it.role, Role::Quarantined | Role::Learner);
+    let takes_part = |it: &Status| !matches!(it.role, ReportedRole::Quarantined | ReportedRole::Learner);
     survivors(members).max_by_key(|(_, it)| (it.commit_index, it.last, takes_part(it), !is_reader(members, it.node)))
 }
 
 /// Whether another disk may have writes that the freshest lacks, or all together are certain to have every write.
 fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> bool {
     let Some((_, best)) = freshest(members) else { return true };
-    let voters = survivors(members).filter(|(_, it)| !matches!(it.role, Role::Quarantined | Role::Learner));
+    let voters = survivors(members).filter(|(_, it)| !matches!(it.role, ReportedRole::Quarantined | ReportedRole::Learner));
     let is_complete = |disks| !quorums.has_phase2_quorum(quorums.members().difference(disks));
     survivors(members).any(|(_, other)| {
         other.last > best.last || other.node != best.node && (best.log_incomplete || best.unknown > 0)
@@ -112,7 +112,7 @@ fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> boo
 pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
     let (member, status) = freshest(members)?;
     let voters = status.members.iter().copied().filter(|id| !is_reader(members, *id));
-    let dead = member_names(voters.filter(|id| *id != status.node || status.role == Role::Learner).collect());
+    let dead = member_names(voters.filter(|id| *id != status.node || status.role == ReportedRole::Learner).collect());
     let options = if dead.is_empty() { "--accept-loss".to_owned() } else { format!("--accept-loss --dead {dead}") };
     let text = format!(
         "let {} take over, which has the newest data (writes after revision {} may be lost)",

@@ -14,7 +14,7 @@ use iosdb_core::{
     ClusterId, Epoch, NodeId, NodeSet, Placement, Nanos, Time, UnixTime,
     journal::UnsealedDisk,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, StartupOptions, Quarantine, Rejection, Report, Role, Status, is_address,
+        Admin, Body, ClientRequest, ClientResponse, StartupOptions, Quarantine, Rejection, Report, ReportedRole, Status, is_address,
     },
 };
 use iosdb_engine_client::{
@@ -408,7 +408,7 @@ pub fn is_embedded(members: &[PolledMember]) -> bool {
 
 /// The leader of `cluster`. If several members claim to lead, the one with the highest view.
 pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&PolledMember> {
-    let leads = |status: &&Status| status.role == Role::Leader && status.cluster == Some(cluster);
+    let leads = |status: &&Status| status.role == ReportedRole::Leader && status.cluster == Some(cluster);
     let view = |member: &&PolledMember| member.status().filter(leads).map(|status| status.view);
     members.iter().filter(|member| view(member).is_some()).max_by_key(view)
 }
@@ -417,7 +417,7 @@ pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&Polled
 /// In a tie, the cluster that appears first in `members` wins.
 pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
     let clusters: Vec<ClusterId> = statuses(members)
-        .filter(|status| status.role != Role::Quarantined)
+        .filter(|status| status.role != ReportedRole::Quarantined)
         .filter_map(|status| status.cluster)
         .collect();
     let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();
@@ -433,7 +433,7 @@ pub fn placement(members: &[PolledMember], node: NodeId) -> Option<Placement> {
 }
 
 pub fn is_reader(members: &[PolledMember], node: NodeId) -> bool {
-    placement(members, node).is_some_and(|place| place.role == iosdb_core::Role::Reader)
+    placement(members, node).is_some_and(|place| place.role == iosdb_core::ConfiguredRole::Reader)
 }
 
 /// Member names separated by commas, for use in a sentence or an option.

@@ -6,7 +6,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, Incarnation, Index, NodeId, Revision, Nanos, Time, View,
-    message::{Host, StartupOptions, Report, Role, Status, Utilization},
+    message::{Host, StartupOptions, Report, ReportedRole, Status, Utilization},
 };
 
 fn endpoint(id: u8) -> String {
@@ -31,7 +31,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         node: NodeId(id),
         incarnation: Incarnation(1),
         cluster: Some(ClusterId(7)),
-        role: if id == 0 { Role::Leader } else { Role::Follower },
+        role: if id == 0 { ReportedRole::Leader } else { ReportedRole::Follower },
         view: View { round: 1, node: NodeId(0) },
         leader: Some(NodeId(0)),
         members: nodes.clone(),

@@ -6,7 +6,7 @@ use crate::{
 };
 use iosdb_core::{
     Change, Configuration, Delays, Layout, NodeId, NodeSet, Progress, Membership, Nanos,
-    message::{Report, Role, Storage},
+    message::{Report, ReportedRole, Storage},
 };
 use iosdb_server::conditions::{BEHIND, REPAIRING};
 use std::collections::BTreeMap;
@@ -99,7 +99,7 @@ impl Situation {
 fn working<'a>(report: Option<&'a Report>, leader: Option<&Report>) -> Result<&'a Report, &'static str> {
     let report = report.ok_or("it does not answer")?;
     let faults = [
-        (matches!(report.status.role, Role::Learner | Role::Quarantined), "it has no vote"),
+        (matches!(report.status.role, ReportedRole::Learner | ReportedRole::Quarantined), "it has no vote"),
         (report.host.storage != Storage::Writable, "its disk does not work"),
         (REPAIRING.describe(report).is_some(), "its disk has lost records"),
         (BEHIND.describe(report).is_some(), "it is behind"),

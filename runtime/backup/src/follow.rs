@@ -1,4 +1,4 @@
-//! `ios backup --follow` drives a [`Follower`], the client that keeps an archive up to date. An archive consists of
+//! `ios backup --follow` drives a [`ArchiveWriter`], the client that keeps an archive up to date. An archive consists of
 //! bases (full backups) and segments (files of later changes). Each kind of the follower's tasks has its own thread, so
 //! a slow task does not delay tasks of other kinds.
 
@@ -19,7 +19,7 @@ use iosdb_core::{ClusterId, Nanos, UnixTime};
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
     Operation, OperationReply,
-    archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Task},
+    archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, ArchiveWriter, Object, Task},
 };
 use std::{
     sync::{
@@ -102,7 +102,7 @@ fn follow_cluster<S: Copy>(
     let (results, finished) = mpsc::channel();
     let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
     let (options, mut clock) = (options(job, schedule), Clock::default());
-    let mut follower = Follower::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
+    let mut follower = ArchiveWriter::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
     let mut shutdown = None;
     loop {
         if let Ok(signal) = signals.try_recv() {

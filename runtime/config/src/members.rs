@@ -1,7 +1,7 @@
 //! Members in `ios.toml`: their ids, zones and roles, their advertised addresses and their listen addresses.
 
 use iosdb_core::{
-    Addresses, NodeId, Role,
+    Addresses, NodeId, ConfiguredRole,
     message::{check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ pub struct MemberConfig {
     pub id: NodeId,
     pub zone: Option<String>,
     /// `None` for a voter by default.
-    pub role: Option<Role>,
+    pub role: Option<ConfiguredRole>,
     pub peer: String,
     pub client: String,
     pub http: Option<String>,

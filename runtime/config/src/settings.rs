@@ -9,7 +9,7 @@ use super::{
     memory::MEMORY_MIN,
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size},
 };
-use iosdb_core::{ConfigurationSpec, Role, Seal, Setting as Change};
+use iosdb_core::{ConfigurationSpec, ConfiguredRole, Seal, Setting as Change};
 use iosdb_server::{Persistence, THREADS_MAX};
 use toml::de::DeValue;
 
@@ -87,7 +87,7 @@ settings! {
     promised zone: values::zone().optional() => member.zone;
     /// Whether the member counts in quorums, and whether it should lead. The default is "voter". In a running cluster,
     /// `ios member set` changes it.
-    promised role: choice(&Role::ALL.map(|role| (role.name(), role))).optional() => member.role;
+    promised role: choice(&ConfiguredRole::ALL.map(|role| (role.name(), role))).optional() => member.role;
     /// The address for other members.
     promised peer: values::address() => member.peer;
     /// The address for clients: the native protocol, gRPC and HTTP.

@@ -12,7 +12,7 @@ use iosdb_core::{
     Configuration, ConfigurationSpec, Fault, OpenError, Reservation, Nanos, Time,
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
-    message::{Role, Status},
+    message::{ReportedRole, Status},
     service::Machine,
 };
 use iosdb_engine_client::{Edit, NodeId, block_on, driver::query_status, monitor::monitor};
@@ -205,7 +205,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         loop {
             self.client.check_running()?;
             match query_status(cluster.at(address), cluster.timeout) {
-                Ok(status) if status.role != Role::Opening => return Ok(status),
+                Ok(status) if status.role != ReportedRole::Opening => return Ok(status),
                 Ok(_) => deadline = now() + cluster.timeout,
                 Err(why) if now() >= deadline => {
                     return Err(Error::Invalid(format!("{} cannot call itself at {address}: {why}", self.id)));

@@ -1,7 +1,7 @@
 //! The checks of a member's readiness and health, as in `/readyz` and `/health`.
 
 use crate::conditions::{self, Condition};
-use iosdb_core::message::{AlarmKind, Report, Role, Status};
+use iosdb_core::message::{AlarmKind, Report, ReportedRole, Status};
 
 /// The result of one check of readiness or health.
 pub struct Check {
@@ -16,11 +16,11 @@ pub fn readiness(report: &Report) -> [Check; 6] {
     // A learner has no vote. If it reported that it is ready, a rolling restart would go on to stop the next member,
     // and the cluster could lose its quorum.
     let is_running =
-        !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping | Role::Quarantined);
+        !matches!(role, ReportedRole::Opening | ReportedRole::Bootstrapping | ReportedRole::Learner | ReportedRole::Stopping | ReportedRole::Quarantined);
     let causes = none_of(report, "running", &[conditions::QUARANTINED, conditions::REFUSED, conditions::BOOTSTRAPPING]);
     let cause = causes.failure.map(|cause| format!("; {cause}")).unwrap_or_default();
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
-    let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
+    let is_recovering = *leader == Some(*node) && *role == ReportedRole::Recovering;
     let check = |name, passes: bool, why: String| Check { name, failure: (!passes).then_some(why) };
     let no_link = leader.map_or("no leader is known".to_owned(), |leader| format!("no link to {leader}"));
     let storage_conditions = [
@@ -45,7 +45,7 @@ pub fn readiness(report: &Report) -> [Check; 6] {
 
 /// Whether the member serves its clients. A learner does, and so does a member that cannot write to its disk.
 pub(crate) fn is_serving(report: &Report) -> bool {
-    let is_excused = |name| name == "writable" || name == "running" && report.status.role == Role::Learner;
+    let is_excused = |name| name == "writable" || name == "running" && report.status.role == ReportedRole::Learner;
     readiness(report).iter().all(|check| check.failure.is_none() || is_excused(check.name))
 }
 

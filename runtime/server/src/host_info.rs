@@ -84,7 +84,7 @@ pub(crate) struct HostInfo {
     pub(crate) usage_sampler: UsageSampler,
     /// Whether records are synced to disk.
     pub(crate) is_durable: bool,
-    pub(crate) configured_role: iosdb_core::Role,
+    pub(crate) configured_role: iosdb_core::ConfiguredRole,
     pub(crate) is_for_tests: bool,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,

@@ -18,7 +18,7 @@ use iosdb_admin::{
 };
 use iosdb_core::{
     Addresses, Change, Edit, Index, NodeId, NodeSet, Placement, QuorumSpec, Reservation, Membership, MembershipEntry, Setting, Nanos,
-    message::{Role, is_wildcard},
+    message::{ReportedRole, is_wildcard},
 };
 use std::collections::BTreeMap;
 
@@ -214,7 +214,7 @@ struct Row<'a> {
 
 fn list(global: &Global, membership: &Membership) -> Result<Exit, CommandError> {
     let members = query_all(&global.cluster())?;
-    let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
+    let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != ReportedRole::Learner);
     let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
     let rows = rows(membership, &commit_indexes);
     if global.output == Some(Format::Json) {
@@ -242,7 +242,7 @@ fn rows<'a>(membership: &'a Membership, commit_indexes: &BTreeMap<NodeId, Index>
     };
     let role = |id: &NodeId| if membership.leader == Some(*id) { "leader" } else { membership.placement(*id).role.name() };
     let voters = membership.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
-    let learners = membership.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
+    let learners = membership.learners.iter().map(|(id, disk)| row(id, disk, ReportedRole::Learner.name(), disk.commit_index));
     let reserved = membership.reservations.iter().filter(|(id, _)| !membership.learners.contains_key(id));
     let reserved = reserved.map(|(id, it)| Row {
         id: *id,

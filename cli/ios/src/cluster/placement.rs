@@ -11,7 +11,7 @@ use crate::{
 };
 use clap::Args;
 use iosdb_client::driver::query_report;
-use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, Role, Membership, Setting};
+use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, ConfiguredRole, Membership, Setting};
 use std::collections::BTreeMap;
 
 /// The role and the zone of new members.
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub struct NewPlacement {
     /// preferred, voter, tiebreaker or reader. By default the role in their reservations or configuration files
     #[arg(long)]
-    role: Option<Role>,
+    role: Option<ConfiguredRole>,
     /// Their site. By default the zone in their own configuration files
     #[arg(long, value_parser = iosdb_config::parse_zone)]
     pub zone: Option<String>,
@@ -29,7 +29,7 @@ pub struct NewPlacement {
 pub struct Set {
     /// A member or a zone, and its role: preferred, voter, tiebreaker or reader. A later argument overrides an earlier
     #[arg(required = true, value_name = "WHO[=ROLE]", value_parser = assignment)]
-    members: Vec<(String, Option<Role>)>,
+    members: Vec<(String, Option<ConfiguredRole>)>,
     /// Put all these members into this zone
     #[arg(long, value_parser = iosdb_config::parse_zone)]
     zone: Option<String>,
@@ -41,7 +41,7 @@ pub struct Set {
     pub force: bool,
 }
 
-fn assignment(text: &str) -> Result<(String, Option<Role>), String> {
+fn assignment(text: &str) -> Result<(String, Option<ConfiguredRole>), String> {
     let (who, role) = text.split_once('=').map_or((text, None), |(who, role)| (who, Some(role)));
     Ok((who.to_owned(), role.map(str::parse).transpose()?))
 }
@@ -51,18 +51,18 @@ fn in_zone(zone: &str) -> Addresses {
 }
 
 impl NewPlacement {
-    pub fn role(&self, global: &Global, membership: &Membership, id: NodeId) -> Result<Role, CommandError> {
+    pub fn role(&self, global: &Global, membership: &Membership, id: NodeId) -> Result<ConfiguredRole, CommandError> {
         let reserved = membership.reservations.get(&id).map(|reservation| reservation.role);
         let configured = || {
             let (cluster, address) = (global.cluster(), membership.learners.get(&id)?.addresses.client.as_ref()?);
             let report = query_report(cluster.at(address), cluster.member_timeout());
             let report = report.inspect_err(|why| notice(format_args!("warning: {id} does not tell its role: {why}")));
-            Some(report.ok()?.host.configured_role).filter(|role| *role != Role::Voter)
+            Some(report.ok()?.host.configured_role).filter(|role| *role != ConfiguredRole::Voter)
         };
         Ok(match self.role.or(reserved).or_else(configured) {
             Some(role) => role,
             None if global.config.is_some() => connection::file(global)?.configuration.role(id),
-            None => Role::Voter,
+            None => ConfiguredRole::Voter,
         })
     }
 

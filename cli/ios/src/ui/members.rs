@@ -16,7 +16,7 @@ use iosdb_client::{
 };
 use iosdb_core::{
     ClusterId, Credentials, Nanos, Time,
-    message::{Admin, Body, ClientRequest, ClientResponse, Role},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReportedRole},
 };
 use iosdb_net::{clock::Clock, tls::client_config};
 use std::{
@@ -143,7 +143,7 @@ fn probe(cluster: ClusterId, address: &str, timeout: Nanos) -> Result<(bool, Vec
     let mut ask = |body| connection.send_request(&ClientRequest::new(0, body));
     match (ask(Body::Members)?, ask(Admin::Status.into())?) {
         (ClientResponse::Members { members, .. }, ClientResponse::Status { status, .. }) => {
-            Ok((status.leader.is_some() && status.role != Role::Learner, members.into_values().collect()))
+            Ok((status.leader.is_some() && status.role != ReportedRole::Learner, members.into_values().collect()))
         }
         (_, other) => Err(MemberError::from_response(other)),
     }

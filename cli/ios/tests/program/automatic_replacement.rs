@@ -64,7 +64,7 @@ fn restarted_replacement_waits_for_a_quorum() {
     cluster.kill(lost);
     cluster.kill(third);
     cluster.start_member_with_setup(lost, REPLACE_AFTER_2S);
-    cluster.await_role(lost, iosdb_core::message::Role::Learner);
+    cluster.await_role(lost, iosdb_core::message::ReportedRole::Learner);
     // This time must not count, because only one member can tell that the old disk is silent.
     std::thread::sleep(Duration::from_secs(1));
     let started = Instant::now();

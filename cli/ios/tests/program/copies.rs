@@ -5,7 +5,7 @@ use crate::{
     fixture::{Cluster, IOS, Process, code_and_text, eventually, http::serves_no_data},
 };
 use iosdb_client::driver::query_status;
-use iosdb_core::{Nanos, message::Role};
+use iosdb_core::{Nanos, message::ReportedRole};
 use iosdb_harness::unique_loopback_address;
 use rustix::process::Signal;
 use std::{fs, path::PathBuf, process::Command};

@@ -6,7 +6,7 @@ use crate::fixture::{
     eventually,
     http::get,
 };
-use iosdb_core::message::Role;
+use iosdb_core::message::ReportedRole;
 use rustix::process::Signal;
 use std::{
     fs,

@@ -155,7 +155,7 @@ fn sizes_are_never_zero() {
     };
     let mut cluster = Cluster::prepare(2, "");
     cluster.launch(0, "", &["--init"]);
-    cluster.await_role(0, iosdb_core::message::Role::Bootstrapping);
+    cluster.await_role(0, iosdb_core::message::ReportedRole::Bootstrapping);
     assert_sizes(&cluster, "before the first election");
     cluster.launch(1, "", &["--init"]);
     cluster.leader();

@@ -6,7 +6,7 @@ use crate::fixture::{
     members::{listed, voters},
     shell, unique_loopback_address,
 };
-use iosdb_core::message::Role;
+use iosdb_core::message::ReportedRole;
 use iosdb_server::Directory;
 use std::fs;
 

@@ -9,7 +9,7 @@ use crate::{
         pages::{claimed, read},
     },
 };
-use iosdb_core::message::Role;
+use iosdb_core::message::ReportedRole;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::{

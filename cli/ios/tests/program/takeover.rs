@@ -12,7 +12,7 @@ use crate::{
     },
     lost_disks::{assert_both_vote, lose_follower},
 };
-use iosdb_core::message::Role;
+use iosdb_core::message::ReportedRole;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::{fs, path::Path};

@@ -46,7 +46,7 @@ use iosdb_core::{
     Caller, ConnectionId, Input, Revision, Nanos, Time, Unavailable,
     client::{ExecutionMode, Outcome, WhyNotDone},
     fair::FairQueue,
-    message::{ClientResponse, ReadMode, Rejection, RequestKey, Role},
+    message::{ClientResponse, ReadMode, Rejection, RequestKey, ReportedRole},
     work::{self, Work},
 };
 use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};
@@ -162,7 +162,7 @@ impl Calls {
 
     /// False while the member starts, and in quarantine.
     pub fn has_member_started(&self) -> bool {
-        self.shared.borrow().member.as_ref().is_some_and(|member| member.status.role != Role::Quarantined)
+        self.shared.borrow().member.as_ref().is_some_and(|member| member.status.role != ReportedRole::Quarantined)
     }
 
     pub fn is_auth_enabled(&self) -> bool {

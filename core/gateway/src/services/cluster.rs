@@ -43,7 +43,7 @@ pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse
             id => id.or(membership.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
         };
         let reservation =
-            Reservation { addresses: addresses.clone(), promotes: !add.is_learner, role: iosdb_core::Role::Voter };
+            Reservation { addresses: addresses.clone(), promotes: !add.is_learner, role: iosdb_core::ConfiguredRole::Voter };
         Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
     };
     current_membership(call).await?;

@@ -32,7 +32,7 @@ use iosdb_core::{
     Unavailable, View,
     journal::SnapshotMeta,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection, RequestKey, Role, Status,
+        Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection, RequestKey, ReportedRole, Status,
         Storage,
     },
     service::{Access, ApplyContext, Costs, EventCursor, Permissions, Service, Timed, Watchable},
@@ -64,7 +64,7 @@ struct World {
     store_of_leader: Option<Store>,
     pub now: Time,
     pub leader: Option<NodeId>,
-    role: Role,
+    role: ReportedRole,
     /// While this is set, the node rejects the requests that need the leader.
     unavailability: Option<Unavailability>,
     storage: Storage,
@@ -103,7 +103,7 @@ impl World {
             store_of_leader: None,
             now: Time::ZERO + Nanos::secs(1),
             leader: Some(NodeId(1)),
-            role: Role::Follower,
+            role: ReportedRole::Follower,
             unavailability: None,
             storage: Storage::Writable,
             membership: members::membership(),

@@ -12,7 +12,7 @@ use crate::{
     },
     services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
-use iosdb_core::{ConnectionId, Nanos, message::Role};
+use iosdb_core::{ConnectionId, Nanos, message::ReportedRole};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::io::{Cursor, Write};
@@ -344,7 +344,7 @@ fn decompression_is_limited_per_iteration() {
 #[test]
 fn learner_serves_only_serializable_reads() {
     let mut world = World::new();
-    world.role = Role::Learner;
+    world.role = ReportedRole::Learner;
     let mut read = |serializable| world.range(&RangeRequest { key: bytes("a"), serializable, ..Default::default() });
     assert!(read(true).is_ok());
     assert_eq!(read(false), failure(Code::Unavailable, "etcdserver: rpc not supported for learner"));

@@ -14,7 +14,7 @@ use crate::{
 };
 use iosdb_core::{
     Nanos, Unavailability, Unavailable,
-    message::{ClientResponse, Rejection, Role},
+    message::{ClientResponse, Rejection, ReportedRole},
 };
 use prost::Message;
 
@@ -277,7 +277,7 @@ fn stopping_member_sends_waiting_writes_elsewhere() {
 fn learner_uses_the_error_code_of_the_clients_version() {
     let not_for_learner = |code| Some((code, "etcdserver: rpc not supported for learner".to_owned()));
     let mut world = World::new();
-    world.role = Role::Learner;
+    world.role = ReportedRole::Learner;
     for (headers, code) in [
         (&[("client-api-version", "3.5")], Code::Unavailable),
         (&[("client-api-version", "3.6")], Code::FailedPrecondition),

@@ -11,7 +11,7 @@ use crate::messages::{
 };
 use iosdb_core::{
     Revision, Nanos,
-    message::{ClientResponse, Rejection, Role},
+    message::{ClientResponse, Rejection, ReportedRole},
 };
 use iosdb_store::{Store, WorkLimits};
 
@@ -290,7 +290,7 @@ fn prev_kv_is_complete_or_the_watch_is_canceled() {
 #[test]
 fn a_learner_ends_the_stream_of_a_watch_without_a_start_revision() {
     let mut world = World::new();
-    world.role = Role::Learner;
+    world.role = ReportedRole::Learner;
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 1));
     create(&mut stream, watch("a", 0));

@@ -6,7 +6,7 @@ use iosdb_core::{
     EpochConfiguration, Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk, Replica,
     Request, Sequence, SessionId, Nanos, StepObserver, Time, StepContext, Waiter,
     journal::{self, Journal},
-    message::{Body, ClientRequest, PeerMessage, RequestKey, Role},
+    message::{Body, ClientRequest, PeerMessage, RequestKey, ReportedRole},
 };
 use iosdb_store::Store;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -117,7 +117,7 @@ impl ReplicaCluster {
                 }
             }
         }
-        while !self.members.iter().any(|member| member.replica.member.role() == Role::Leader) {
+        while !self.members.iter().any(|member| member.replica.member.role() == ReportedRole::Leader) {
             self.deliver_all();
             self.now = self
                 .members
@@ -130,7 +130,7 @@ impl ReplicaCluster {
             }
         }
         self.deliver_all();
-        let is_leader = |member: &BenchReplica| member.replica.member.role() == Role::Leader;
+        let is_leader = |member: &BenchReplica| member.replica.member.role() == ReportedRole::Leader;
         self.leader = self.members.iter().position(is_leader).expect("a leader was elected");
     }
 

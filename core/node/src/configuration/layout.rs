@@ -190,13 +190,13 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ConfigurationSpec, Role};
+    use crate::{ConfigurationSpec, ConfiguredRole};
     use alloc::string::ToString;
 
     /// `members` has a word for each member: its zone, and the first letter of its role.
     fn layout(quorum: &str, members: &str) -> Layout {
         let words = || (0..).map(NodeId).zip(members.split(' ').map(|word| word.split_at(1)));
-        let role = |letter| Role::ALL.into_iter().find(|role| role.name().starts_with(letter)).unwrap();
+        let role = |letter| ConfiguredRole::ALL.into_iter().find(|role| role.name().starts_with(letter)).unwrap();
         let draft = ConfigurationSpec {
             members: words().map(|(id, _)| id).collect(),
             roles: words().map(|(id, (_, letter))| (id, role(letter))).collect(),

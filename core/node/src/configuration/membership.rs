@@ -9,7 +9,7 @@ use crate::{
     configuration::{
         Change, Configuration, ConfigurationSpec, ConfigurationError, Lease, Reservation,
         binary::Versions,
-        role::{Placement, Role},
+        role::{Placement, ConfiguredRole},
     },
     ids::{ClusterId, DataDirectoryId, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
@@ -116,7 +116,7 @@ pub struct Edit {
     /// The members whose addresses change, each with its new addresses or zone. What is left out stays the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     /// New roles of members, also of those in `add`, which otherwise get the role of their reservation.
-    pub roles: BTreeMap<NodeId, Role>,
+    pub roles: BTreeMap<NodeId, ConfiguredRole>,
     pub settings: Vec<Setting>,
     /// Raises the cluster to at least this [level](crate::configuration::feature_level).
     pub level: u32,
@@ -174,7 +174,7 @@ impl Membership {
         let voters = self.edited_voters(edit)?;
         let (unchanged, mut change) = (self.as_change(), self.change_to(&voters));
         change.reservations = self.edited_reservations(edit, &voters)?;
-        let adds_voter = |it: &Reservation| it.promotes && it.role != Role::Reader;
+        let adds_voter = |it: &Reservation| it.promotes && it.role != ConfiguredRole::Reader;
         if change.reservations.values().flatten().any(adds_voter) && change.draft.quorum.describes_members() {
             return Err(EditError::NeedsNewQuorumSystem(change.draft.quorum));
         }
@@ -413,20 +413,20 @@ mod tests {
     fn a_role_comes_from_the_edit_or_the_reservation_and_leaves_with_its_member() {
         let mut membership = membership("grid:1x3");
         let addresses = Addresses { peer: Some("host4:2".into()), ..Addresses::default() };
-        membership.reservations.insert(NodeId(4), Reservation { addresses, promotes: true, role: Role::Reader });
-        membership.in_force.draft.set_roles([(NodeId(0), Role::Preferred)]);
+        membership.reservations.insert(NodeId(4), Reservation { addresses, promotes: true, role: ConfiguredRole::Reader });
+        membership.in_force.draft.set_roles([(NodeId(0), ConfiguredRole::Preferred)]);
         let roles = |edit| membership.edited(&edit).map(|change| change.map(|it| Vec::from_iter(it.draft.roles)));
-        let (n0, n4) = ((NodeId(0), Role::Preferred), (NodeId(4), Role::Reader));
+        let (n0, n4) = ((NodeId(0), ConfiguredRole::Preferred), (NodeId(4), ConfiguredRole::Reader));
         assert_eq!(roles(Edit { add: only(4), ..Edit::default() }), Ok(Some(vec![n0, n4])), "the grid stays");
         assert_eq!(
             roles(Edit { remove: only(0), ..edit_with(Setting::Quorum(QuorumSpec::Majority)) }),
             Ok(Some(vec![]))
         );
         let give = |id, role| Edit { roles: [(NodeId(id), role)].into(), ..Edit::default() };
-        assert_eq!(roles(give(0, Role::Voter)), Ok(Some(vec![])));
-        assert_eq!(roles(give(1, Role::Voter)), Ok(None));
-        assert_eq!(roles(give(4, Role::Voter)), Err(EditError::NotAMember(NodeId(4))));
-        assert!(matches!(roles(give(1, Role::Reader)), Err(EditError::NeedsNewQuorumSystem(_))));
+        assert_eq!(roles(give(0, ConfiguredRole::Voter)), Ok(Some(vec![])));
+        assert_eq!(roles(give(1, ConfiguredRole::Voter)), Ok(None));
+        assert_eq!(roles(give(4, ConfiguredRole::Voter)), Err(EditError::NotAMember(NodeId(4))));
+        assert!(matches!(roles(give(1, ConfiguredRole::Reader)), Err(EditError::NeedsNewQuorumSystem(_))));
     }
 
     #[test]

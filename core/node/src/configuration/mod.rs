@@ -11,7 +11,7 @@ pub(crate) mod membership;
 pub mod units;
 
 use crate::{
-    configuration::{address::Addresses, role::Role},
+    configuration::{address::Addresses, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, Epoch, NodeId, NodeSet},
     quorum::{QuorumError, QuorumSpec, QuorumSystem},
     time::Nanos,
@@ -33,7 +33,7 @@ pub const WINDOW_MAX: u64 = 4096;
 pub struct ConfigurationSpec {
     pub members: Vec<NodeId>,
     /// The roles of the members. A member without an entry is a voter, and a [`Configuration`] lists no voter.
-    pub roles: BTreeMap<NodeId, Role>,
+    pub roles: BTreeMap<NodeId, ConfiguredRole>,
     /// The quorum system for both phases. It applies to the members that are not readers.
     pub quorum: QuorumSpec,
     /// How many indexes may be in progress: index i is proposed only when every index up to i - `window` is committed.
@@ -187,19 +187,19 @@ impl Default for ConfigurationSpec {
 }
 
 impl ConfigurationSpec {
-    pub fn role(&self, id: NodeId) -> Role {
+    pub fn role(&self, id: NodeId) -> ConfiguredRole {
         self.roles.get(&id).copied().unwrap_or_default()
     }
 
     /// The members that count in quorums: all but the readers.
     pub fn voters(&self) -> NodeSet {
-        self.members.iter().copied().filter(|id| id.0 < NodeId::LIMIT && self.role(*id) != Role::Reader).collect()
+        self.members.iter().copied().filter(|id| id.0 < NodeId::LIMIT && self.role(*id) != ConfiguredRole::Reader).collect()
     }
 
     /// Gives these members these roles. Voters get no entry, so that drafts with the same meaning are equal.
-    pub fn set_roles(&mut self, roles: impl IntoIterator<Item = (NodeId, Role)>) {
+    pub fn set_roles(&mut self, roles: impl IntoIterator<Item = (NodeId, ConfiguredRole)>) {
         self.roles.extend(roles);
-        self.roles.retain(|_, role| *role != Role::Voter);
+        self.roles.retain(|_, role| *role != ConfiguredRole::Voter);
     }
 }
 
@@ -295,7 +295,7 @@ impl Configuration {
     }
 
     /// The role of a member. It is `Voter` for any other id.
-    pub fn role(&self, id: NodeId) -> Role {
+    pub fn role(&self, id: NodeId) -> ConfiguredRole {
         self.draft.role(id)
     }
 
@@ -375,7 +375,7 @@ pub struct Reservation {
     /// Whether the leader makes the learner a voter once it has caught up.
     pub promotes: bool,
     /// The role with which it becomes a member.
-    pub role: Role,
+    pub role: ConfiguredRole,
 }
 
 impl Change {
@@ -409,9 +409,9 @@ mod tests {
         assert_invalid(|draft| draft.members[1] = NodeId(64), "0 to 63");
         assert_invalid(|draft| draft.members.clear(), "1 to 16 members");
         assert_invalid(|draft| draft.quorum = QuorumSpec::Fixed(4), "impossible");
-        assert_invalid(|draft| draft.set_roles([(NodeId(3), Role::Reader)]), "n3 has a role, but is not a member");
+        assert_invalid(|draft| draft.set_roles([(NodeId(3), ConfiguredRole::Reader)]), "n3 has a role, but is not a member");
         assert_invalid(
-            |draft| draft.set_roles((0..3).map(|id| (NodeId(id), Role::Reader))),
+            |draft| draft.set_roles((0..3).map(|id| (NodeId(id), ConfiguredRole::Reader))),
             "every member is a reader",
         );
         assert_invalid(|draft| draft.window = 0, "window 0");

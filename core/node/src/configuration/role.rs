@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Roles are ordered best first: of two members, the one with the lesser role should lead. A member of any role holds
 /// the data and serves every request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub enum Role {
+pub enum ConfiguredRole {
     /// Leads whenever it can.
     Preferred,
     /// Leads if no preferred member can.
@@ -19,30 +19,30 @@ pub enum Role {
     Reader,
 }
 
-impl Role {
-    pub const ALL: [Role; 4] = [Role::Preferred, Role::Voter, Role::Tiebreaker, Role::Reader];
+impl ConfiguredRole {
+    pub const ALL: [ConfiguredRole; 4] = [ConfiguredRole::Preferred, ConfiguredRole::Voter, ConfiguredRole::Tiebreaker, ConfiguredRole::Reader];
 
     pub fn name(self) -> &'static str {
         match self {
-            Role::Preferred => "preferred",
-            Role::Voter => "voter",
-            Role::Tiebreaker => "tiebreaker",
-            Role::Reader => "reader",
+            ConfiguredRole::Preferred => "preferred",
+            ConfiguredRole::Voter => "voter",
+            ConfiguredRole::Tiebreaker => "tiebreaker",
+            ConfiguredRole::Reader => "reader",
         }
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for ConfiguredRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
 }
 
-impl FromStr for Role {
+impl FromStr for ConfiguredRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let role = Role::ALL.into_iter().find(|role| role.name() == text);
+        let role = ConfiguredRole::ALL.into_iter().find(|role| role.name() == text);
         role.ok_or_else(|| format!("\"{text}\" is not a role; write preferred, voter, tiebreaker or reader"))
     }
 }
@@ -50,7 +50,7 @@ impl FromStr for Role {
 /// The role and the zone of a member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {
-    pub role: Role,
+    pub role: ConfiguredRole,
     /// Empty if the member has none.
     pub zone: String,
 }

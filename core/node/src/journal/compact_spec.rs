@@ -2,7 +2,7 @@
 //! instead of by id. With high ids the quorums would take 2.5 KB, and the largest identity would not fit its block.
 
 use crate::{
-    configuration::{ConfigurationSpec, role::Role},
+    configuration::{ConfigurationSpec, role::ConfiguredRole},
     ids::{NodeId, NodeSet},
     quorum::QuorumSpec,
 };
@@ -10,14 +10,14 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(super) fn serialize<W: Serializer>(draft: &ConfigurationSpec, serializer: W) -> Result<W::Ok, W::Error> {
-    let roles: Vec<Role> = draft.members.iter().map(|id| draft.role(*id)).collect();
+    let roles: Vec<ConfiguredRole> = draft.members.iter().map(|id| draft.role(*id)).collect();
     let rest = ConfigurationSpec { roles: BTreeMap::new(), ..draft.clone() };
     (rename(rest, |members, id| Some(NodeId(members.rank(id) as u8))), roles).serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ConfigurationSpec, D::Error> {
-    let (mut draft, roles): (ConfigurationSpec, Vec<Role>) = Deserialize::deserialize(deserializer)?;
-    draft.roles = draft.members.iter().copied().zip(roles).filter(|(_, role)| *role != Role::Voter).collect();
+    let (mut draft, roles): (ConfigurationSpec, Vec<ConfiguredRole>) = Deserialize::deserialize(deserializer)?;
+    draft.roles = draft.members.iter().copied().zip(roles).filter(|(_, role)| *role != ConfiguredRole::Voter).collect();
     Ok(rename(draft, |members, position| members.iter().nth(position.0.into())))
 }
 
@@ -53,7 +53,7 @@ mod tests {
         let sets = vec![members[1..].iter().copied().collect(); SETS_MAX];
         let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
         let application = "a".repeat(APPLICATION_NAME_MAX);
-        let roles = members.iter().map(|id| (*id, Role::Preferred)).collect();
+        let roles = members.iter().map(|id| (*id, ConfiguredRole::Preferred)).collect();
         let draft = ConfigurationSpec { members, roles, quorum, application, ..Default::default() };
         let (promised, first, disks) = (View { round: u64::MAX, node }, Index(u64::MAX), vec![disk; MEMBERS_MAX]);
         let seen = Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };

@@ -10,7 +10,7 @@ use crate::{
     configuration::address::Addresses,
     ids::{DataDirectoryId, NodeId},
     interface::Input,
-    message::{Ancestry, Hello, Handshake, MemberState, Quarantine, Relation, Report, Role},
+    message::{Ancestry, Hello, Handshake, MemberState, Quarantine, Relation, Report, ReportedRole},
     node::Node,
     service::Service,
     time::{Nanos, unix_time::UnixTime},
@@ -169,7 +169,7 @@ impl Gate {
             self.metadata.former_members.clear();
             self.metadata.former_roles.clear();
         }
-        rejection.filter(|_| status.cluster.is_none() && status.role == Role::Bootstrapping).map(|(by, _)| by)
+        rejection.filter(|_| status.cluster.is_none() && status.role == ReportedRole::Bootstrapping).map(|(by, _)| by)
     }
 
     /// The value of [`Report::foreign_members`].

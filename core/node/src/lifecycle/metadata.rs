@@ -1,7 +1,7 @@
 //! What a member stores beside its journal.
 
 use crate::{
-    configuration::{Configuration, address::Addresses, role::Role},
+    configuration::{Configuration, address::Addresses, role::ConfiguredRole},
     ids::{ClusterId, NodeId},
     journal::Identity,
     message::{Ancestry, Handshake, Quarantine},

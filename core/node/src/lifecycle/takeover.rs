@@ -5,7 +5,7 @@
 
 use super::Metadata;
 use crate::{
-    configuration::{Configuration, ConfigurationSpec, address::Addresses, role::Role},
+    configuration::{Configuration, ConfigurationSpec, address::Addresses, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, Index, NodeId, NodeSet, View},
     message::{Ancestry, Handshake, MemberState, Quarantine},
     quorum::{QuorumSpec, QuorumSystem},
@@ -64,10 +64,10 @@ pub fn role_after_takeover<Z: PartialEq>(
     survivor: NodeId,
     id: NodeId,
     zone: impl Fn(NodeId) -> Z,
-) -> Option<Role> {
+) -> Option<ConfiguredRole> {
     (!old.roles.is_empty()).then(|| match (old.role(survivor), old.role(id)) {
-        (Role::Reader, Role::Reader) if zone(id) == zone(survivor) => Role::Voter,
-        (Role::Reader, _) => Role::Reader,
+        (ConfiguredRole::Reader, ConfiguredRole::Reader) if zone(id) == zone(survivor) => ConfiguredRole::Voter,
+        (ConfiguredRole::Reader, _) => ConfiguredRole::Reader,
         (_, role) => role,
     })
 }
@@ -200,7 +200,7 @@ impl<S: Service> Survivor<S> {
     }
 
     /// Each member's [`role_after_takeover`].
-    pub fn roles_after(&self) -> BTreeMap<NodeId, Role> {
+    pub fn roles_after(&self) -> BTreeMap<NodeId, ConfiguredRole> {
         let (me, old) = (self.handshake.node, &self.latest);
         let zone = |id| self.metadata.addresses.get(&id).map(|addresses| &addresses.zone);
         old.members.iter().filter_map(|&id| Some((id, role_after_takeover(old, me, id, zone)?))).collect()

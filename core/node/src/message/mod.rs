@@ -31,7 +31,7 @@ pub use peer::{
 };
 pub use report::{
     Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, StartupOptions, ListenerKind, ListenerReport, Rejections,
-    Report, Role, ScrubStatus, Status, Storage, Usage, Utilization,
+    Report, ReportedRole, ScrubStatus, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};
 pub use cluster_query::{ClusterQueryMessage, Topic};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// The current role of a node in its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub enum Role {
+pub enum ReportedRole {
     /// The node is making its new incarnation durable.
     #[default]
     Opening,
@@ -32,30 +32,30 @@ pub enum Role {
     Quarantined,
 }
 
-impl Role {
-    pub const ALL: [Role; 10] = {
-        use Role::*;
+impl ReportedRole {
+    pub const ALL: [ReportedRole; 10] = {
+        use ReportedRole::*;
         [Opening, Bootstrapping, Learner, Follower, PreCandidate, Candidate, Recovering, Leader, Stopping, Quarantined]
     };
 
     /// The name that operators see.
     pub fn name(self) -> &'static str {
         match self {
-            Role::Opening => "opening",
-            Role::Bootstrapping => "bootstrapping",
-            Role::Learner => "learner",
-            Role::Follower => "follower",
-            Role::PreCandidate => "pre-candidate",
-            Role::Candidate => "candidate",
-            Role::Recovering => "recovering",
-            Role::Leader => "leader",
-            Role::Stopping => "stopping",
-            Role::Quarantined => "quarantined",
+            ReportedRole::Opening => "opening",
+            ReportedRole::Bootstrapping => "bootstrapping",
+            ReportedRole::Learner => "learner",
+            ReportedRole::Follower => "follower",
+            ReportedRole::PreCandidate => "pre-candidate",
+            ReportedRole::Candidate => "candidate",
+            ReportedRole::Recovering => "recovering",
+            ReportedRole::Leader => "leader",
+            ReportedRole::Stopping => "stopping",
+            ReportedRole::Quarantined => "quarantined",
         }
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for ReportedRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
@@ -69,7 +69,7 @@ pub struct Status {
     pub incarnation: Incarnation,
     /// The cluster's id, once it is bootstrapped.
     pub cluster: Option<ClusterId>,
-    pub role: Role,
+    pub role: ReportedRole,
     /// The highest view that the node has promised.
     pub view: View,
     /// The leader that the node follows, or the node itself if it leads.
@@ -347,7 +347,7 @@ pub struct Host {
     /// Whether programs on the member's machine are `root` without a login.
     pub root_on_loopback: bool,
     /// The role in the member's own configuration. A new member gets it by default.
-    pub configured_role: crate::Role,
+    pub configured_role: crate::ConfiguredRole,
     /// Every socket at which the member listens, including those that it does not advertise. Empty if the member's
     /// version does not report them.
     pub listeners: Vec<ListenerReport>,

@@ -47,7 +47,7 @@ use crate::{
     journal::{EnteredEpoch, Identity, Journal, JournalError, Recovered, SnapshotMeta, StateHash, Ticket},
     limits::Limit,
     log::{LogGap, check_gaps},
-    message::{Body, Host, InForce, PeerMessage, Quarantine, Report, Role, Status, Utilization},
+    message::{Body, Host, InForce, PeerMessage, Quarantine, Report, ReportedRole, Status, Utilization},
     node::{backup::Origin, histogram::Latencies},
     options::{NodeConfig, OptionError},
     replica::{Replica, election::failures::is_disk_stalled, step_context::StepContext},
@@ -467,10 +467,10 @@ impl<S: Service> Node<S> {
     /// The status that clients and operators see.
     pub fn status(&self) -> Status {
         let role = match self.phase {
-            Phase::Opening => Role::Opening,
+            Phase::Opening => ReportedRole::Opening,
             Phase::Running => self.replica.member.role(),
-            Phase::TransferringLeadership | Phase::Stopping | Phase::Stopped => Role::Stopping,
-            Phase::Quarantined => Role::Quarantined,
+            Phase::TransferringLeadership | Phase::Stopping | Phase::Stopped => ReportedRole::Stopping,
+            Phase::Quarantined => ReportedRole::Quarantined,
         };
         Status {
             node: self.config.node,

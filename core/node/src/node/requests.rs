@@ -11,7 +11,7 @@ use crate::{
     interface::{NodeEvent, Output},
     limits::Limit,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, RequestKey, Role, Status, Topic,
+        Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, RequestKey, ReportedRole, Status, Topic,
     },
     node::histogram::Latencies,
     replica::{
@@ -174,7 +174,7 @@ impl<S: Service> Node<S> {
         let (service, caller) = (self.machine.service(), request.caller.borrowed());
         // Keep unauthenticated requests out of the log. Only the leader denies them at once.
         if let Err(denial) = service.identify(caller) {
-            if self.replica.member.role() == Role::Leader {
+            if self.replica.member.role() == ReportedRole::Leader {
                 let summary = request.command.payload().map(|payload| service.summarize(Action::Request(&payload)));
                 return Err(report_denial(out, &request.caller, denial, summary.as_deref().unwrap_or(USE_OF_SESSION)));
             } else if request.waiter.can_change_member() {
@@ -205,7 +205,7 @@ impl<S: Service> Node<S> {
     fn reject_write(&mut self, out: &mut Vec<Output>, request: Request, rejection: Rejection) -> RequestOutcome {
         let may_be_stale = matches!(rejection, Rejection::Alarm(_) | Rejection::Full { .. });
         let Waiter::Client { connection, .. } = request.waiter else { return Err(rejection) };
-        if may_be_stale && self.replica.member.role() != Role::Leader && !connection.is_local() {
+        if may_be_stale && self.replica.member.role() != ReportedRole::Leader && !connection.is_local() {
             return self.recheck_later(out, request);
         }
         // The gateway follows such a refusal with a read and a retry. Only the read counts against the user's limit.

@@ -7,7 +7,7 @@
 //! weights. Otherwise every pair of a Q1 and a Q2 is tested. A grid always passes, because each row crosses each
 //! column.
 //!
-//! A specification applies to the *voters*: the members that are not [readers](crate::Role::Reader).
+//! A specification applies to the *voters*: the members that are not [readers](crate::ConfiguredRole::Reader).
 //!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
 //! outside this module counts members to decide whether they form a quorum.

@@ -13,7 +13,7 @@ use crate::{
     ids::{ConnectionId, DataDirectoryId, NodeId, NodeSet, OpId, Sequence, SessionId},
     interface::{DiskAction, Input, Output, Timer},
     journal,
-    message::{Body, ClientRequest, ClientResponse, PeerMessage, Role},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReportedRole},
     options::Options,
     ram::disk::{InstantDisk, RamDisk},
     service::Service,
@@ -238,7 +238,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         self.now = self.now + self.options.election_timeout.times(2);
         (0..100).any(|_| {
             self.settle();
-            let is_leader = self.node(id).is_some_and(|node| node.status().role == Role::Leader);
+            let is_leader = self.node(id).is_some_and(|node| node.status().role == ReportedRole::Leader);
             if !is_leader {
                 self.wake(id);
             }

@@ -122,15 +122,15 @@ impl Member {
     }
 
     /// The role as shown in the node's status.
-    pub fn role(&self) -> message::Role {
+    pub fn role(&self) -> message::ReportedRole {
         match &self.role {
-            _ if !self.links.votes() => message::Role::Learner,
-            _ if !self.is_running() => message::Role::Bootstrapping,
-            Role::Follower => message::Role::Follower,
-            Role::PreCandidate(_) => message::Role::PreCandidate,
-            Role::Candidate(_) => message::Role::Candidate,
-            Role::Leader(_) if self.paxos.has_recovered() => message::Role::Leader,
-            Role::Leader(_) => message::Role::Recovering,
+            _ if !self.links.votes() => message::ReportedRole::Learner,
+            _ if !self.is_running() => message::ReportedRole::Bootstrapping,
+            Role::Follower => message::ReportedRole::Follower,
+            Role::PreCandidate(_) => message::ReportedRole::PreCandidate,
+            Role::Candidate(_) => message::ReportedRole::Candidate,
+            Role::Leader(_) if self.paxos.has_recovered() => message::ReportedRole::Leader,
+            Role::Leader(_) => message::ReportedRole::Recovering,
         }
     }
 
@@ -152,7 +152,7 @@ impl Member {
         self.quorums().voters()
     }
 
-    pub(super) fn role_of(&self, id: NodeId) -> role::Role {
+    pub(super) fn role_of(&self, id: NodeId) -> role::ConfiguredRole {
         self.paxos.configuration().role(id)
     }
 

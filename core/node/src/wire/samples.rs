@@ -280,7 +280,7 @@ fn addresses() -> Addresses {
 fn reservation() -> crate::Reservation {
     let (peer_urls, client_urls) = (vec!["http://b:1".into()], vec!["http://b:2".into()]);
     let addresses = Addresses { name: Some("b".into()), peer_urls, client_urls, zone: "east".into(), ..addresses() };
-    crate::Reservation { addresses, promotes: true, role: crate::Role::Reader }
+    crate::Reservation { addresses, promotes: true, role: crate::ConfiguredRole::Reader }
 }
 
 fn peer_status() -> PeerStatus {

@@ -45,7 +45,7 @@ fn reserve_and_join(size: u8, promotes: bool, has_its_address: bool, steps: u8) 
     let reservation = Reservation {
         addresses: peer_addresses(if has_its_address { new } else { NodeId(9) }),
         promotes,
-        role: iosdb_core::Role::Voter,
+        role: iosdb_core::ConfiguredRole::Voter,
     };
     change(&mut cluster, &Edit { reserve: [(new, reservation.clone())].into(), ..Edit::default() });
     change(&mut cluster, &Edit { settings: vec![Setting::Window(4)], ..Edit::default() });

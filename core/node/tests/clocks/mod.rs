@@ -4,7 +4,7 @@
 use crate::fixture::*;
 use iosdb_core::{
     Input, NodeId, Revision, Nanos, UnixTime,
-    message::Role,
+    message::ReportedRole,
     service::{Costs, Service},
 };
 use iosdb_store::{ExecutionError, Operation, OperationReply, Reply, archive::BackupRequest};

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use iosdb_core::{
     Batch, Envelope, Index, NodeId, Options,
-    message::{PeerMessage, Role, SnapshotMeta, Status},
+    message::{PeerMessage, ReportedRole, SnapshotMeta, Status},
 };
 use iosdb_store::Operation;
 
@@ -65,7 +65,7 @@ fn a_fetched_batch_that_contradicts_a_committed_one_ends_in_quarantine() {
     let PeerMessage::Fetch { nonce, from, .. } = provoke_fetch(cluster) else { unreachable!() };
     let entries = vec![(from.minus(1), Batch::noop())];
     tell(cluster, N0, PeerMessage::Entries { nonce, leading: None, entries });
-    assert_eq!(status(cluster).role, Role::Quarantined);
+    assert_eq!(status(cluster).role, ReportedRole::Quarantined);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use iosdb_core::{
     Batch, Change, DiskAction, FileId, Input, NEWEST_FEATURE_LEVEL as OLD, NodeId, NodeStep, OpenError, Options, Output,
     RamCluster, SYNTHETIC_FEATURE_LEVEL as NEW, Nanos, StepObserver, journal,
-    message::{Admin, ClientRequest, ClientResponse, PeerMessage, Role},
+    message::{Admin, ClientRequest, ClientResponse, PeerMessage, ReportedRole},
 };
 use iosdb_store::Store;
 
@@ -39,7 +39,7 @@ fn restart(cluster: &mut Cluster, id: NodeId, level: u32) -> Result<(), OpenErro
 }
 
 fn leader(cluster: &Cluster) -> NodeId {
-    let leads = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.status().role == Role::Leader);
+    let leads = |id: &NodeId| cluster.node(*id).is_some_and(|node| node.status().role == ReportedRole::Leader);
     cluster.ids().iter().find(leads).unwrap()
 }
 

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use iosdb_core::{
     ConnectionId, Delegate, Input, NodeId, Options, Participant, Sequence, Nanos,
-    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, Role},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, ReportedRole},
 };
 use iosdb_store::Operation;
 
@@ -66,7 +66,7 @@ fn only_response(cluster: &Cluster, connection: ConnectionId) -> &ClientResponse
 fn a_member_rejects_commands_before_the_bootstrap() {
     let mut cluster: Cluster = formatted(2, options());
     cluster.start(N0).unwrap();
-    assert_eq!(cluster.node(N0).unwrap().status().role, Role::Bootstrapping);
+    assert_eq!(cluster.node(N0).unwrap().status().role, ReportedRole::Bootstrapping);
     let response = cluster.request(N0, ClientRequest::new(1, Body::Register));
     assert!(matches!(response, Some(ClientResponse::Rejected { rejection: Rejection::NotReady, .. })), "{response:?}");
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, Configuration, ConfigurationSpec, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, NodeEvent, Options,
     Output, Participant, RamCluster, Revision, Sequence, SessionId, Nanos, StepObserver, journal,
-    message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Role},
+    message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Rejection, ReportedRole},
     permissions::{Denial, UserLimits},
     service::{Integrity, Permissions},
 };
@@ -294,9 +294,9 @@ fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() 
     cluster.now = cluster.now + Nanos::secs(2);
     let mut has_lagged = false;
     while let node = cluster.node(new).unwrap()
-        && node.status().role != Role::Leader
+        && node.status().role != ReportedRole::Leader
     {
-        has_lagged |= node.status().role == Role::Recovering && node.service().identify(bob.borrowed()).is_err();
+        has_lagged |= node.status().role == ReportedRole::Recovering && node.service().identify(bob.borrowed()).is_err();
         let request = ClientRequest::new(1, Body::Register).by(bob.clone());
         cluster.step(new, Input::Client { connection: ConnectionId(2), request });
         assert!(!matches!(cluster.last_response, Some(ClientResponse::Rejected { rejection: Rejection::Denied(_), .. })));

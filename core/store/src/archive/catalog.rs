@@ -1,5 +1,5 @@
 //! The times and revisions that an archive covers. They can be derived from the names of the archive's objects alone.
-//! So the [`Follower`](super::Follower), the client that writes the archive, needs no decryption key to resume its work
+//! So the [`ArchiveWriter`](super::ArchiveWriter), the client that writes the archive, needs no decryption key to resume its work
 //! or to prune old objects.
 
 use super::Point;

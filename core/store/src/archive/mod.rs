@@ -4,7 +4,7 @@
 //! *position*, a sequence number that is the same at all members. An archive has two kinds of objects: a *base* is a
 //! backup, and a *segment* is a piece of the stream.
 //!
-//! - [`Follower`] reads the stream, and decides which objects to store, verify or delete. It is a client.
+//! - [`ArchiveWriter`] reads the stream, and decides which objects to store, verify or delete. It is a client.
 //! - [`Catalog`] uses the names of the objects to determine which moments can be restored.
 //! - [`Replay`] applies segments to a base.
 //!
@@ -13,7 +13,7 @@
 //! accepts a change only if the change has the next expected position, so a replay cannot skip missing changes.
 
 mod catalog;
-mod follower;
+mod writer;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -21,6 +21,6 @@ mod verifier;
 
 pub use crate::stream::{BackupRequest, Page, Point};
 pub use catalog::{Catalog, Object, Period, Plan, Uncovered, Until};
-pub use follower::{Done, FollowError, FollowOptions, Follower, Task};
+pub use writer::{Done, FollowError, FollowOptions, ArchiveWriter, Task};
 pub use replay::{CorruptedSegment, Replay};
 pub use verifier::Verdict;

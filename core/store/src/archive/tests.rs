@@ -48,7 +48,7 @@ fn a_point_in_time_in_a_gap_cannot_be_restored() {
 /// The tasks of a follower that keeps ten seconds. Its reports succeed, and `verdict` answers what it reads back.
 fn tasks(catalog: Catalog, local_seconds: u64, verdict: impl Fn(Object) -> Option<Verdict>) -> Vec<Task> {
     let options = FollowOptions { keep_for: Some(Nanos::secs(10)), segment_every: Nanos::ZERO, ..Default::default() };
-    let mut follower = Follower::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
+    let mut follower = ArchiveWriter::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
     let mut tasks = Vec::new();
     for _ in 0..9 {
         for task in follower.poll(Time::ZERO) {
@@ -132,7 +132,7 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
             store.set_time_of_day(UnixTime(if change < 8 { 1000 } else { time }), None);
             store.apply(&at, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
         }
-        let mut follower = Follower::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
+        let mut follower = ArchiveWriter::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
         [Time::ZERO, Time::ZERO + Nanos::secs(1)].map(|now| {
             let (task, mut reply) = (follower.poll(now).remove(0), Vec::new());
             let Task::Read(read @ BackupRequest::Read { position, .. }) = task else { panic!("not a read") };
@@ -155,7 +155,7 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
         for operation in [Operation::Backup(BackupRequest::Follow)].iter().chain(changes) {
             store.apply(&at, &encode_list(&[*operation]), &mut Vec::new());
         }
-        let mut follower = Follower::new(FollowOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
+        let mut follower = ArchiveWriter::new(FollowOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
         let mut tasks = follower.poll(Time::ZERO);
         let Task::Read(read) = tasks[0] else { panic!("not a read") };
         store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);

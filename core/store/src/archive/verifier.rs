@@ -1,4 +1,4 @@
-//! Decides which objects the [`Follower`](super::Follower) reads back, and what follows from the results.
+//! Decides which objects the [`ArchiveWriter`](super::ArchiveWriter) reads back, and what follows from the results.
 //!
 //! A name in the catalog does not prove that a restore would work. So the objects that the newest state needs are read
 //! back after they are stored, and again at an interval. So is the oldest base that remains after a pruning.

@@ -14,7 +14,7 @@ use crate::{
 use iosdb_config::ConfigError;
 use iosdb_core::{
     ClusterId, Revision, Nanos,
-    message::{Role, Status},
+    message::{ReportedRole, Status},
     service::{SnapshotError, backup_file::Head},
 };
 use iosdb_engine_client::{MemberError, MemberErrors};
@@ -129,7 +129,7 @@ fn sources(access: &Cluster, cluster: ClusterId, revision: Revision, tries_all: 
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
     sources.retain(|source| tries_all || !source.is_relayed);
     sources
-        .sort_by_key(|source| (source.is_relayed, source.status.role == Role::Leader, Reverse(source.status.applied)));
+        .sort_by_key(|source| (source.is_relayed, source.status.role == ReportedRole::Leader, Reverse(source.status.applied)));
     Ok(sources)
 }
 

@@ -9,7 +9,7 @@ use crate::{
 use iosdb_config::shell_commands::{move_aside, program, quoted};
 use iosdb_core::{
     View,
-    message::{Quarantine, Role},
+    message::{Quarantine, ReportedRole},
 };
 
 /// `text` and `commands` must be safe. Any step that can lose data belongs in `last_resorts`.
@@ -107,7 +107,7 @@ pub fn recover(start: &StartInfo, step: &str) -> String {
 /// Whether members answer, and all of them wait for the first start of the others.
 pub fn is_new_cluster(all: &[PolledMember]) -> bool {
     statuses(all).next().is_some()
-        && statuses(all).all(|status| status.cluster.is_none() && status.role != Role::Quarantined)
+        && statuses(all).all(|status| status.cluster.is_none() && status.role != ReportedRole::Quarantined)
 }
 
 /// Advice to prepare the empty directory of a member of a new cluster.
@@ -134,7 +134,7 @@ pub const REBUILD: &str = "if a disk is lost and all remaining members keep the 
 /// Whether the members have met, but none that answers has completed the bootstrap. Only the first disks can complete
 /// it, because the cluster id names them.
 pub fn is_bootstrap_incomplete(all: &[PolledMember]) -> bool {
-    statuses(all).any(|status| status.role == Role::Bootstrapping && status.cluster.is_some())
+    statuses(all).any(|status| status.role == ReportedRole::Bootstrapping && status.cluster.is_some())
         && statuses(all).all(|status| status.view == View::ZERO)
 }
 

@@ -23,7 +23,7 @@ use hint::{Hint, is_bootstrap_incomplete, is_new_cluster, or_without_data, resta
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
     NodeId, Nanos,
-    message::{Rejection, Report, Role, Status, Storage},
+    message::{Rejection, Report, ReportedRole, Status, Storage},
 };
 use iosdb_engine_client::MemberError;
 use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
@@ -437,7 +437,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
         other.response.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
                 || report.host.storage != Storage::Writable
-                || matches!(report.status.role, Role::Learner | Role::Quarantined)
+                || matches!(report.status.role, ReportedRole::Learner | ReportedRole::Quarantined)
         })
     };
     let mut missing = subject.missing_peers();

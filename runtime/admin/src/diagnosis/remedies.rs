@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{access::RENEWAL_HINT, members::leader_of, package, serve_command::Manager};
 use iosdb_config::shell_commands::quoted;
-use iosdb_core::message::{Report, Role, Storage};
+use iosdb_core::message::{Report, ReportedRole, Storage};
 use iosdb_server::conditions::{smallest_voters, unreachable_peers};
 
 const RECOVERS: &str = "the member recovers automatically";
@@ -149,7 +149,7 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Hint {
     let has_failing_disk = |report: &Report| report.host.storage != Storage::Writable;
     let reports = || subject.others().chain([subject.report]);
     // Voters report no link to a member that runs with a new disk, although it is neither stopped nor partitioned.
-    let has_new_disk = |node| reports().any(|report| report.status.node == node && report.status.role == Role::Learner);
+    let has_new_disk = |node| reports().any(|report| report.status.node == node && report.status.role == ReportedRole::Learner);
     let are_all_linked = reports().flat_map(|report| unreachable_peers(&report.status)).all(has_new_disk);
     // A member that hangs keeps its links.
     let advice = if !are_all_linked || subject.members.iter().any(|member| member.response.is_err()) {

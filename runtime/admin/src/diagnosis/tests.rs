@@ -144,7 +144,7 @@ fn troubled_reports() -> Vec<Report> {
         add(&|report| report.rejection = Some((NodeId(0), why)));
     }
     add(&|report| report.quarantine = Some(Quarantine::Forked));
-    add(&|report| report.status.role = Role::Learner);
+    add(&|report| report.status.role = ReportedRole::Learner);
     add(&|report| report.status.cluster = Some(ClusterId(8)));
     add(&|report| report.status.members = vec![NodeId(0)]);
     add(&|report| {
@@ -157,9 +157,9 @@ fn troubled_reports() -> Vec<Report> {
 /// A cluster with a leader, one without, one whose bootstrap is incomplete, and a new one.
 const CLUSTER_STATES: [fn(&mut Status); 4] = [
     |_| (),
-    |status| *status = Status { role: Role::PreCandidate, leader: None, ..status.clone() },
-    |status| *status = Status { role: Role::Bootstrapping, leader: None, view: View::ZERO, ..status.clone() },
-    |status| *status = Status { role: Role::Bootstrapping, leader: None, cluster: None, ..status.clone() },
+    |status| *status = Status { role: ReportedRole::PreCandidate, leader: None, ..status.clone() },
+    |status| *status = Status { role: ReportedRole::Bootstrapping, leader: None, view: View::ZERO, ..status.clone() },
+    |status| *status = Status { role: ReportedRole::Bootstrapping, leader: None, cluster: None, ..status.clone() },
 ];
 
 /// Runs every check of the two tables, so a new one is covered without a change here.
@@ -240,7 +240,7 @@ fn every_current_problem_comes_with_hint() {
     check(true, "no link to n0: start the stopped members", |report| {
         (report.status.leader, report.status.reachable) = (None, vec![NodeId(1)]);
     });
-    check(true, "ios member replace 1 --timeout 10m --endpoints", |report| report.status.role = Role::Learner);
+    check(true, "ios member replace 1 --timeout 10m --endpoints", |report| report.status.role = ReportedRole::Learner);
     check(true, "lost records", |report| {
         (report.status.log_incomplete, report.scrub.unrepaired) = (true, Some("log".into()));
     });
@@ -268,7 +268,7 @@ fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked(
 #[test]
 fn a_new_disk_without_a_leader_points_to_recovery_and_not_to_the_network() {
     let voter = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![NodeId(0)]));
-    let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, Role::Learner));
+    let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, ReportedRole::Learner));
     let advice: Vec<_> = diagnose(&[voter, new_disk]).iter().map(all_steps).collect();
     assert!(advice.len() == 2 && advice.iter().all(|advice| advice.contains("ios recover")), "{advice:?}");
 }
@@ -277,7 +277,7 @@ fn a_new_disk_without_a_leader_points_to_recovery_and_not_to_the_network() {
 fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned() {
     let partitioned = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![]));
     for voter in [silent(0), partitioned] {
-        let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, Role::Learner));
+        let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, ReportedRole::Learner));
         let diagnostics = diagnose(&[voter, new_disk]);
         assert!(diagnostics.iter().all(|diagnostic| !all_steps(diagnostic).contains("ios recover")), "{diagnostics:?}");
     }
@@ -286,7 +286,7 @@ fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned()
 #[test]
 fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_completed_it() {
     let waiting = |Report { status, .. }: &mut Report| {
-        (status.role, status.view, status.leader) = (Role::Bootstrapping, View::ZERO, None);
+        (status.role, status.view, status.leader) = (ReportedRole::Bootstrapping, View::ZERO, None);
     };
     for (other, is_stuck) in [(silent(0), true), (member(0, |_| ()), false)] {
         let diagnostics = diagnose(&[other, member(1, waiting)]);
@@ -308,7 +308,7 @@ fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
 #[test]
 fn learner_is_not_reported_as_a_partition() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
-    let diagnostics = diagnostics_for(&[member(0, alone), member(1, |report| report.status.role = Role::Learner)]);
+    let diagnostics = diagnostics_for(&[member(0, alone), member(1, |report| report.status.role = ReportedRole::Learner)]);
     assert!(matches!(&diagnostics[..], [(true, text)] if text.contains("has no vote yet")), "{diagnostics:?}");
 }
 

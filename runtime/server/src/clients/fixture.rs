@@ -8,7 +8,7 @@ use crate::seam::{Diagnostics, MemberStatus};
 use bytes::Bytes;
 use iosdb_core::{
     ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Nanos, View,
-    message::{Body, ClientRequest, Host, Report, Role, Status, Storage, Utilization},
+    message::{Body, ClientRequest, Host, Report, ReportedRole, Status, Storage, Utilization},
     wire::{FrameReader, Framed, SmallPayloads},
 };
 use mio::{Events, Poll};
@@ -41,7 +41,7 @@ fn status() -> Status {
         node: NodeId(1),
         incarnation: Incarnation(2),
         cluster: Some(ClusterId(7)),
-        role: Role::Follower,
+        role: ReportedRole::Follower,
         view: View { round: 3, node: NodeId(0) },
         leader: Some(NodeId(0)),
         members: vec![NodeId(0), NodeId(1)],

@@ -12,7 +12,7 @@ pub(crate) use monitor::Monitor;
 use iosdb_core::{
     NodeId, Nanos,
     message::{
-        Certificate, Expiry, Host, Handshake, MemberState, Relation, Report, Role, Status, Storage, Utilization,
+        Certificate, Expiry, Host, Handshake, MemberState, Relation, Report, ReportedRole, Status, Storage, Utilization,
     },
 };
 
@@ -218,7 +218,7 @@ fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<Strin
 }
 
 fn refused(report: &Report) -> Option<String> {
-    let (by, why) = report.rejection.filter(|_| report.status.leader.is_none() || report.status.role == Role::Learner)?;
+    let (by, why) = report.rejection.filter(|_| report.status.leader.is_none() || report.status.role == ReportedRole::Learner)?;
     Some(format!("{by} refuses it: {why}"))
 }
 
@@ -248,7 +248,7 @@ fn foreign_member(report: &Report) -> Option<String> {
 }
 
 fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
-    (status.cluster.is_none() || status.role == Role::Bootstrapping).then(|| {
+    (status.cluster.is_none() || status.role == ReportedRole::Bootstrapping).then(|| {
         let (count, missing) = (status.members.len(), names(&unreachable_peers(status)));
         if missing.is_empty() {
             return "first start: the members are up, and are forming the cluster".to_owned();
@@ -260,7 +260,7 @@ fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
 fn learner(Report { status, .. }: &Report) -> Option<String> {
     let is_member = status.members.contains(&status.node);
     describe_if(
-        status.role == Role::Learner,
+        status.role == ReportedRole::Learner,
         if is_member {
             "its disk is new and has no vote yet"
         } else {

@@ -5,7 +5,7 @@ use crate::scenario::{
     Action, Roles, Scenario, Target, check,
     faults::{Change, Component, Crash, Isolate, Power, Reconfigure, Retry, Settings, SlowDown, Stop},
 };
-use iosdb_core::{Epoch, NodeId, Role, Nanos};
+use iosdb_core::{Epoch, NodeId, ConfiguredRole, Nanos};
 
 /// Clusters of up to this size may get more machines, as readers.
 const GROWING_NODES_MAX: u8 = 5;
@@ -24,7 +24,7 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
     if scenario.cluster.spares == 0 && scenario.cluster.nodes <= GROWING_NODES_MAX && rng.coin() {
         change_if_valid(scenario, |Scenario { cluster, .. }| {
             for _ in 0..rng.range(1, 2) {
-                cluster.roles.insert(NodeId(cluster.nodes), Role::Reader);
+                cluster.roles.insert(NodeId(cluster.nodes), ConfiguredRole::Reader);
                 cluster.nodes += 1;
             }
         });
@@ -32,7 +32,7 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
     change_if_valid(scenario, |scenario| scenario.cluster.roles = roles(rng, scenario, false));
     if scenario.cluster.roles.is_empty() {
         let id = *rng.pick(&scenario.cluster.initial_members());
-        scenario.cluster.roles.insert(id, Role::Preferred);
+        scenario.cluster.roles.insert(id, ConfiguredRole::Preferred);
     }
     for _ in 0..rng.range(0, 2) {
         let (at, asks_once) = (rng.uniform_nanos(run / 10, run * 8 / 10), rng.one_in(3));
@@ -54,7 +54,7 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
                 add(scenario, rng.uniform_nanos(run / 10, run * 9 / 10), fault);
             }
         }
-        if scenario.cluster.roles.values().any(|role| *role == Role::Reader) && rng.one_in(3) {
+        if scenario.cluster.roles.values().any(|role| *role == ConfiguredRole::Reader) && rng.one_in(3) {
             change_if_valid(scenario, |scenario| interrupted_switch(rng, scenario));
         }
     }
@@ -64,9 +64,9 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
 /// All votes move to the readers, which are cut off before they hear of it. Then each side knows itself as readers.
 fn interrupted_switch(rng: &mut Sampler, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let is_reader = |id: &NodeId| scenario.cluster.roles.get(id) == Some(&Role::Reader);
+    let is_reader = |id: &NodeId| scenario.cluster.roles.get(id) == Some(&ConfiguredRole::Reader);
     let (readers, voters): (Vec<_>, Vec<_>) = scenario.cluster.members().into_iter().partition(is_reader);
-    let roles = Some(voters.into_iter().map(|id| (id, Role::Reader)).collect());
+    let roles = Some(voters.into_iter().map(|id| (id, ConfiguredRole::Reader)).collect());
     let at = rng.uniform_nanos(run / 10, run * 8 / 10);
     add(scenario, at, Change { node: Target::Leader, settings: Settings { roles, ..Settings::default() } });
     for id in readers {
@@ -90,18 +90,18 @@ fn change_if_valid(scenario: &mut Scenario, mut edit: impl FnMut(&mut Scenario))
 fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
     let mut members = scenario.cluster.members();
     let mut roles = scenario.cluster.roles.clone();
-    roles.retain(|_, role| *role == Role::Reader);
+    roles.retain(|_, role| *role == ConfiguredRole::Reader);
     let any_member = |rng: &mut Sampler| *rng.pick(&members);
     if is_switch && !rng.one_in(4) {
-        roles = (0..roles.len()).map(|_| (any_member(rng), Role::Reader)).collect();
+        roles = (0..roles.len()).map(|_| (any_member(rng), ConfiguredRole::Reader)).collect();
     }
     if rng.one_in(if is_switch { 3 } else { 6 }) {
-        roles.insert(any_member(rng), Role::Reader);
+        roles.insert(any_member(rng), ConfiguredRole::Reader);
     }
     members.retain(|id| !roles.contains_key(id));
     for id in members {
-        let role = *rng.pick(&[Role::Preferred, Role::Preferred, Role::Voter, Role::Voter, Role::Tiebreaker]);
-        roles.extend((role != Role::Voter).then_some((id, role)));
+        let role = *rng.pick(&[ConfiguredRole::Preferred, ConfiguredRole::Preferred, ConfiguredRole::Voter, ConfiguredRole::Voter, ConfiguredRole::Tiebreaker]);
+        roles.extend((role != ConfiguredRole::Voter).then_some((id, role)));
     }
     roles
 }

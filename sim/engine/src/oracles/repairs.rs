@@ -14,7 +14,7 @@ use crate::{
 };
 use iosdb_core::{
     Index, NodeSet, Nanos,
-    message::{Role, Status},
+    message::{ReportedRole, Status},
     service::{Costs, Timed},
 };
 
@@ -50,7 +50,7 @@ impl Repairs {
 
 /// Describes a repair that the stable members have not finished, if any.
 fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
-    let leads = |status: &Status| status.role == Role::Leader;
+    let leads = |status: &Status| status.role == ReportedRole::Leader;
     if !event.members().filter_map(|process| process.node).any(|node| leads(&node.status())) {
         return Some("no member leads".to_string());
     }

@@ -9,7 +9,7 @@
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, system_under_test::AnyService};
 use iosdb_core::{
-    Epoch, Index, Node, NodeId, NodeSet, NodeEvent, Role, Nanos, Time,
+    Epoch, Index, Node, NodeId, NodeSet, NodeEvent, ConfiguredRole, Nanos, Time,
     message::{self, ClientResponse},
 };
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ impl Roles {
                 return event.cluster.node(id).map_or(Ok(()), |it| self.on_node_event(event, it, node_event));
             }
             Kind::Replied { id, response: ClientResponse::Written { .. }, .. } => {
-                let is_reader = event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == Role::Reader);
+                let is_reader = event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == ConfiguredRole::Reader);
                 sometimes!(event.tally(), ReaderResponsesWrite, is_reader);
             }
             Kind::Sample { .. } => return self.check_leader(event),
@@ -67,7 +67,7 @@ impl Roles {
         let (id, epoch, configuration) = (node.id(), node.epoch(), node.configuration());
         let (member, role) = (&mut self.members[usize::from(id.0)], configuration.role(id));
         let problem = match *node_event {
-            NodeEvent::PreVoteStarted { view } if view.epoch() == epoch && role == Role::Reader => {
+            NodeEvent::PreVoteStarted { view } if view.epoch() == epoch && role == ConfiguredRole::Reader => {
                 format!("{id} is a reader, but starts an election")
             }
             NodeEvent::Leading { .. } => {
@@ -79,7 +79,7 @@ impl Roles {
                 event.count(Oracle::Roles);
                 let terms = self.terms.entry((epoch, to)).or_default();
                 sometimes!(event.tally(), HandoverAfterWait, *terms > 0);
-                sometimes!(event.tally(), ReaderHandsOver, role == Role::Reader);
+                sometimes!(event.tally(), ReaderHandsOver, role == ConfiguredRole::Reader);
                 *terms += 1;
                 (member.acted_at, member.overdue_since) = (member.now, None);
                 let elapsed = member.handovers.insert((epoch, to), member.now).map(|at| member.now.since(at));
@@ -130,7 +130,7 @@ impl Roles {
         };
         let ready: NodeSet = healthy.iter().filter(is_ready).collect();
         let is_calm = ready.contains(status.node) && configuration.quorums().has_both_quorums(ready);
-        if !is_calm || status.role != message::Role::Leader {
+        if !is_calm || status.role != message::ReportedRole::Leader {
             return None;
         }
         event.count(Oracle::Roles);

@@ -41,7 +41,7 @@ use crate::{oracle::Oracle, rate::limits_resources, scenario::Scenario};
 use iosdb_core::{
     Index, NodeId, NodeEvent, Output, Revision, Nanos, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
-    message::{ClientResponse, Role, Status},
+    message::{ClientResponse, ReportedRole, Status},
     service::{Timed, Watchable},
 };
 use std::collections::BTreeMap;
@@ -310,7 +310,7 @@ impl Waiters {
         let is_idle = !process.is_stopping
             && event.availability().undisturbed_since(id) + timeout < now
             && event.cluster.is_disk_idle(id);
-        let leads = |status: Status| (status.role, status.view) == (Role::Leader, view);
+        let leads = |status: Status| (status.role, status.view) == (ReportedRole::Leader, view);
         let node = process.node.filter(|node| is_idle && node.applied() >= last_proposed && leads(node.status()));
         let local_now = event.cluster.local_time(id);
         let idle_since = node.map(|_| idle_since.unwrap_or(local_now));

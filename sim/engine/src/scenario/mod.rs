@@ -147,7 +147,7 @@ pub enum Expect {
     Violation(Oracle),
 }
 
-pub type Roles = std::collections::BTreeMap<NodeId, iosdb_core::Role>;
+pub type Roles = std::collections::BTreeMap<NodeId, iosdb_core::ConfiguredRole>;
 
 /// The settings of the cluster. Members are `n0..`, clients are `c0..`.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,7 +8,7 @@ use crate::{
 use iosdb_core::{
     Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, NodeEvent, View,
     journal::Fact,
-    message::{ClientResponse, PeerMessage, Rejection, Role, Status},
+    message::{ClientResponse, PeerMessage, Rejection, ReportedRole, Status},
 };
 
 impl World {
@@ -38,7 +38,7 @@ impl World {
             NodeEvent::LimitReached(limit) => self.on_limit_reached(*limit),
             NodeEvent::Entered { .. } => {
                 let node = self.processes[usize::from(id.0)].node.as_ref();
-                let votes = node.is_some_and(|node| node.status().role != Role::Learner);
+                let votes = node.is_some_and(|node| node.status().role != ReportedRole::Learner);
                 sometimes!(self.outcome, NewDiskVotes, votes && self.has_joined(id));
                 let initial = self.scenario.cluster.initial_members();
                 sometimes!(

@@ -6,7 +6,7 @@
 
 use super::{Driver, EtcdStep};
 use bytes::Bytes;
-use iosdb_core::{ConnectionId, Index, NodeId, Nanos, message::Role};
+use iosdb_core::{ConnectionId, Index, NodeId, Nanos, message::ReportedRole};
 use iosdb_sim::internals::{
     choice::Stream,
     scenario::{MessageKind, event::Subject},
@@ -67,7 +67,7 @@ impl Driver<'_> {
             self.world.processes[usize::from(id.0)]
                 .node
                 .as_ref()
-                .is_some_and(|node| node.status().role != Role::Learner)
+                .is_some_and(|node| node.status().role != ReportedRole::Learner)
         };
         if self.world.phase != Phase::Safety && members.iter().any(is_voter) {
             members.retain(is_voter);

@@ -13,7 +13,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     ConnectionId, Input, NodeId, Time,
-    message::{Admin, Body, ClientResponse, Rejection, RequestKey, Role, Storage},
+    message::{Admin, Body, ClientResponse, Rejection, RequestKey, ReportedRole, Storage},
     service::{Costs, Permissions, Watchable},
 };
 use iosdb_gateway::{Gateway, MemberStatus};
@@ -131,7 +131,7 @@ impl Driver<'_> {
             return;
         }
         let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
-        let (has_leader, is_learner) = (member.status.leader.is_some(), member.status.role == Role::Learner);
+        let (has_leader, is_learner) = (member.status.leader.is_some(), member.status.role == ReportedRole::Learner);
         let is_available = member.unavailability.is_none();
         self.report(EtcdEvent::GatewayTurned {
             id,

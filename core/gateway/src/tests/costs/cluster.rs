@@ -6,7 +6,7 @@ use iosdb_core::{
     Addresses, Caller, Configuration, ConnectionId, Credentials, Envelope, Input, NodeId, NodeStep, Options, Output,
     RamCluster, Nanos, StepObserver, Time,
     client::{self, ClientInput, ClientOptions, ClientOutput, EndpointId},
-    message::{ClientResponse, Role, Storage},
+    message::{ClientResponse, ReportedRole, Storage},
     service::{Costs, Permissions, Watchable},
 };
 use iosdb_store::{Store, auth::ROOT};
@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     pub fn leader(&mut self) -> NodeId {
-        self.wait(|cluster| Some(cluster.ram.nodes().find(|node| node.status().role == Role::Leader)?.id()))
+        self.wait(|cluster| Some(cluster.ram.nodes().find(|node| node.status().role == ReportedRole::Leader)?.id()))
     }
 
     pub fn connect_etcd(&mut self, member: NodeId) -> ConnectionId {

@@ -6,7 +6,7 @@
 //! epoch.
 
 use crate::{
-    configuration::role::Role,
+    configuration::role::ConfiguredRole,
     ids::NodeId,
     time::{Nanos, Time},
 };
@@ -21,7 +21,7 @@ const QUIET_WAITS: u64 = 120;
 pub(crate) struct HandoverBackoff {
     first_wait: Nanos,
     /// The member that last led, or was last asked to lead, with its role.
-    in_office: Option<(NodeId, Role)>,
+    in_office: Option<(NodeId, ConfiguredRole)>,
     /// For each member: its latest failure, and how often the wait has doubled.
     failures: BTreeMap<NodeId, (Time, u32)>,
     /// Until then, no handover begins.
@@ -34,7 +34,7 @@ impl HandoverBackoff {
     }
 
     /// Records that `leader` leads, or is asked to. Its predecessor has failed, unless it gave way to a better role.
-    pub(super) fn observe_leader(&mut self, now: Time, leader: NodeId, role: Role) {
+    pub(super) fn observe_leader(&mut self, now: Time, leader: NodeId, role: ConfiguredRole) {
         let previous = self.in_office.replace((leader, role));
         if let Some((previous, _)) = previous.filter(|(id, previous_role)| *id != leader && *previous_role <= role) {
             let recent = self.failures.get(&previous);
@@ -68,8 +68,8 @@ mod tests {
 
     /// The preferred member leads at this second, and loses office at once. Returns the seconds of its wait.
     fn fail(backoff: &mut HandoverBackoff, second: u64) -> u64 {
-        backoff.observe_leader(at(second), PREFERRED, Role::Preferred);
-        backoff.observe_leader(at(second), VOTER, Role::Voter);
+        backoff.observe_leader(at(second), PREFERRED, ConfiguredRole::Preferred);
+        backoff.observe_leader(at(second), VOTER, ConfiguredRole::Voter);
         (0..).find(|wait| backoff.allows(at(second + wait), PREFERRED)).unwrap()
     }
 
@@ -83,11 +83,11 @@ mod tests {
     #[test]
     fn staying_in_office_or_giving_way_to_a_better_role_is_no_failure() {
         let mut backoff = HandoverBackoff::new(Nanos::secs(30));
-        for (leader, role) in [(VOTER, Role::Voter), (VOTER, Role::Voter), (PREFERRED, Role::Preferred)] {
+        for (leader, role) in [(VOTER, ConfiguredRole::Voter), (VOTER, ConfiguredRole::Voter), (PREFERRED, ConfiguredRole::Preferred)] {
             backoff.observe_leader(at(0), leader, role);
         }
         assert!(backoff.allows(at(0), VOTER) && backoff.allows(at(0), PREFERRED));
-        backoff.observe_leader(at(0), NodeId(2), Role::Preferred);
+        backoff.observe_leader(at(0), NodeId(2), ConfiguredRole::Preferred);
         assert!(!backoff.allows(at(0), PREFERRED));
     }
 

@@ -25,7 +25,7 @@
 //! waits until its grant expires.
 //!
 //! # Roles
-//! Successors are ordered by [role](crate::Role), and then by round trip. A leader also hands over by itself, if a
+//! Successors are ordered by [role](crate::ConfiguredRole), and then by round trip. A leader also hands over by itself, if a
 //! successor has a better role. That is the same transfer, so it is as safe. It does not cycle, because each one
 //! improves the leader's role. One that fails costs an election, and the next one [waits](super::backoff). It begins
 //! only while the members that can lead contain both quorums: a leader can go on with a phase 2 quorum alone, but
@@ -38,7 +38,7 @@ use crate::{
     message::{ClientResponse, PeerMessage, Rejection, RequestKey},
     replica::{
         Replica,
-        member::{Member, Role},
+        member::{Member, ConfiguredRole},
         membership::changes::is_changing,
         replication::{Replication, delegation::is_healthy},
         step_context::StepContext,
@@ -169,18 +169,18 @@ impl Replica {
     }
 
     fn conclude_requested_transfer(&mut self, context: &mut StepContext, view: View) {
-        let is_elected_again = matches!(&self.member.role, Role::Leader(leader) if leader.view > view);
+        let is_elected_again = matches!(&self.member.role, ConfiguredRole::Leader(leader) if leader.view > view);
         if !is_elected_again && !self.proceed_with_transfer(context) {
             return;
         }
         let new_leader = self.member.other_leader();
         let result = match &mut self.member.role {
-            Role::Leader(leader) if leader.view == view => {
+            ConfiguredRole::Leader(leader) if leader.view == view => {
                 leader.successor = None;
                 Err(Rejection::NoTransfer("requests under way did not finish in time".to_string()))
             }
-            Role::Leader(_) => Err(Rejection::NoTransfer("the successor did not take over".to_string())),
-            Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
+            ConfiguredRole::Leader(_) => Err(Rejection::NoTransfer("the successor did not take over".to_string())),
+            ConfiguredRole::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
             _ => Err(Rejection::Deposed { leader: new_leader }),
         };
         self.election.end_requested_transfer(context, result);
@@ -191,7 +191,7 @@ impl Replica {
     /// out.
     pub fn proceed_with_transfer(&mut self, context: &mut StepContext) -> bool {
         let Some(Handover { view, since, .. }) = self.election.handover else { return true };
-        if let Role::Leader(leader) = &self.member.role
+        if let ConfiguredRole::Leader(leader) = &self.member.role
             && let Some(to) = leader.successor
             && self.member.commit_index() >= self.member.paxos.next_index().minus(1)
             && self.requests.is_drained()
@@ -214,7 +214,7 @@ impl Replica {
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.member.role, Role::Follower) && can_lead(context, &self.member, &self.catch_up);
+        let eligible = matches!(self.member.role, ConfiguredRole::Follower) && can_lead(context, &self.member, &self.catch_up);
         if view != self.member.promised() || !eligible {
             return context.ignore(Ignored::OldView);
         }
@@ -278,7 +278,7 @@ fn choose_successor(
     replication: &Replication,
     to: Option<NodeId>,
 ) -> Result<NodeId, Rejection> {
-    let Role::Leader(leader) = &member.role else { return Err(member.not_leader()) };
+    let ConfiguredRole::Leader(leader) = &member.role else { return Err(member.not_leader()) };
     let refuse = |why: String| Err(Rejection::NoTransfer(why));
     if let Some(next) = leader.successor {
         return refuse(format!("a transfer to {next} is under way"));

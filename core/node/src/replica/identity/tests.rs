@@ -2,7 +2,7 @@
 
 use crate::{
     batch::Batch,
-    configuration::{Configuration, ConfigurationSpec, binary::BinaryInfo, role::Role, membership::Edit},
+    configuration::{Configuration, ConfigurationSpec, binary::BinaryInfo, role::ConfiguredRole, membership::Edit},
     ids::{ClusterId, DataDirectoryId, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Input, Output},
     journal::{JournalOptions, SnapshotMeta},
@@ -43,7 +43,7 @@ fn hello_of(cluster: &mut Cluster, id: NodeId) -> Box<Hello> {
 fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
     let draft = ConfigurationSpec {
         members: (0..5).map(NodeId).collect(),
-        roles: [(READER, Role::Reader)].into(),
+        roles: [(READER, ConfiguredRole::Reader)].into(),
         ..Default::default()
     };
     // Each accusation gets a new cluster, and five segments of the default size would take most of the test's time.

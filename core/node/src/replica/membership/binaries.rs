@@ -7,7 +7,7 @@ use crate::{
     replica::{
         Replica,
         flow::admission::Request,
-        member::{Member, Role},
+        member::{Member, ConfiguredRole},
         step_context::StepContext,
     },
 };
@@ -17,7 +17,7 @@ impl Member {
     pub(super) fn binaries(&self) -> MemberBinaries<'_> {
         let Some(own) = &self.links.program else { return MemberBinaries::new() };
         let logged = match &self.role {
-            Role::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
+            ConfiguredRole::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
             _ => None,
         };
         let binary_of = |id| match self.links.binary_of(id) {

@@ -10,7 +10,7 @@ use crate::{
     replica::{
         Replica,
         leader::Leader,
-        member::{Member, Role},
+        member::{Member, ConfiguredRole},
     },
 };
 use alloc::{format, string::String};
@@ -44,7 +44,7 @@ impl Replica {
 
     #[inline]
     pub(crate) fn set_state_bytes(&mut self, bytes: u64) {
-        let Role::Leader(leader) = &mut self.member.role else { return };
+        let ConfiguredRole::Leader(leader) = &mut self.member.role else { return };
         let is_outdated = |row: &Capacity| row.is_too_small_for(bytes) != row.is_left_out;
         if core::mem::replace(&mut leader.state_bytes, bytes) != bytes
             && leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).0.values().any(is_outdated)

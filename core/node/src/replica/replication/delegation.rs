@@ -31,7 +31,7 @@ use crate::{
         catch_up::ring_step,
         flow::request_queue::RequestQueue,
         leader::Leader,
-        member::{Member, Role},
+        member::{Member, ConfiguredRole},
         step_context::StepContext,
     },
     time::Time,
@@ -252,7 +252,7 @@ impl Replica {
 /// by whether it has a verified connection to the member.
 pub(crate) fn is_healthy(member: &Member, now: Time, node: NodeId) -> bool {
     let is_responsive = match &member.role {
-        Role::Leader(leader) => acked_recently(member, leader, now, node),
+        ConfiguredRole::Leader(leader) => acked_recently(member, leader, now, node),
         _ => true,
     };
     is_responsive && member.links.verified().contains(node)

@@ -5,7 +5,7 @@
 
 use super::response::Response;
 use http::Uri;
-use iosdb_core::message::{Report, Role};
+use iosdb_core::message::{Report, ReportedRole};
 use iosdb_server::health::{self as checks, Check};
 
 const DATA_CORRUPTION: &str = "data_corruption";
@@ -18,8 +18,8 @@ const NON_LEARNER: &str = "non_learner";
 fn group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {
-        "running" if status.role == Role::Quarantined => Some(SERIALIZABLE_READ),
-        "running" if status.role == Role::Learner => Some(NON_LEARNER),
+        "running" if status.role == ReportedRole::Quarantined => Some(SERIALIZABLE_READ),
+        "running" if status.role == ReportedRole::Learner => Some(NON_LEARNER),
         "caught-up" if status.log_incomplete || status.unknown > 0 => Some(DATA_CORRUPTION),
         "writable" => None,
         _ => Some(LINEARIZABLE_READ),

@@ -3,7 +3,7 @@
 use super::fixture_with_connections;
 use iosdb_core::{
     Input, NodeEvent, Nanos,
-    message::{Body, ClientRequest, ReadMode, Role, Storage},
+    message::{Body, ClientRequest, ReadMode, ReportedRole, Storage},
 };
 use iosdb_server::{
     VERSION,
@@ -204,8 +204,8 @@ fn readiness_reports_the_failed_check() {
         "[-]leader-heard failed: no link to n0\n[+]caught-up ok\n[+]writable ok\n[+]committing ok\n\
          not ready: leader-heard\n",
     );
-    check(|fixture| fixture.status.role = Role::Stopping, "[-]running failed: the node is stopping\n");
-    check(|fixture| fixture.status.role = Role::Learner, "[-]running failed: the node is learner\n");
+    check(|fixture| fixture.status.role = ReportedRole::Stopping, "[-]running failed: the node is stopping\n");
+    check(|fixture| fixture.status.role = ReportedRole::Learner, "[-]running failed: the node is learner\n");
     check(
         |fixture| fixture.behind_for = Nanos::secs(3),
         "[-]caught-up failed: it has been too far behind to answer reads for 3s\n",
@@ -251,7 +251,7 @@ fn probes_accept_the_check_names_and_parameters_of_etcd() {
     assert_eq!(fixture.get("/livez?verbose=1").1, "[+]serializable_read ok\nok\n");
     assert_eq!(fixture.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
     assert_eq!(fixture.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
-    (fixture.status.role, fixture.status.unknown, fixture.lag) = (Role::Learner, 1, None);
+    (fixture.status.role, fixture.status.unknown, fixture.lag) = (ReportedRole::Learner, 1, None);
     assert_eq!((fixture.get("/readyz/non_learner").0, fixture.get("/readyz/data_corruption").0), (503, 503));
 }
 

@@ -38,7 +38,7 @@ use iosdb_core::{
     LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, NodeEvent, Options, SYNTHETIC_FEATURE_LEVEL, Nanos, Time, View,
     journal::DISK_FULL_RETRY_INTERVAL,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, LinkRejection, PeerMessage, ReadMode, Rejection, RequestKey, Role,
+        Admin, Body, ClientRequest, ClientResponse, LinkRejection, PeerMessage, ReadMode, Rejection, RequestKey, ReportedRole,
         Status,
     },
     service::Costs,
@@ -619,7 +619,7 @@ impl Availability {
             let is_halted = process.paused && paused_for > self.tolerance.pause;
             let status = process.node.filter(|_| !is_halted).map(|node| node.status());
             // Nobody is elected before the cluster is bootstrapped.
-            let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != Role::Bootstrapping;
+            let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != ReportedRole::Bootstrapping;
             let is_complete =
                 |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
@@ -645,7 +645,7 @@ impl Availability {
             let follows = |status: &&Status| (status.view, status.leader) == (leader.view, Some(leader.node));
             running.iter().filter(follows).map(|status| status.node).collect()
         };
-        let has_quorum = |status: &&Status| status.role == Role::Leader && quorums.has_phase2_quorum(followers(status));
+        let has_quorum = |status: &&Status| status.role == ReportedRole::Leader && quorums.has_phase2_quorum(followers(status));
         if let Some(leader) = running.iter().find(has_quorum) {
             self.last_leader = (Some(leader.node), now);
             for id in followers(leader).iter() {

@@ -28,7 +28,7 @@ fn violation_text(disturbed: &[u8], provoke: Provocation) -> Option<String> {
 /// Checks a cluster in which only the first `count` members run, and follow `LEADER`.
 fn follow(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict {
     let follower = |status: Status| {
-        let role = if status.node == LEADER { Role::Leader } else { Role::Follower };
+        let role = if status.node == LEADER { ReportedRole::Leader } else { ReportedRole::Follower };
         Status { role, leader: Some(LEADER), ..status }
     };
     let running: Vec<_> = event.members().take(count).map(|it| follower(it.node.unwrap().status())).collect();

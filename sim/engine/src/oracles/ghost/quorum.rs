@@ -1,7 +1,7 @@
 //! An independent implementation of the quorum systems, derived from their definitions. If the ghost used the code in
 //! `core/`, it would share the mistakes of that code.
 
-use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec, Role};
+use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec, ConfiguredRole};
 
 /// The phase 1 and phase 2 quorums of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,7 +30,7 @@ enum Rule {
 impl Quorums {
     /// The quorums of a configuration.
     pub fn new(configuration: &Configuration) -> Self {
-        let is_reader = |id: &NodeId| configuration.spec().roles.get(id) == Some(&Role::Reader);
+        let is_reader = |id: &NodeId| configuration.spec().roles.get(id) == Some(&ConfiguredRole::Reader);
         let voters: NodeSet = configuration.members().iter().copied().filter(|id| !is_reader(id)).collect();
         let n = voters.len();
         let more_than_half = n / 2 + 1;

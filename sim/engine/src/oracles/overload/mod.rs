@@ -28,7 +28,7 @@ use crate::{
 use iosdb_core::{
     Batch, Command, Digest, Index, Limits, NodeId, NodeSet, NodeEvent, Sequence, SessionId, Nanos, StepDown, Time, View,
     client::{ClientInput, ClientEvent, ClientOutput, EndpointId},
-    message::{Admin, Body, PeerMessage, Role},
+    message::{Admin, Body, PeerMessage, ReportedRole},
 };
 use iosdb_store::recipes::End;
 use std::collections::{BTreeMap, BTreeSet};
@@ -684,7 +684,7 @@ impl Overload {
         let is_throttled = event.members().any(|item| item.link_throttle + item.disk_throttle > 0);
         let running: NodeSet = event
             .members()
-            .filter(|item| item.node.is_some_and(|node| node.votes() && node.status().role != Role::Bootstrapping))
+            .filter(|item| item.node.is_some_and(|node| node.votes() && node.status().role != ReportedRole::Bootstrapping))
             .map(|item| item.id)
             .collect();
         let quorums = event.availability().latest_configuration().quorums();

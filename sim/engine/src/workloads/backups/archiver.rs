@@ -1,4 +1,4 @@
-//! The driver of the real [`Follower`], which keeps an archive of the run's cluster, as `ios backup --follow` does.
+//! The driver of the real [`ArchiveWriter`], which keeps an archive of the run's cluster, as `ios backup --follow` does.
 //!
 //! The follower lives in the process of the first client, and sends its requests through that client. The operator of
 //! the parent module copies its bases. With `archive_faults`, the follower also crashes alone, objects get lost, and
@@ -26,7 +26,7 @@ use iosdb_core::{
 };
 use iosdb_store::{
     BackupFilter, Operation,
-    archive::{BackupRequest, Done, FollowOptions, Follower, Object, Task, Verdict},
+    archive::{BackupRequest, Done, FollowOptions, ArchiveWriter, Object, Task, Verdict},
     encode_list,
 };
 use std::{collections::BTreeMap, mem};
@@ -40,7 +40,7 @@ const BASE_TIMEOUTS: u64 = 2;
 pub struct Archiver {
     archive: Archive,
     options: FollowOptions,
-    follower: Follower,
+    follower: ArchiveWriter,
     random: Random,
     stage: Stage,
     requests: BTreeMap<OperationId, Task>,
@@ -79,8 +79,8 @@ fn generate_options(random: &mut Random, step: Nanos, has_faults: bool) -> Follo
     }
 }
 
-fn new_follower(options: FollowOptions, archive: &Archive, now: Time) -> Follower {
-    Follower::new(options, archive.catalog(), now, UnixTime::from_nanos(START.0 + now.0))
+fn new_follower(options: FollowOptions, archive: &Archive, now: Time) -> ArchiveWriter {
+    ArchiveWriter::new(options, archive.catalog(), now, UnixTime::from_nanos(START.0 + now.0))
 }
 
 impl State {

@@ -20,7 +20,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, ConnectionId, Edit, NodeId, NodeSet, Reservation, Membership, MembershipEntry, Nanos, Time, View,
-    message::{Admin, LinkRejection, Quarantine, Report, Role},
+    message::{Admin, LinkRejection, Quarantine, Report, ReportedRole},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ impl World {
         }
         while self.outcome.violation.is_none() {
             let reports: Reports = nodes.iter().filter_map(|at| Some((at, self.node_at(at)?.report()))).collect();
-            let leaders = reports.iter().filter(|(_, it)| it.status.role == Role::Leader);
+            let leaders = reports.iter().filter(|(_, it)| it.status.role == ReportedRole::Leader);
             let leader = leaders.max_by_key(|(_, it)| (it.status.cluster == operator.kept, it.status.revision));
             if self.now() >= began + within {
                 let states: Vec<_> =
@@ -110,7 +110,7 @@ impl World {
             |it: &Report| it.forks.contains(&membership.node) || reports[&leader].forks.contains(&it.status.node);
         for (at, report) in reports.iter().filter(|(_, it)| it.quarantine.is_none() && is_forked(it)) {
             let task =
-                if report.status.role == Role::Learner { "stop a forked learner" } else { "stop a forked voter" };
+                if report.status.role == ReportedRole::Learner { "stop a forked learner" } else { "stop a forked voter" };
             if report.status.cluster == operator.kept && operator.done.insert((task, *at, operator.kept)) {
                 self.advise(format!("stops {at}, so that no new disk copies its side of the fork"));
                 self.kill(*at, false, None);
@@ -168,7 +168,7 @@ impl World {
         let membership = self.node_at(leader).expect("a leader runs").membership();
         let is_free = |id: &NodeId| !membership.voters.contains_key(id) && !membership.reservations.contains_key(id);
         let free = (at.0..).map(NodeId).find(is_free).expect("there are more ids than machines");
-        let reservation = Reservation { addresses: addresses_of(at), promotes: true, role: iosdb_core::Role::Voter };
+        let reservation = Reservation { addresses: addresses_of(at), promotes: true, role: iosdb_core::ConfiguredRole::Voter };
         let (edit, text) = match id_at(&membership, at) {
             Some(id) => (Edit { remove: NodeSet::only(id), ..Edit::default() }, "remove the member"),
             None => (Edit { reserve: [(free, reservation)].into(), ..Edit::default() }, "expect a member"),
@@ -229,7 +229,7 @@ impl World {
         let will_begin = reports.values().any(|Report { status, rejection, .. }| {
             status.cluster.is_some()
                 && rejection.is_none()
-                && status.role == Role::Bootstrapping
+                && status.role == ReportedRole::Bootstrapping
                 && status.reachable.len() * 2 > status.members.len()
                 && status.members.iter().all(|id| status.reachable.contains(id) || is_emptied(id))
         });

@@ -120,7 +120,7 @@ struct Timers {
 }
 
 #[derive(Debug)]
-pub struct Follower {
+pub struct ArchiveWriter {
     options: FollowOptions,
     /// The objects that are known to be stored.
     catalog: Catalog,
@@ -152,11 +152,11 @@ pub struct Follower {
     report_floor: Option<Point>,
     next_periodic_base: Time,
     base_retry_delay: Nanos,
-    /// How many more reads must reach the end of the stream before the shutdown. `None` until [`Follower::drain`].
+    /// How many more reads must reach the end of the stream before the shutdown. `None` until [`ArchiveWriter::drain`].
     reads_left: Option<u8>,
 }
 
-impl Follower {
+impl ArchiveWriter {
     /// A follower that continues the archive with this catalog, which may be empty.
     pub fn new(options: FollowOptions, catalog: Catalog, now: Time, time_of_day: UnixTime) -> Self {
         let base = catalog.bases.last().copied();
