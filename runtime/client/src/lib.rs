@@ -67,3 +67,8 @@ pub use iosdb_store::{
     recipes::{Fence, Leader},
 };
 pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};
+
+// Former names, kept for source compatibility. They are re-exports because variants cannot be imported through a type
+// alias, although the compiler does not warn about a deprecated re-export.
+#[doc(hidden)]
+pub use self::{EncodedReply as Answer, Membership as Roster, Rejection as Refusal, ReplySummary as BriefReply};

@@ -247,6 +247,12 @@ impl Membership {
         Placement { role, zone: zone.map(|it| it.zone.clone()).unwrap_or_default() }
     }
 
+    /// The former name of [`Membership::placement`]. It remains because `iosdb-client` re-exports this type.
+    #[deprecated(note = "renamed to `placement`")]
+    pub fn place(&self, id: NodeId) -> Placement {
+        self.placement(id)
+    }
+
     /// Whether a single member forms the quorums. It can only get a second voter by force, since both are then needed.
     pub fn has_one_voter(&self) -> bool {
         self.in_force.draft.voters().len() == 1

@@ -339,9 +339,35 @@ fn coverage_points(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> 
         let (name, count) = word.split_once('=').unwrap_or((word, "1"));
         let count = count.parse().ok().filter(|count| *count > 0);
         let count = count.ok_or_else(|| format!("{word}: expected a count of at least 1"))?;
-        situations.push((name.to_string(), count));
+        situations.push((current_variant_name(name), count));
     }
     Ok(situations)
+}
+
+/// Translates the former name of a variant in a `reaches` line, so that existing scenario files stay valid.
+fn current_variant_name(name: &str) -> String {
+    let Some((enum_name, variant)) = name.split_once("::") else {
+        return name.to_string();
+    };
+    let enum_name = match enum_name {
+        "Answer" => "CommandReply",
+        "ClaimKind" => "LockRequestKind",
+        "LinkRefusal" => "LinkRejection",
+        "Refusal" => "Rejection",
+        "Verb" => "StoreCommand",
+        other => other,
+    };
+    let variant = match (enum_name, variant) {
+        ("Admin" | "ClientResponse", "Roster") => "Membership",
+        ("Admin" | "ClientResponse", "Survey") => "ClusterQuery",
+        ("Body", "AskOffer") => "RequestOffer",
+        ("ClientResponse" | "ForwardOutcome", "Refused") => "Rejected",
+        ("Ignored", "Unasked") => "Unsolicited",
+        ("PeerMessage", "ChangeAnswer") => "ChangeReply",
+        ("Quarantine", "Displaced") => "ClusterConflict",
+        (_, other) => other,
+    };
+    format!("{enum_name}::{variant}")
 }
 
 /// Parses a decimal or hexadecimal seed.
