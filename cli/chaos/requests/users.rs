@@ -101,7 +101,7 @@ fn done(outcome: Outcome) -> io::Result<(Revision, Bytes)> {
 pub fn add_users(member: Ports, quota: u64, limits: UserLimits) -> io::Result<()> {
     use AuthRequest::*;
     let users = ["root", "eve", "ada", "bob"].map(|name| AddUser { name, password: Some(&HASH) });
-    let rights = [
+    let permissions = [
         GrantRole { user: "root", role: "root" },
         AddRole { name: "eve" },
         GrantPermission { role: "eve", key: b"eve/", end: b"eve0", allow: Allow::ReadWrite },
@@ -112,7 +112,7 @@ pub fn add_users(member: Ports, quota: u64, limits: UserLimits) -> io::Result<()
         Enable,
     ];
     let mut user = User::new(None, member)?;
-    users.into_iter().chain(rights).try_for_each(|request| user.write(&[Operation::Auth(request)]).map(drop))
+    users.into_iter().chain(permissions).try_for_each(|request| user.write(&[Operation::Auth(request)]).map(drop))
 }
 
 /// Sends the requests of one caller, each on new connections.
@@ -123,15 +123,15 @@ pub struct Sender {
 
 impl Sender {
     pub fn new(caller: Caller, member: Ports) -> io::Result<Self> {
-        let stranger = Self { login: None };
+        let unauthenticated = Self { login: None };
         let name = match caller {
-            Caller::Unauthenticated => return Ok(stranger),
+            Caller::Unauthenticated => return Ok(unauthenticated),
             Caller::Limited => "eve",
             Caller::Root => "root",
         };
         let messages = vec![AuthenticateRequest { name: name.into(), password: PASSWORD.into() }.encode_to_vec()];
         let mut login =
-            stranger.prepare(member, &Wire::Grpc { path: "/etcdserverpb.Auth/Authenticate", messages }, 1)?;
+            unauthenticated.prepare(member, &Wire::Grpc { path: "/etcdserverpb.Auth/Authenticate", messages }, 1)?;
         login.await_responses()?;
         login.rejection.map_or(Ok(()), |why| Err(io::Error::other(why)))?;
         Ok(Self { login: Some((name, AuthenticateResponse::decode(login.message)?.token)) })

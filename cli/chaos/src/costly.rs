@@ -8,7 +8,7 @@ use clap::Args;
 use iosdb::{
     TempDir,
     exit::{CommandError, Exit},
-    options::{Format, Global, span},
+    options::{Format, Global, duration},
     output::line,
     own_path,
 };
@@ -64,16 +64,16 @@ pub struct CostlyOptions {
     #[arg(long)]
     no_limits: bool,
     /// How long to send requests
-    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = span)]
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = duration)]
     length: Nanos,
     /// How long to attack the TLS ports of another cluster beforehand. This needs `openssl`
-    #[arg(long = "tls-for", value_name = "TIME", default_value = "30s", value_parser = span)]
+    #[arg(long = "tls-for", value_name = "TIME", default_value = "30s", value_parser = duration)]
     tls_length: Nanos,
     /// Stop after the attacks on TLS, which do not need root
     #[arg(long)]
     only_tls: bool,
     /// Highest accepted CPU time of one step
-    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = span)]
+    #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = duration)]
     step_at_most: Nanos,
     /// Decides the random requests and their members
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -273,11 +273,11 @@ impl Report {
     }
 
     fn finish(self, global: &Global) -> Result<Exit, CommandError> {
-        let Self { loads: [user, stranger], peak_mib, step_us, refresh, violations } = self;
+        let Self { loads: [user, unauthenticated], peak_mib, step_us, refresh, violations } = self;
         let refresh_ms = refresh.0 / 1_000_000;
         if global.output == Some(Format::Json) {
             line(json!({
-                "user_batches": user.batches, "user_successes": user.successes, "unauthenticated_batches": stranger.batches,
+                "user_batches": user.batches, "user_successes": user.successes, "unauthenticated_batches": unauthenticated.batches,
                 "peak_mib": peak_mib, "step_us": step_us, "refresh_ms": refresh_ms, "violations": violations,
             }))?;
         } else {
@@ -287,7 +287,7 @@ impl Report {
                  peak memory of the members: {peak_mib:?} MiB\n\
                  longest step: {step}\n\
                  slowest refresh of another user's lease: {refresh_ms} ms",
-                user.batches, user.successes, stranger.batches
+                user.batches, user.successes, unauthenticated.batches
             ))?;
         }
         if violations.is_empty() {

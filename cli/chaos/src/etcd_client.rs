@@ -43,18 +43,18 @@ impl FailoverClient {
 
     /// Sends a request at most once, because etcd's protocol cannot detect a duplicate. The protocol also does not
     /// guarantee that a failed call had no effect, so the outcome of such a call is unknown.
-    pub fn call(&mut self, verbs: &[StoreCommand], is_serializable: bool, timeout: Nanos) -> Outcome {
+    pub fn call(&mut self, commands: &[StoreCommand], is_serializable: bool, timeout: Nanos) -> Outcome {
         let Some(mut connection) = self.connection.take().or_else(|| self.connect(timeout)) else {
             return Outcome::NotDone;
         };
         connection.set_timeout(timeout);
-        let Ok((header, responses)) = send(&mut connection, verbs, is_serializable) else {
+        let Ok((header, responses)) = send(&mut connection, commands, is_serializable) else {
             return Outcome::Unknown;
         };
         self.calls += 1;
         self.connection = (!self.calls.is_multiple_of(CALLS_PER_MEMBER)).then_some(connection);
         let revision = to_change_count(header.unwrap_or_default().revision);
-        let answers = verbs.iter().zip(&responses).map(|(verb, response)| answer(verb, revision, response));
+        let answers = commands.iter().zip(&responses).map(|(verb, response)| answer(verb, revision, response));
         Outcome::Done { revision: Some(revision), answers: answers.collect() }
     }
 
@@ -76,14 +76,14 @@ impl FailoverClient {
     }
 }
 
-/// Sends the operations (`verbs`) of one request. A single verb uses its own gRPC method, and several verbs are sent as
+/// Sends the operations (`commands`) of one request. A single verb uses its own gRPC method, and several verbs are sent as
 /// one transaction. Returns one response per verb.
 fn send(
     connection: &mut EtcdClient,
-    verbs: &[StoreCommand],
+    commands: &[StoreCommand],
     is_serializable: bool,
 ) -> Result<(Option<ResponseHeader>, Vec<Response>), CallError> {
-    let requests: Vec<Request> = verbs.iter().map(|verb| request(verb, is_serializable)).collect();
+    let requests: Vec<Request> = commands.iter().map(|verb| request(verb, is_serializable)).collect();
     Ok(match &requests[..] {
         [Request::RequestRange(range)] => {
             let response: RangeResponse = connection.call("/etcdserverpb.KV/Range", range)?;

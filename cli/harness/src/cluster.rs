@@ -110,7 +110,7 @@ impl LocalCluster {
     /// The id of the leader. If several members claim to lead, returns the one with the highest view.
     pub fn leader(&self) -> Option<u8> {
         let leading =
-            self.members.iter().filter_map(MemberProcess::status).filter(|status| status.role == Role::Leader);
+            self.members.iter().filter_map(MemberProcess::status).filter(|status| status.role == ReportedRole::Leader);
         leading.max_by_key(|status| status.view).map(|status| status.node.0)
     }
 

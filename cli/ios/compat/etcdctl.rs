@@ -213,7 +213,7 @@ fn clients_with_a_certificate_use_tls() {
     (0..3).for_each(|id| cluster.start_member(id));
     cluster.leader();
 
-    let ask = |certificates: &[&str], arguments: &str| {
+    let send_request = |certificates: &[&str], arguments: &str| {
         let endpoint = format!("https://{}", cluster.etcd_address(0));
         let mut command = etcdctl_at(&endpoint, &["--cacert", &ca, "--dial-timeout", "2s"]);
         command.args(certificates).args(arguments.split(' '));

@@ -291,7 +291,7 @@ impl Exchange {
 
 /// The response to a request that `rules` refuse, or to the preflight request of a page that they allow.
 fn respond_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
-    let refuse = |status, code, why: &str| Some(rejection(status, &Error::with_text(code, why.to_owned())));
+    let reject = |status, code, why: &str| Some(rejection(status, &Error::with_text(code, why.to_owned())));
     if !rules.admits_host(request) {
         reject(
             StatusCode::MISDIRECTED_REQUEST,
@@ -323,8 +323,8 @@ fn decode(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return Err(response);
     }
-    let refuse = |why| rejection(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
-    browsers::check(request, http_rules, Access::Write).map_err(refuse)?;
+    let reject = |why| rejection(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
+    browsers::check(request, http_rules, Access::Write).map_err(reject)?;
     let is_long = request.body().len() > UNAUTHENTICATED_BYTES_MAX;
     if is_long && services::is_public(&method.path) {
         return Err(rejection(StatusCode::BAD_REQUEST, &error::REQUEST_TOO_LARGE));
@@ -350,7 +350,7 @@ pub(crate) fn rejection(status: StatusCode, error: &Error) -> Response<Bytes> {
 }
 
 /// The response to a long request whose caller has not passed the check. It has the status that a short one gets.
-pub(crate) fn rejection_of_unauthenticated(error: &Error, is_json: bool) -> Response<Bytes> {
+pub(crate) fn rejection_for_unauthenticated(error: &Error, is_json: bool) -> Response<Bytes> {
     if is_json || !error.is_denial() {
         return rejection(error.code.http_status(), error);
     }

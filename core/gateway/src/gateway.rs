@@ -8,7 +8,7 @@ use crate::{
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
-    exchange::rejection_of_unauthenticated,
+    exchange::rejection_for_unauthenticated,
     faults::{Decider, Plan},
     grpc::CallOptions,
     http2::STREAM_OVERHEAD_BYTES,
@@ -594,7 +594,7 @@ impl Gateway {
             (Unverified::LongBody { stream, .. }, Ok(caller)) => self.record_login(stream.connection, caller),
             (Unverified::LongBody { stream, is_json }, Err(error)) => {
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
-                    protocol.reject_body(stream.number, rejection_of_unauthenticated(&error, is_json));
+                    protocol.reject_body(stream.number, rejection_for_unauthenticated(&error, is_json));
                 }
             }
             (Unverified::Request(request), Ok(caller)) => {

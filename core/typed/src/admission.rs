@@ -7,21 +7,21 @@ use crate::{
     names::find_name,
 };
 use alloc::{format, string::String};
-use iosdb_core::{NodeSet, Program, Programs};
+use iosdb_core::{NodeSet, BinaryInfo, MemberBinaries};
 
 const UPGRADE_FIRST: &str = "Run the new program at all members and learners first, or remove those that are gone";
 
 /// `version` is that of the cluster.
-pub(crate) fn admit<M: StateMachine>(request: &[u8], version: u32, programs: &Programs) -> Result<(), String> {
+pub(crate) fn admit<M: StateMachine>(request: &[u8], version: u32, binaries: &MemberBinaries) -> Result<(), String> {
     if let Some((required, command)) = split_command::<M>(request) {
         check_version(required, version)?;
-        check_names(command, version, programs)?;
+        check_names(command, version, binaries)?;
     }
     match decode_checked::<M>(request)? {
         // The program of the client may be older, and know of no such need.
         Request::Command(command) => check_version(M::required_version(&command), version),
         Request::Raise(wanted) if wanted > version => {
-            let old = members(programs, |program| program.is_none_or(|it| it.version < wanted));
+            let old = members(binaries, |program| program.is_none_or(|it| it.version < wanted));
             if old.is_empty() { Ok(()) } else { Err(format!("version {wanted} is missing at {old}. {UPGRADE_FIRST}")) }
         }
         _ => Ok(()),
@@ -47,10 +47,10 @@ fn check_version(required: u32, version: u32) -> Result<(), String> {
 
 /// A member that was never heard blocks nothing, because it would block everything. Nor does one that the others
 /// refuse for its version.
-fn check_names(command: &[u8], version: u32, programs: &Programs) -> Result<(), String> {
-    let known = || programs.values().flatten();
+fn check_names(command: &[u8], version: u32, binaries: &MemberBinaries) -> Result<(), String> {
+    let known = || binaries.values().flatten();
     let lacking =
-        |name| members(programs, |it| it.is_some_and(|it| it.version >= version && !it.names.contains(&name)));
+        |name| members(binaries, |it| it.is_some_and(|it| it.version >= version && !it.names.contains(&name)));
     if known().zip(known().skip(1)).all(|(one, next)| one == next) {
         return Ok(());
     }
@@ -62,6 +62,6 @@ fn check_names(command: &[u8], version: u32, programs: &Programs) -> Result<(), 
     }
 }
 
-fn members(programs: &Programs, matches: impl Fn(Option<&Program>) -> bool) -> NodeSet {
-    programs.iter().filter(|(_, program)| matches(**program)).map(|(id, _)| *id).collect()
+fn members(binaries: &MemberBinaries, matches: impl Fn(Option<&BinaryInfo>) -> bool) -> NodeSet {
+    binaries.iter().filter(|(_, program)| matches(**program)).map(|(id, _)| *id).collect()
 }

@@ -13,7 +13,7 @@ use alloc::{
     vec::Vec,
 };
 use core::{cell::Cell, iter};
-use iosdb_core::Program;
+use iosdb_core::BinaryInfo;
 use serde::de::{
     self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, VariantAccess, Visitor,
     value::{Error, MapDeserializer, SeqDeserializer},
@@ -40,7 +40,7 @@ pub(crate) fn find_name(command: &[u8], is_missing: impl Fn(u64) -> bool) -> Opt
 pub(crate) fn names_of<T: DeserializeOwned>() -> BTreeSet<u64> {
     let mut all = Vec::new();
     let mut queue = VecDeque::from([(0, Vec::new(), Vec::<Names>::new())]);
-    while let Some((path, route, outer_types)) = queue.pop_front().filter(|_| all.len() < Program::NAMES_MAX) {
+    while let Some((path, route, outer_types)) = queue.pop_front().filter(|_| all.len() < BinaryInfo::NAMES_MAX) {
         let found = Cell::default();
         _ = T::deserialize(Probe { route: &route, wrappers: 0, found: &found });
         let Found { is_option, is_enum, names } = found.get();
@@ -53,7 +53,7 @@ pub(crate) fn names_of<T: DeserializeOwned>() -> BTreeSet<u64> {
             queue.push_back((path, [&route[..], &[*inner]].concat(), [&outer_types[..], &[names]].concat()));
         }
     }
-    all.into_iter().take(Program::NAMES_MAX).collect()
+    all.into_iter().take(BinaryInfo::NAMES_MAX).collect()
 }
 
 /// The type at the end of a route.

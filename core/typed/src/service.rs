@@ -21,7 +21,7 @@ use crate::{
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
 use iosdb_core::{
-    CallerRef, Capacity, Program, Programs, Revision, Nanos, Time,
+    CallerRef, Capacity, BinaryInfo, MemberBinaries, Revision, Nanos, Time,
     service::{
         Access, ApplyContext, REPLY_SUMMARY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
         RequestError, Permissions, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
@@ -226,16 +226,16 @@ impl<M: StateMachine> Service for Typed<M> {
         }
     }
 
-    fn program(&self) -> Option<Program> {
-        Some(Program { version: M::VERSION, names: names_of::<M::Command>() })
+    fn program(&self) -> Option<BinaryInfo> {
+        Some(BinaryInfo { version: M::VERSION, names: names_of::<M::Command>() })
     }
 
     fn version(&self) -> u32 {
         self.version
     }
 
-    fn admit(&self, request: &[u8], programs: &Programs) -> Result<(), String> {
-        admit::<M>(request, self.version, programs)
+    fn admit(&self, request: &[u8], binaries: &MemberBinaries) -> Result<(), String> {
+        admit::<M>(request, self.version, binaries)
     }
 
     fn fingerprint(&self) -> u64 {

@@ -198,7 +198,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
                 nonce,
                 from: Index(1),
                 to: Index(9),
-                pieces: 1,
+                chunks: 1,
                 prefix: Default::default(),
             }]),
         ),

@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, advice::Hint, diagnose, format_duration, merge_shared},
+    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, hint::Hint, diagnose, format_duration, merge_shared},
     health::{ClusterHealth, NoCommit, why_no_leader},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn in_an_outage_the_takeover_comes_last_and_stands_alone() {
         let survivor = member(0, |report| {
-            report.status.role = Role::PreCandidate;
+            report.status.role = ReportedRole::PreCandidate;
             report.status.leader = None;
             report.status.reachable = vec![NodeId(0)];
         });

@@ -4,7 +4,7 @@ use crate::{
     Cluster,
     diagnosis::{
         Diagnostic, LastResort,
-        advice::{Hint, is_new_cluster, recover},
+        hint::{Hint, is_new_cluster, recover},
     },
     members::{PolledMember, StartInfo, is_embedded, is_reader, leader, member_names, statuses},
     serve_command::{Manager, pod_of},

@@ -27,7 +27,7 @@ use iosdb_net::{
 };
 use iosdb_server::{
     Directory, Owner, Silence,
-    overview::{EncodedReply, Overview},
+    overview::{OverviewReply, Overview},
 };
 use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
@@ -207,7 +207,7 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);
     let is_reachable_by_others =
         |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
-    let member = |(&node, answer): (&NodeId, &Result<EncodedReply, Silence>)| {
+    let member = |(&node, answer): (&NodeId, &Result<OverviewReply, Silence>)| {
         let answer = match answer {
             Ok(answer) => Ok(answer.report.clone()),
             Err(Silence::Timeout) => Err(MemberError::TimedOut.into()),

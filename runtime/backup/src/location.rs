@@ -141,7 +141,7 @@ pub(crate) fn open_file(path: &Path, flags: OFlags) -> io::Result<File> {
 
 pub(crate) fn drop_from_cache(_file: &File) {
     #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::fs::fadvise(_file, 0, None, rustix::fs::Hint::DontNeed) {
+    if let Err(error) = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed) {
         tracing::debug!(%error, "the backup stays in the page cache");
     }
 }

@@ -312,7 +312,7 @@ fn bind_to(address: SocketAddr) -> io::Result<OwnedFd> {
 fn bind_to_path(path: &str) -> io::Result<OwnedFd> {
     // An earlier process leaves its socket behind. Any other file stays, and so does a socket that is in use.
     if fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
-        && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRejected)
+        && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     {
         fs::remove_file(path)?;
     }
@@ -346,7 +346,7 @@ mod tests {
     fn connections_are_refused_until_listen_and_a_port_in_use_is_reported() {
         let bound = Listener::bind("localhost:0", "clients").unwrap();
         let address = std::net::TcpListener::from(bound.socket.try_clone().unwrap()).local_addr().unwrap();
-        assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRejected);
+        assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         let _listener = bound.listen(None).unwrap();
         TcpStream::connect(address).unwrap();
         let error = Listener::bind(&address.to_string(), "peers").unwrap_err().to_string();

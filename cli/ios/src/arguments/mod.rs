@@ -222,7 +222,7 @@ pub enum Command {
                              systemctl restart ios && ios health --wait")]
     Health {
         /// Check again until all is well, for at most this long [default: 60s]
-        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = span)]
+        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = duration)]
         wait: Option<Nanos>,
         /// Only ask whether the member with this `metrics` address is ready, as /readyz does. This needs no
         /// certificate and commits nothing, so it suits the health check of a container

@@ -25,7 +25,7 @@ pub struct Backup {
     #[arg(long)]
     pub stale: bool,
     /// Keep running and take a backup at this interval, each in a new file. With --follow, the default is 1h
-    #[arg(long, value_name = "TIME", value_parser = span)]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
     pub every: Option<Nanos>,
     /// Write a new file with the date in its name, then delete all such files except the newest N
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
@@ -35,10 +35,10 @@ pub struct Backup {
     pub follow: bool,
     /// With --follow: how far back a restore must be able to go, such as 7d. Files that are no longer needed for that
     /// are deleted
-    #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "follow")]
     pub keep_for: Option<Nanos>,
     /// With --follow: store new changes at this interval, by default 2s
-    #[arg(long, value_name = "TIME", value_parser = span, requires = "follow")]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "follow")]
     pub flush_every: Option<Nanos>,
     /// Encrypt for this public key from `age-keygen`. May be repeated
     #[arg(long, value_name = "KEY", value_parser = Recipient::parse)]

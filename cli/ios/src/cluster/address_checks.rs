@@ -172,5 +172,5 @@ fn check_port(membership: &Membership, id: NodeId, port: Port, address: &str, ti
 }
 
 fn is_closed_port(error: &MemberError) -> bool {
-    matches!(error, MemberError::Io(error) if error.kind() == io::ErrorKind::ConnectionRejected)
+    matches!(error, MemberError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
 }

@@ -59,13 +59,13 @@ pub fn endpoint(text: &str) -> Result<String, String> {
 
 /// Loads the certificates that `options` name, for all later connections of this process.
 pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
-    let refuse = |why: &str| Err(CommandError::new(Exit::Usage, why));
+    let reject = |why: &str| Err(CommandError::new(Exit::Usage, why));
     let tls = match (&options.cacert, &options.cert, &options.cert_key) {
         (None, None, None) => return Ok(()),
         (Some(ca), None, None) => Tls::new(ca),
         (Some(ca), Some(certificate), Some(key)) => Tls::with_certificate(ca, certificate, key),
-        (None, ..) => return refuse("--cert and --cert-key need --cacert, with the CA of the members"),
-        (Some(_), ..) => return refuse("a client certificate needs both --cert and --cert-key"),
+        (None, ..) => return reject("--cert and --cert-key need --cacert, with the CA of the members"),
+        (Some(_), ..) => return reject("a client certificate needs both --cert and --cert-key"),
     };
     TLS.set(tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?)
         .expect("the certificates are loaded only once");

@@ -33,9 +33,9 @@ pub struct LineHelper {
 
 impl LineHelper {
     pub fn new(store: Store) -> Self {
-        let verbs = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
+        let commands = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
         let root = Arguments::command();
-        Self { commands: verbs.chain(["help", "exit"]).collect(), root, store, hinter: HistoryHinter::new() }
+        Self { commands: commands.chain(["help", "exit"]).collect(), root, store, hinter: HistoryHinter::new() }
     }
 
     /// The completions of the word `partial`. `earlier_words` are the words before it in the same command.

@@ -295,9 +295,9 @@ impl Session<'_> {
             UserCommand::Show(Name { name }) => {
                 let (mut lines, mut roles) = (Vec::new(), serde_json::Map::new());
                 for role in self.names(AuthRequest::ShowUser { name })? {
-                    let (rights, value) = self.describe_permissions(&role)?;
+                    let (permissions, value) = self.describe_permissions(&role)?;
                     lines.push(role.clone());
-                    lines.extend(rights.iter().map(|right| format!("  {right}")));
+                    lines.extend(permissions.iter().map(|right| format!("  {right}")));
                     roles.insert(role, value);
                 }
                 let (limit_lines, limits) = self.limits(Subject::User, name)?;
@@ -398,8 +398,8 @@ impl Session<'_> {
                 self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
             }
             RoleCommand::Show(Name { name }) => {
-                let ((lines, rights), (limit_lines, limits)) = (self.describe_permissions(name)?, self.limits(Subject::Role, name)?);
-                Ok(([lines, limit_lines].concat(), json!({ "rights": rights, "limits": limits })))
+                let ((lines, permissions), (limit_lines, limits)) = (self.describe_permissions(name)?, self.limits(Subject::Role, name)?);
+                Ok(([lines, limit_lines].concat(), json!({ "rights": permissions, "limits": limits })))
             }
             RoleCommand::Limit(arguments) => self.set_limits(Subject::Role, arguments),
             RoleCommand::List => {

@@ -239,7 +239,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
         End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
         End::Fenced(fault) => {
             let mut error = CommandError::from_fault(&fault);
-            error.message.extend(hints::needs_new_disk(&fault).then_some(REPLACEMENT_HINT));
+            error.message.extend(hint::needs_new_disk(&fault).then_some(REPLACEMENT_HINT));
             return Err(error);
         }
         End::Poll(error) => return Err(CommandError::system("wait for events", error)),
@@ -249,7 +249,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
 
 fn start_error(error: ServerError, data: &Path) -> CommandError {
     let advice = match &error {
-        ServerError::Open { error, .. } if hints::is_beyond_repair(error) => Some(REPLACEMENT_HINT.to_owned()),
+        ServerError::Open { error, .. } if hint::is_beyond_repair(error) => Some(REPLACEMENT_HINT.to_owned()),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
             Some(format!(": {}", find_listener(address.port())))
         }

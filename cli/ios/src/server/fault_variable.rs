@@ -27,14 +27,14 @@ pub fn guard<T>(
     prepare: impl FnOnce() -> Result<T, CommandError>,
 ) -> Result<(T, Option<Plan>), CommandError> {
     let Some(text) = value() else { return Ok((prepare()?, None)) };
-    let refuse = |why: String| CommandError::new(Exit::Usage, format!("{VARIABLE}: {why}"));
+    let reject = |why: String| CommandError::new(Exit::Usage, format!("{VARIABLE}: {why}"));
     let require = |holds: bool, why: &str| {
         let advice = "Faults need a new cluster of one member in an empty directory, or:  ios dev --faults -- COMMAND";
-        if holds { Ok(()) } else { Err(refuse(format!("{why}. {advice}"))) }
+        if holds { Ok(()) } else { Err(reject(format!("{why}. {advice}"))) }
     };
     let unmarked = format!("{} was not created with faults, so it may hold real data", data.display());
     let failed = |error: DirectoryError| CommandError::server(error.into());
-    let plan = Plan::parse(&text, random_seed()?).map_err(refuse)?;
+    let plan = Plan::parse(&text, random_seed()?).map_err(reject)?;
     let is_new = Directory::is_blank(data).map_err(failed)?;
     require(!is_new || founds_test_cluster, "this start is not the bootstrap of a single member")?;
     require(is_new || Directory::is_for_tests(data), &unmarked)?;

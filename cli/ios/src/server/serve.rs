@@ -295,7 +295,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.start_text().map(|text| format!(": {text}")));
             }
-            error.message.extend(new_disk::hints::for_fault(&fault, file, command, tls()));
+            error.message.extend(new_disk::hint::for_fault(&fault, file, command, tls()));
             Err(error)
         }
         End::Poll(error) => Err(CommandError::system("wait for events", error)),
@@ -350,7 +350,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let advice = new_disk::hints::for_start_error(&error, file, command, tls())
+    let advice = new_disk::hint::for_start_error(&error, file, command, tls())
         .or_else(|| ownership_hint(&error, command.data));
     let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_hint(file, command)));
     let words = match &error {

@@ -108,26 +108,26 @@ impl Link {
 
 impl Console {
     fn accept(self: Arc<Self>, listener: &TcpListener) -> io::Result<Exit> {
-        let mut strangers = VecDeque::<Weak<TcpStream>>::new();
+        let mut unauthenticated_sockets = VecDeque::<Weak<TcpStream>>::new();
         loop {
             let socket = match listener.accept() {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
                 accepted => accepted?.0,
             };
-            strangers.retain(|stranger| stranger.strong_count() > 0);
-            if strangers.len() == UNAUTHENTICATED_MAX
-                && let Some(oldest) = strangers.pop_front().and_then(|oldest| oldest.upgrade())
+            unauthenticated_sockets.retain(|unauthenticated| unauthenticated.strong_count() > 0);
+            if unauthenticated_sockets.len() == UNAUTHENTICATED_MAX
+                && let Some(oldest) = unauthenticated_sockets.pop_front().and_then(|oldest| oldest.upgrade())
             {
                 _ = oldest.shutdown(Shutdown::Both);
             }
-            let (console, stranger) = (self.clone(), Arc::new(socket.try_clone()?));
-            strangers.push_back(Arc::downgrade(&stranger));
-            thread::Builder::new().spawn(move || console.serve(&socket, stranger))?;
+            let (console, unauthenticated) = (self.clone(), Arc::new(socket.try_clone()?));
+            unauthenticated_sockets.push_back(Arc::downgrade(&unauthenticated));
+            thread::Builder::new().spawn(move || console.serve(&socket, unauthenticated))?;
         }
     }
 
-    /// Answers one request. The connection counts as a stranger's until `stranger` is dropped.
-    fn serve(&self, socket: &TcpStream, stranger: Arc<TcpStream>) -> io::Result<()> {
+    /// Answers one request. The connection counts as a stranger's until `unauthenticated` is dropped.
+    fn serve(&self, socket: &TcpStream, unauthenticated: Arc<TcpStream>) -> io::Result<()> {
         let mut reader = BufReader::new(socket);
         let Some(request) = Request::read(&mut reader) else {
             return respond_with_text(socket, 400, "this is no valid request");
@@ -141,7 +141,7 @@ impl Console {
         } else if request.method == "POST" && path == "/session" {
             self.redeem(socket, &request)
         } else if shows(&request, &self.secret) {
-            drop(stranger);
+            drop(unauthenticated);
             match request.read_body(&mut reader) {
                 Some(body) => self.members.forward(&request, &body, socket),
                 None => respond_with_text(socket, 413, "the body is too long, or does not match its Content-Length"),

@@ -44,7 +44,7 @@ fn a_clone_stops_and_its_original_goes_on() {
     let mut start_clone = || {
         let (mut process, address) = (Process::start(&mut clone), format!("{new}7200"));
         let status = || query_status(address.as_str(), Nanos::secs(1));
-        eventually("the clone is in quarantine", || status().is_ok_and(|it| it.role == Role::Quarantined));
+        eventually("the clone is in quarantine", || status().is_ok_and(|it| it.role == ReportedRole::Quarantined));
         assert_eq!(process.stop(Signal::TERM).0, Some(0));
     };
     start_clone();
@@ -74,7 +74,7 @@ fn an_old_copy_is_rejected_by_a_peer_that_has_restarted() {
     roll_back(&cluster, 2, copy);
     cluster.start_member(2);
     cluster.start_member(1);
-    cluster.await_role(2, Role::Quarantined);
+    cluster.await_role(2, ReportedRole::Quarantined);
     cluster.await_log(2, "an old copy");
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
@@ -112,7 +112,7 @@ fn the_side_of_a_fork_that_an_old_copy_outvotes_stops_for_good_and_can_be_read()
 
     for _ in 0..2 {
         cluster.start_member(0);
-        cluster.await_role(0, Role::Quarantined);
+        cluster.await_role(0, ReportedRole::Quarantined);
         expect(&cluster, "doctor", 8, "its log has forked");
         cluster.signal(0, Signal::TERM);
         cluster.wait(0);

@@ -11,7 +11,7 @@ use crate::{
 };
 use client_examples::{jobs, lock_and_watch, lock_and_watch_tokio, tickets};
 use iosdb::EtcdClient;
-use iosdb_checker::history::{EncodedReply, Data, History, LeftOut, Metadata, Outcome, StoreCommand, store::change_count};
+use iosdb_checker::history::{CommandReply, Data, History, LeftOut, Metadata, Outcome, StoreCommand, store::change_count};
 use iosdb_client::{ClientOptions, Credentials, Store, StoreError};
 use iosdb_core::{Revision, Nanos};
 use iosdb_gateway::{
@@ -171,15 +171,15 @@ fn summary(printed: &str) -> &str {
 
 fn written(revision: Revision) -> Outcome {
     let revision = Some(change_count(revision));
-    Outcome::Done { revision, answers: vec![EncodedReply::Written { modified: revision }] }
+    Outcome::Done { revision, answers: vec![CommandReply::Written { modified: revision }] }
 }
 
 fn found(mut read: RangeResponse) -> Outcome {
     let count = |revision: i64| change_count(Revision(revision.cast_unsigned()));
-    let answer = read.kvs.pop().map_or(EncodedReply::Missing, |it| {
+    let answer = read.kvs.pop().map_or(CommandReply::Missing, |it| {
         let (created, modified) = (count(it.create_revision), count(it.mod_revision));
         let metadata = Some(Metadata { created, modified, version: it.version.cast_unsigned() });
-        EncodedReply::Value { value: Data(it.value), metadata }
+        CommandReply::Value { value: Data(it.value), metadata }
     });
     Outcome::Done { revision: Some(count(read.header.unwrap().revision)), answers: vec![answer] }
 }

@@ -128,7 +128,7 @@ fn doctor_reports_frequent_unplanned_elections() {
     for _ in 0..8 {
         let stalled = cluster.leader();
         cluster.signal(stalled, Signal::STOP);
-        let leads = |id| id != stalled && cluster.status(id).is_some_and(|status| status.role == Role::Leader);
+        let leads = |id| id != stalled && cluster.status(id).is_some_and(|status| status.role == ReportedRole::Leader);
         eventually("another member leads", || (0..3).any(leads));
         cluster.signal(stalled, Signal::CONT);
         cluster.ios(&["health", "--wait"]);

@@ -90,7 +90,7 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     assert!(advice().starts_with("mv "));
     fs::remove_file(cluster.disk(lost).join("identity")).unwrap();
     let _replacement = shell(&advice());
-    eventually("the new disk votes", || cluster.status(lost).is_some_and(|status| status.role == Role::Follower));
+    eventually("the new disk votes", || cluster.status(lost).is_some_and(|status| status.role == ReportedRole::Follower));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
     assert!(refused.status.code() == Some(4) && why.contains(&command), "{why}");
     cluster.start_new_disk(lost, &[]);
     eventually("the new disk is a learner", || listed(&cluster, &["learner"]) == [lost]);
-    assert_eq!(cluster.status(lost).unwrap().role, Role::Learner);
+    assert_eq!(cluster.status(lost).unwrap().role, ReportedRole::Learner);
     eventually("the new disk has caught up", || replace(&cluster).status.success());
     assert_both_vote(&mut cluster, lost, leader);
 }

@@ -54,7 +54,7 @@ fn places(cluster: &Cluster) -> String {
 }
 
 fn await_leader(cluster: &Cluster, ids: &[u8]) {
-    let leads = |id: &u8| cluster.status(*id).is_some_and(|status| status.role == Role::Leader);
+    let leads = |id: &u8| cluster.status(*id).is_some_and(|status| status.role == ReportedRole::Leader);
     eventually(&format!("one of {ids:?} leads"), || ids.iter().any(leads));
 }
 

@@ -60,7 +60,7 @@ fn hint(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
 
 fn await_value(cluster: &Cluster, id: u8, value: &str) {
     eventually(&format!("n{id} serves"), || {
-        cluster.status(id).is_some_and(|it| it.leader.is_some() && matches!(it.role, Role::Leader | Role::Follower))
+        cluster.status(id).is_some_and(|it| it.leader.is_some() && matches!(it.role, ReportedRole::Leader | ReportedRole::Follower))
     });
     eventually(&format!("n{id} has {value}"), || get(cluster.http_address(id), "/keys/a") == (200, value.to_owned()));
 }
@@ -103,7 +103,7 @@ fn old_copies_of_a_majority_come_back_by_a_takeover() {
     for (id, copy) in copies {
         roll_back(&cluster, id, copy);
         cluster.start_member(id);
-        cluster.await_role(id, Role::Quarantined);
+        cluster.await_role(id, ReportedRole::Quarantined);
     }
     take_over_and_grow(&mut cluster, "n0,n1 is gone or may not vote", 2, "2");
 }
@@ -122,7 +122,7 @@ fn a_forked_cluster_comes_back_by_a_takeover() {
     // Without a leader, neither side outvotes the other.
     (1..3).for_each(|id| stop(&mut cluster, id));
     [0, 2].into_iter().for_each(|id| cluster.start_member(id));
-    cluster.await_role(2, Role::Quarantined);
+    cluster.await_role(2, ReportedRole::Quarantined);
     cluster.start_member(1);
     assert_reported(&cluster, 0, "log-forked");
     take_over_and_grow(&mut cluster, "the log has forked", 0, "alice");
@@ -156,7 +156,7 @@ fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
     stop(&mut cluster, 1);
     cluster.start_member(1);
     for id in 0..2 {
-        cluster.await_role(id, Role::Quarantined);
+        cluster.await_role(id, ReportedRole::Quarantined);
         assert!(serves_no_data(cluster.http_address(id)));
     }
 
@@ -212,7 +212,7 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
     let mut cluster = start();
     let (wiped, leader) = lose_follower(&mut cluster);
     cluster.launch(wiped, "", &["--init"]);
-    cluster.await_role(wiped, Role::Quarantined);
+    cluster.await_role(wiped, ReportedRole::Quarantined);
     cluster.await_log(wiped, " --replace");
     assert_eq!(cluster.ios(&["get", "a"]), "1\n");
     let replacement = follow(&cluster, wiped, &hint(&cluster, Some(wiped), "it began empty"));

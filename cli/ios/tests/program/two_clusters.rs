@@ -8,7 +8,7 @@ use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
 };
-use iosdb_store::{Operation, OperationReply as EncodedReply, Reply, encode};
+use iosdb_store::{Operation, OperationReply as StoreReply, Reply, encode};
 use rustix::process::Signal;
 use std::{
     process::{Command, Output, Stdio},
@@ -73,7 +73,7 @@ fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &Atomi
         ask(Access::Write, Operation::put(b"one", value.as_bytes()));
         let reply = ask(Access::Read, Operation::get(b"one"));
         let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
-        let [EncodedReply::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
+        let [StoreReply::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
         let is_read_back = found.first().is_some_and(|pair| pair.value == value.as_bytes());
         assert!(is_read_back, "{value} was written, but the read returned {outcomes:?}");
     }

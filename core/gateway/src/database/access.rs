@@ -48,11 +48,11 @@ impl Access {
 
     /// Fails if a user or role would not work in Ios. `store` must have none yet.
     pub fn load_into(&self, store: &mut Store) -> Result<(), DatabaseError> {
-        let refuse = |kind: &str, name: &str, why: String| {
+        let reject = |kind: &str, name: &str, why: String| {
             DatabaseError::Unsupported(format!("change the {kind} {name:?} in etcd first: {why}"))
         };
         let mut load =
-            |kind, name, request| store.load_auth(request).map_err(|why| refuse(kind, name, why.to_string()));
+            |kind, name, request| store.load_auth(request).map_err(|why| reject(kind, name, why.to_string()));
         for (role, permissions) in &self.roles {
             load("role", role, AuthRequest::AddRole { name: role })?;
             for Permission { key, end, allow } in permissions {
@@ -63,7 +63,7 @@ impl Access {
             let password = password_hash.as_deref();
             let cost = password.and_then(|hash| hash.strip_prefix("$2")?.split('$').nth(1)?.parse::<u32>().ok());
             if cost > Some(*BCRYPT_COSTS.end()) {
-                return Err(refuse("user", user, format!("its bcrypt cost is above {}", BCRYPT_COSTS.end())));
+                return Err(reject("user", user, format!("its bcrypt cost is above {}", BCRYPT_COSTS.end())));
             }
             load("user", user, AuthRequest::AddUser { name: user, password })?;
             roles.iter().try_for_each(|role| load("user", user, AuthRequest::GrantRole { user, role }))?;

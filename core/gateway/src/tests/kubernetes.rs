@@ -110,15 +110,15 @@ fn watch_continues_from_the_revision_of_a_list() {
 #[test]
 fn api_servers_take_turns_to_compact() {
     let mut world = World::new();
-    let lock_request_iteration = |world: &mut World, version| {
+    let take_turn = |world: &mut World, version| {
         let put = PutRequest { key: bytes("compact_rev_key"), value: bytes("1"), ..Default::default() };
         let union = TargetUnion::Version(version);
         txn_if(world, "compact_rev_key", CompareTarget::Version, union, Request::RequestPut(put)).succeeded
     };
-    assert!(lock_request_iteration(&mut world, 0));
-    assert!(!lock_request_iteration(&mut world, 0), "another API server came first");
+    assert!(take_turn(&mut world, 0));
+    assert!(!take_turn(&mut world, 0), "another API server came first");
     write(&mut world, "/registry/pods/a", "1", 0, 0).unwrap();
-    assert!(lock_request_iteration(&mut world, 1));
+    assert!(take_turn(&mut world, 1));
     let request = CompactionRequest { revision: 3, physical: false };
     let compacted: CompactionResponse = world.call("/etcdserverpb.KV/Compact", &request).unwrap();
     assert_eq!(compacted.header.unwrap().revision, 4);

@@ -103,26 +103,26 @@ pub fn is_wildcard(text: &str) -> bool {
 
 /// Checks that `text` has the form `host:port`.
 pub fn check_address(text: &str) -> Result<(), String> {
-    let refuse = |why: &str| Err(format!("\"{text}\" is not an address; {why}"));
+    let reject = |why: &str| Err(format!("\"{text}\" is not an address; {why}"));
     if let Some((_, rest)) = text.split_once("://") {
         let address = rest.split('/').next().filter(|address| !address.contains(' ') && address.contains(':'));
-        return refuse(&format!("write {} without a scheme", address.unwrap_or("host:port")));
+        return reject(&format!("write {} without a scheme", address.unwrap_or("host:port")));
     }
     let host_and_port = text.rsplit_once(':').filter(|_| is_address(text));
     let host_and_port = host_and_port.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let is_host_name = |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     let is_numeric = |host: &str| host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match host_and_port {
-        Some((_, 0)) => refuse("nobody can connect to port 0"),
+        Some((_, 0)) => reject("nobody can connect to port 0"),
         _ if text.parse::<SocketAddr>().is_ok() => Ok(()),
         // An IPv6 address may be followed by an interface name, which only the resolver understands.
         Some((host, _)) if host.split_once('%').is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok()) => Ok(()),
         Some((host, _)) if host.contains('.') && is_numeric(host) => {
-            refuse("an IPv4 address has four numbers up to 255")
+            reject("an IPv4 address has four numbers up to 255")
         }
         Some((host, _)) if !host.is_empty() && is_host_name(host) => Ok(()),
-        Some((host, _)) if host.contains("::") => refuse("write an IPv6 address in brackets, such as \"[::1]:8090\""),
-        _ => refuse("write host:port, such as \"127.0.0.1:8090\""),
+        Some((host, _)) if host.contains("::") => reject("write an IPv6 address in brackets, such as \"[::1]:8090\""),
+        _ => reject("write host:port, such as \"127.0.0.1:8090\""),
     }
 }
 

@@ -157,8 +157,8 @@ impl Capacities {
 
     /// `None` unless `bytes` are exactly the result of [`Capacities::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (capacities, programs) = postcard::take_from_bytes(bytes).ok()?;
-        Some(Self(capacities, postcard::from_bytes(programs).unwrap_or_default()))
+        let (capacities, binaries) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Self(capacities, postcard::from_bytes(binaries).unwrap_or_default()))
             .filter(|capacities| capacities.encode() == bytes)
     }
 }

@@ -346,7 +346,7 @@ impl Journal {
     }
 
     /// The metadata for the part written so far.
-    pub fn draft(&self) -> Option<&SnapshotMeta> {
+    pub fn partial_snapshot(&self) -> Option<&SnapshotMeta> {
         self.snapshots.draft.as_ref().map(|draft| &draft.meta)
     }
 
@@ -485,7 +485,7 @@ impl Journal {
         let segments = self.manifest.iter().map(|entry| entry.number).chain(snapshots.spares.iter().copied());
         let known: Vec<FileId> = (segments.chain(self.creation.as_ref().and_then(|creation| creation.old)))
             .map(FileId::Segment)
-            .chain(stored.snapshot.iter().chain(self.draft()).map(file_of))
+            .chain(stored.snapshot.iter().chain(self.partial_snapshot()).map(file_of))
             .chain(snapshots.draft.as_ref().and_then(|draft| draft.replaced_file))
             .chain(snapshots.to_remove.iter().chain(&snapshots.kept).copied())
             .chain(snapshots.obsolete_ops.iter().map(|(_, file)| *file))

@@ -26,7 +26,7 @@ pub struct Metadata {
     /// The members that this disk has left behind in a takeover, until the cluster has its old size again.
     pub former_members: BTreeMap<NodeId, Addresses>,
     /// The roles with which those members should come back. Empty if the old cluster had only voters.
-    pub former_roles: BTreeMap<NodeId, Role>,
+    pub former_roles: BTreeMap<NodeId, ConfiguredRole>,
     /// A takeover must name the cluster even if the identity is lost.
     pub cluster: Option<ClusterId>,
     /// The [`Intent::first_members`](super::Intent::first_members) with which this disk began empty.

@@ -263,11 +263,11 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn admit_queued(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, machine, .. } = self;
-        replica.check_queued(&mut StepContext { now: *now, rng, journal, out }, |request, programs| match &request.command {
+        replica.check_queued(&mut StepContext { now: *now, rng, journal, out }, |request, binaries| match &request.command {
             Command::Request { session, sequence, payload, .. }
                 if !payload.is_empty() && !machine.has_executed(*session, *sequence) =>
             {
-                machine.service().admit(payload, programs).map_err(Rejection::Invalid)
+                machine.service().admit(payload, binaries).map_err(Rejection::Invalid)
             }
             _ => Ok(()),
         });

@@ -203,7 +203,7 @@ impl<S: Service> Node<S> {
     /// Returns whether the blocks make up the state that `meta` describes.
     #[inline(never)]
     fn finish_restore(&mut self, meta: &SnapshotMeta) -> bool {
-        let is_complete = self.journal.spec() == Some(meta);
+        let is_complete = self.journal.partial_snapshot() == Some(meta);
         let restorer = self.restorer.take().filter(|_| is_complete);
         let restored = restorer.and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
         self.restored = restored.filter(|(_, history)| history.feature_level() <= self.config.options.level);
@@ -299,7 +299,7 @@ impl<S: Service> Node<S> {
     pub(super) fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
         let snapshot = newest.map(Box::new);
         let in_memory = self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::encoded_bytes);
-        ClientResponse::Snapshot { tag, snapshot, written: self.journal.spec().map_or(in_memory, |meta| meta.length) }
+        ClientResponse::Snapshot { tag, snapshot, written: self.journal.partial_snapshot().map_or(in_memory, |meta| meta.length) }
     }
 
     /// Passes each block that was read from disk to the client or peer that waits for it.

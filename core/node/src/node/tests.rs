@@ -23,7 +23,7 @@ impl RamCluster<Tape> {
 }
 
 impl Node<Tape> {
-    pub(crate) fn with_context<R>(&mut self, act: impl FnOnce(&mut Replica, &mut StepContext) -> R) -> R {
+    pub(crate) fn with_test_context<R>(&mut self, act: impl FnOnce(&mut Replica, &mut StepContext) -> R) -> R {
         let mut out = Vec::new();
         act(
             &mut self.replica,

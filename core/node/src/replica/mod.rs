@@ -195,12 +195,12 @@ impl Replica {
     #[cold]
     fn contradicts_leader(&self, now: Time, message: &PeerMessage) -> bool {
         let member = &self.member;
-        let lock_requests_more = match message {
+        let claims_more = match message {
             PeerMessage::SnapshotOffer { meta } => meta.index > member.commit_index(),
             PeerMessage::SnapshotAsk { above } => *above > member.commit_index(),
             _ => is_from_later_epoch(member, message),
         };
-        lock_requests_more
+        claims_more
             && member.may_vote()
             && member.paxos.epoch_boundary().is_none()
             && !member.lacks_batches()

@@ -365,7 +365,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         node: NodeId(0),
         incarnation: Incarnation(4),
         cluster: Some(ClusterId(5)),
-        role: Role::Leader,
+        role: ReportedRole::Leader,
         view: VIEW,
         leader: Some(NodeId(2)),
         members: vec![NodeId(0), NodeId(1), NodeId(2)],

@@ -58,20 +58,20 @@ impl Clocks {
     fn write(&mut self) {
         assert!((0..40).any(|_| {
             self.wait();
-            self.cluster.nodes().any(|node| node.status().role == Role::Leader)
+            self.cluster.nodes().any(|node| node.status().role == ReportedRole::Leader)
         }));
         let revision = write(&mut self.cluster, Operation::put(b"key", b""));
         self.wait();
         self.truth.push((self.true_time(), revision));
     }
 
-    fn check_responses(&mut self, must_response: bool) {
+    fn check_responses(&mut self, must_respond: bool) {
         for &(time, revision) in &self.truth {
             let mut reply = Vec::new();
             leader(&mut self.cluster).service().query(&payload(Operation::RevisionAt { time }), &mut reply);
             match Reply::decode(&reply) {
                 Ok(Reply::Outcomes(it)) if it[..] == [OperationReply::Number(revision.0.cast_signed())] => {}
-                Ok(Reply::Rejected(ExecutionError::DoubtfulTime(_))) if !must_response => {}
+                Ok(Reply::Rejected(ExecutionError::DoubtfulTime(_))) if !must_respond => {}
                 reply => panic!("the revision at {time} was {revision}, not {reply:?}"),
             }
         }
@@ -94,7 +94,7 @@ fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
     ] {
         println!("{case:?}");
         let (clocks, is_minority) = (&mut Clocks::new(members, 0), 2 * wrong < members);
-        let (must_response, mut backup_time) = (is_minority || !restarts, UnixTime::UNKNOWN);
+        let (must_respond, mut backup_time) = (is_minority || !restarts, UnixTime::UNKNOWN);
         for error in [error, 0] {
             clocks.errors[..usize::from(wrong)].fill(error);
             if restarts {
@@ -106,15 +106,15 @@ fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
                 let report = BackupRequest::Report { time: UnixTime(u64::MAX), warn_after: STEP };
                 write(&mut clocks.cluster, Operation::Backup(report));
             }
-            if must_response || error == 0 {
-                clocks.check_responses(is_minority || must_response && error == 0);
+            if must_respond || error == 0 {
+                clocks.check_responses(is_minority || must_respond && error == 0);
             }
         }
         let now = clocks.true_time();
         write(&mut clocks.cluster, Operation::put(b"key", b""));
         let store = leader(&mut clocks.cluster).service();
         assert!(store.key_timestamp(b"key").unwrap().time.0.abs_diff(now.0) <= 1000, "the time of day stays wrong");
-        assert!(!must_response || store.usage().backup.unwrap().time.0.abs_diff(backup_time.0) <= 1000);
+        assert!(!must_respond || store.usage().backup.unwrap().time.0.abs_diff(backup_time.0) <= 1000);
         audit(&mut clocks.cluster);
     }
 }

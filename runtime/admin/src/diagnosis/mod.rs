@@ -145,7 +145,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::QUOTA_EXCEEDED, remedies::quota),
     Local(&conditions::TOO_SMALL, remedies::smallest_member),
     Local(&conditions::ALARM, remedies::alarm),
-    Local(&conditions::CONNECTIONS_REJECTED, remedies::connections),
+    Local(&conditions::CONNECTIONS_REFUSED, remedies::connections),
     Local(&conditions::CERTIFICATE_INVALID, remedies::invalid_certificate),
     Local(&conditions::FOREIGN_MEMBER, quarantine::foreign_member),
     Local(&conditions::OVERLOADED, remedies::overloaded),

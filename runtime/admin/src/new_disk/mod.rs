@@ -10,14 +10,14 @@ use crate::{
 use iosdb_config::ConfigError;
 use iosdb_core::{NodeId, Nanos, lifecycle::Joiner};
 use iosdb_engine_client::{Operator, driver::query_status};
-use iosdb_server::lifecycle::Placement;
+use iosdb_server::lifecycle::JoinTarget;
 
 /// A timeout that suffices for members 2 s away, with TLS and a login.
 const DISTANT_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// Asks once. Without a leader, it doubles the timeout of `cluster`, because the members may merely be far away.
 /// `advice` is appended in that case.
-pub fn find_join_target(cluster: &mut Cluster, id: NodeId, advice: &str) -> Result<Placement, ConfigError> {
+pub fn find_join_target(cluster: &mut Cluster, id: NodeId, advice: &str) -> Result<JoinTarget, ConfigError> {
     let members = query_all(cluster)?;
     // Any user may join, but a report needs the role `ios:monitor`.
     let status_of = |member: &PolledMember| match member.access_error() {

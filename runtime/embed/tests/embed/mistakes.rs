@@ -23,7 +23,7 @@ macro_rules! machine {
             type Command = $type;
             type Reply = String;
             type Query = usize;
-            type EncodedReply = String;
+            type QueryReply = String;
 
             fn apply(&mut self, $command: $type, _: &Context) -> String {
                 let $state = self;

@@ -78,7 +78,7 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
     let site = Site::new(3, "");
     let client = Client::<Bank>::new(&site.config).unwrap();
     let mut members = [0, 1, 2].map(|id| Some(Process::start(&site, id, "bootstrap")));
-    let ask = |member: &mut Option<Process>, line: &str| {
+    let send_request = |member: &mut Option<Process>, line: &str| {
         // The bank has a short timeout, so this client waits for the election.
         client.query(0).unwrap();
         member.as_mut().unwrap().send_request(line)

@@ -308,7 +308,7 @@ fn the_leader_admits_what_the_old_version_can_read_without_a_loss() {
     }
     let leader = Typed::<Sink<New>>::default();
     let (old, new) = (Typed::<Sink<Old>>::default().program(), leader.program());
-    let programs = BTreeMap::from([(NodeId(0), new.as_ref()), (NodeId(1), old.as_ref())]);
+    let binaries = BTreeMap::from([(NodeId(0), new.as_ref()), (NodeId(1), old.as_ref())]);
     for (command, missing) in [
         (New::Clear, Some("`Clear`")),
         (New::Say("Clear".into()), None),
@@ -322,7 +322,7 @@ fn the_leader_admits_what_the_old_version_can_read_without_a_loss() {
         (New::Paint(Some(NewColor::Blue)), Some("`Blue`")),
     ] {
         let request = iosdb_typed::Request::<Sink<New>>::Command(command).encode().unwrap();
-        let rejection = leader.admit(&request, &programs).err();
+        let rejection = leader.admit(&request, &binaries).err();
         assert_eq!(rejection.as_ref().and_then(|why| why.split(' ').next()), missing);
         assert!(missing.is_some() || iosdb_typed::Request::<Sink<Old>>::decode(&request).is_ok());
     }
@@ -343,7 +343,7 @@ fn members_of_a_type_with_very_many_names_reach_each_other() {
         c: T,
     }
     type Huge = Option<Wide<Fields<Wide<Fields<Wide<Fields<Result<u8, u8>>>>>>>>;
-    assert_eq!(Typed::<Sink<Huge>>::default().program().unwrap().names.len(), iosdb_core::ServerBinary::NAMES_MAX);
+    assert_eq!(Typed::<Sink<Huge>>::default().program().unwrap().names.len(), iosdb_core::BinaryInfo::NAMES_MAX);
     let site = Site::new(2, "");
     let members = [0, 1].map(|id| site.start::<Sink<Huge>>(id, Start::Bootstrap).unwrap());
     members[0].propose(None).unwrap();

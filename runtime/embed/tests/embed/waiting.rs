@@ -138,7 +138,7 @@ fn await_job(client: Client<Queue>) -> thread::JoinHandle<Result<Option<usize>, 
 }
 
 #[test]
-fn waits_and_lock_requests_outlast_a_failover_and_a_restore() {
+fn waits_and_claims_outlast_a_failover_and_a_restore() {
     let site = Site::new(3, "");
     let members = [0, 1, 2].map(|id| site.start::<Queue>(id, Start::Bootstrap).unwrap());
     let outsider = Client::<Queue>::new(&site.config).unwrap();

@@ -269,16 +269,16 @@ impl Reloader {
         {
             return Err(file_error);
         }
-        let refuse = |why: &str| Err(file_error(&self.files.certificate, why.to_owned()));
+        let reject = |why: &str| Err(file_error(&self.files.certificate, why.to_owned()));
         let (old_names, new_names) = (&self.loaded.chain[0].names, &new.chain[0].names);
         if !self.covers_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
         {
-            return refuse("has none of the names of the certificate in use. If that is intended, restart the member");
+            return reject("has none of the names of the certificate in use. If that is intended, restart the member");
         }
         let top_of_chain = new.certification_path().pop().expect("a path starts with the leaf certificate");
         if self.loaded.certification_path()[1..].iter().any(|intermediate| intermediate.subject == top_of_chain.issuer)
         {
-            return refuse("lacks an intermediate certificate that the file in use has. Append it");
+            return reject("lacks an intermediate certificate that the file in use has. Append it");
         }
         Ok(())
     }

@@ -89,7 +89,7 @@ conditions! {
     QUOTA_EXCEEDED = error("quota-exceeded", quota_exceeded);
     TOO_SMALL = error("too-small", too_small);
     ALARM = error("alarm", alarm);
-    CONNECTIONS_REJECTED = error("connections-refused", connections_refused);
+    CONNECTIONS_REFUSED = error("connections-refused", connections_refused);
     CERTIFICATE_INVALID = error("certificate-invalid", certificate_invalid);
     ADDRESS_CHANGED = error("address-changed", address_changed);
     FOREIGN_MEMBER = warning("foreign-member", foreign_member);

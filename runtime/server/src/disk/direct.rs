@@ -27,12 +27,12 @@ pub(super) fn read_first_block(directory_handle: &DirectoryHandle, id: FileId) -
 /// Reads past the page cache. The result is shorter than `length` only at the end of the file.
 #[cfg(target_os = "linux")]
 pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
-    use rustix::fs::{Hint, OFlags, fadvise, fcntl_setfl};
+    use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
     match fcntl_setfl(file, OFlags::DIRECT).map_err(io::Error::from).and_then(|()| read_blocks(file, offset, length)) {
         // The file system has no direct I/O, or has larger blocks. Dropping the cached pages has the same effect.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             fcntl_setfl(file, OFlags::empty())?;
-            fadvise(file, 0, None, Hint::DontNeed)?;
+            fadvise(file, 0, None, Advice::DontNeed)?;
             read_blocks(file, offset, length)
         }
         result => result,

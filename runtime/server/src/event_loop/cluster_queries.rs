@@ -130,13 +130,13 @@ impl<S: Service> EventLoop<S> {
         while let Some(question) = self.pending_queries.pop_front_if(PendingQuery::collect_lists) {
             let PendingQuery { from, number, .. } = question;
             let caller = question.caller.borrowed();
-            let may_response = match question.topic {
+            let may_respond = match question.topic {
                 Topic::Overview => true,
                 // The asking member may have a new disk, on which authentication is still off.
                 Topic::Events => self.node.service().authorize(caller, Action::Use(ClusterPermission::Monitor)).is_ok(),
                 Topic::Top | Topic::Clients => self.node.knows_permissions_of(caller),
             };
-            let part = may_response.then(|| self.respond_to_cluster_query(now, question));
+            let part = may_respond.then(|| self.respond_to_cluster_query(now, question));
             self.send_cluster_query(from, ClusterQueryMessage::QueryReply { number, part });
         }
         while let Some((request, parts)) = self.cluster_queries.take_finished(now) {

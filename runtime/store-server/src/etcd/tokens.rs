@@ -58,7 +58,7 @@ impl Flags {
                 ))
             }
             (ttl, wanted) => {
-                (ttl != wanted).then(|| self.error("auth-token-ttl", format!("changed to {}", ttl.span())))
+                (ttl != wanted).then(|| self.error("auth-token-ttl", format!("changed to {}", ttl.duration())))
             }
         }
     }

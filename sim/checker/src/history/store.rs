@@ -16,9 +16,9 @@ use iosdb_store::{
 
 /// Encodes a request. Fails for a request that the store would refuse as malformed, such as one that writes a key
 /// twice. No history may contain such a request.
-pub fn encode_request(verbs: &[StoreCommand]) -> Result<Bytes, BadRequest> {
+pub fn encode_request(commands: &[StoreCommand]) -> Result<Bytes, BadRequest> {
     let mut request = Vec::new();
-    for verb in verbs {
+    for verb in commands {
         let mut range_end = Vec::new();
         let operation = match verb {
             StoreCommand::Get { key } => Operation::get(&key.0),

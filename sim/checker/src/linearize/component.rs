@@ -302,8 +302,8 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
     let mut is_register = group.len() == 1;
     for &id in ids {
         let op = compiler.op(id as usize, &operations[id as usize]);
-        let verbs = &compiler.commands[op.commands.0 as usize..op.commands.1 as usize];
-        is_register &= matches!(verbs, [CompiledCommand::Key(..)]);
+        let commands = &compiler.commands[op.commands.0 as usize..op.commands.1 as usize];
+        is_register &= matches!(commands, [CompiledCommand::Key(..)]);
         ops.push(op);
     }
     let initial = |(position, key): (u32, &u32)| {
@@ -373,20 +373,20 @@ impl<'h> Compiler<'_, 'h> {
                 self.commands.push(compiled_command);
             }
         }
-        let verbs = &self.commands[from..];
-        let (blind_write_key, overwritten_key) = match verbs {
+        let commands = &self.commands[from..];
+        let (blind_write_key, overwritten_key) = match commands {
             [CompiledCommand::Key(key, Action::Put(_))] => (*key, *key),
             [CompiledCommand::Key(key, Action::Append(_))] => (*key, NONE),
             _ => (NONE, NONE),
         };
-        let writes = operation.request.iter().any(StoreCommand::writes) && !verbs.iter().all(is_read_only);
+        let writes = operation.request.iter().any(StoreCommand::writes) && !commands.iter().all(is_read_only);
         Op {
             id,
             earliest: operation.earliest(),
             deadline: operation.deadline(),
             commands: (from as u32, self.commands.len() as u32),
             writes,
-            class: if writes { self.classes.of(verbs) } else { NONE },
+            class: if writes { self.classes.of(commands) } else { NONE },
             blind_write_key,
             overwritten_key,
         }
@@ -492,16 +492,16 @@ struct Classes<'h> {
 }
 
 impl<'h> Classes<'h> {
-    fn of(&mut self, verbs: &[CompiledCommand<'h>]) -> u32 {
-        let (expected_value, written) = match verbs {
+    fn of(&mut self, commands: &[CompiledCommand<'h>]) -> u32 {
+        let (expected_value, written) = match commands {
             [CompiledCommand::Key(_, Action::Put(value))] => (NONE, *value),
             [CompiledCommand::Key(_, Action::Swap(expected_value, value))] => (*expected_value, *value),
             _ => {
-                if let Some(class) = self.complex_classes.get(verbs) {
+                if let Some(class) = self.complex_classes.get(commands) {
                     return *class;
                 }
                 self.count += 1;
-                self.complex_classes.insert(verbs.to_vec(), self.count - 1);
+                self.complex_classes.insert(commands.to_vec(), self.count - 1);
                 return self.count - 1;
             }
         };

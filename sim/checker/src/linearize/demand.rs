@@ -51,13 +51,13 @@ impl Demand {
         let mut written_keys = Vec::new();
         for (at, op) in component.ops.iter().enumerate() {
             written_keys.clear();
-            let verbs = &component.commands[op.commands.0 as usize..op.commands.1 as usize];
+            let commands = &component.commands[op.commands.0 as usize..op.commands.1 as usize];
             let reads_at = demand.lists.len();
-            verbs.iter().for_each(|compiled_command| demand.add_reads(compiled_command, &mut written_keys));
+            commands.iter().for_each(|compiled_command| demand.add_reads(compiled_command, &mut written_keys));
             let writes_at = demand.lists.len();
-            verbs.iter().for_each(|compiled_command| demand.add_writes(compiled_command, &component.values));
+            commands.iter().for_each(|compiled_command| demand.add_writes(compiled_command, &component.values));
             let wildcards_at = demand.lists.len();
-            verbs.iter().for_each(|compiled_command| demand.add_wildcards(compiled_command, &component.values));
+            commands.iter().for_each(|compiled_command| demand.add_wildcards(compiled_command, &component.values));
             demand.ranges.push([reads_at as u32, writes_at as u32, wildcards_at as u32]);
             for position in reads_at..writes_at {
                 let value = demand.lists[position] as usize;

@@ -77,7 +77,7 @@ coverage_points! {
     /// A leader that a change has made a reader hands over.
     ReaderHandsOver = "reader_hands_over",
     /// A reader answers a write.
-    ReaderResponsesWrite = "reader_answers_write",
+    ReaderRespondsToWrite = "reader_answers_write",
     /// Two members lead at once, each in its own view.
     TwoLeaders = "two_leaders",
     /// A zone stays lost for longer than an election may take, and the other members go on.

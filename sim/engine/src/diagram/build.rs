@@ -4,7 +4,7 @@ use super::{
     Window,
     labels::{Label, client_event_label, family, node_event_label},
     model::{
-        CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Nanos,
+        CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Span,
         Verdict, Write, WriteStatus,
     },
     text::Commentary,
@@ -586,7 +586,7 @@ impl Builder {
     }
 
     fn add_span(&mut self, lane: u8, what: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
-        self.diagram.spans.push(Nanos { lane, what, from, to, text, view });
+        self.diagram.spans.push(Span { lane, what, from, to, text, view });
     }
 }
 

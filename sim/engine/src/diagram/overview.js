@@ -1,5 +1,5 @@
 
-// ---- The overview of story/overview.rs. Time runs to the right: outages, a lane for each member, and the answers.
+// ---- The overview of explanation/overview.rs. Time runs to the right: outages, a lane for each member, and the answers.
 const chart = byId("chart"), brush = chart.getContext("2d");
 const CHART_LEFT = 76, CHART_RIGHT = 18, BAR_WIDTH = 6;
 /// In nanoseconds: zooming in below the first shows arrows. So does a click, if at most the second is in sight.

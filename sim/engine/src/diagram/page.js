@@ -191,7 +191,7 @@ const screen = (y) => TOP + y * state.zoom - state.scroll;
 const laneWidth = () => Math.max((width - GUTTER - MARGIN) / Math.max(rows.length, 1), LANE_MIN);
 const laneX = (lane) => columns[lane];
 const millis = (time) => Number((time / 1e6).toPrecision(3)) + " ms";
-/// Times and indexes are written as in words/mod.rs.
+/// Times and indexes are written as in describe/mod.rs.
 const clock = (time, digits = 3) => (Math.floor(time / 10 ** (9 - digits)) / 10 ** digits).toFixed(digits) + " s";
 const indexName = (index) => index < RESTORE_GAP ? String(index) : `1:${index - RESTORE_GAP}`;
 

@@ -79,7 +79,7 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
     assert_eq!((down.lane, down.from, down.to), (1, 400_000_000, 500_000_000));
     for span in &diagram.spans {
         assert!(span.from <= span.to && span.to <= diagram.ended, "{span:?}");
-        let must_not_overlap = |other: &&model::Nanos| {
+        let must_not_overlap = |other: &&model::Span| {
             span.what == LaneState::Down
                 && other.what != LaneState::Down
                 && other.what != LaneState::Slow

@@ -1,4 +1,4 @@
-//! The parts of the oracle `rights` that depend on time.
+//! The parts of the oracle `permissions` that depend on time.
 //!
 //! - A member serves a user's reads at no more than the user's rate, after a burst of one second's worth. It refuses a
 //!   request for a limit only if the user has that limit and has sent enough to reach it.

@@ -1,4 +1,4 @@
-//! The oracle `rights`: the members' authorization decisions must match the [model](crate::store_model).
+//! The oracle `permissions`: the members' authorization decisions must match the [model](crate::store_model).
 //!
 //! - A write is executed only if its caller owns the session and is authorized at the write's position in the log.
 //! - A member sends a reply, an event or a denial only if that response is correct in at least one of the states that
@@ -235,11 +235,11 @@ mod tests {
 
     /// Whether the oracle reports a violation if the client sends `body` and gets `response`.
     fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
-        let (fixture, mut rights, id, connection) = (with_users(), Permissions::default(), NodeId(0), ConnectionId(0));
+        let (fixture, mut permissions, id, connection) = (with_users(), Permissions::default(), NodeId(0), ConnectionId(0));
         let request = ClientRequest::new(1, body.clone()).by(certified(client_id));
         let event = &fixture.event(Kind::Ended);
-        rights.on_request(event, id, connection, &request, RESTORED);
-        let verdict = rights.check_permissions(
+        permissions.on_request(event, id, connection, &request, RESTORED);
+        let verdict = permissions.check_permissions(
             event,
             id,
             (RESTORED, RESTORED),

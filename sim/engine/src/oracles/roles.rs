@@ -55,7 +55,7 @@ impl Roles {
             }
             Kind::Replied { id, response: ClientResponse::Written { .. }, .. } => {
                 let is_reader = event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == ConfiguredRole::Reader);
-                sometimes!(event.tally(), ReaderResponsesWrite, is_reader);
+                sometimes!(event.tally(), ReaderRespondsToWrite, is_reader);
             }
             Kind::Sample { .. } => return self.check_leader(event),
             _ => {}

@@ -5,7 +5,7 @@ use super::{
     argument::Argument,
     check,
     parse::{Tokens, node, duration, unknown_token},
-    tokens::{has_client_quotes, quote, word_of},
+    tokens::{has_client_quotes, quote, token_of},
 };
 use iosdb_checker::history::{CommandReply, Outcome};
 use iosdb_core::{NodeId, NodeSet, Nanos};
@@ -239,7 +239,7 @@ impl fmt::Display for Expectation {
         let word = match &self.result {
             Expected::Value(value) if KEYWORDS.iter().any(|(word, _)| word.as_bytes() == value) => quote(value),
             Expected::Value(value) if has_client_quotes(value) => quote(value),
-            Expected::Value(value) => word_of(value),
+            Expected::Value(value) => token_of(value),
             other => KEYWORDS.iter().find(|(_, result)| result == other).expect("the others are keywords").0.into(),
         };
         write!(f, "expect {word}")?;

@@ -2,7 +2,7 @@
 
 use super::{
     parse::Tokens,
-    tokens::{Token, word_of},
+    tokens::{Token, token_of},
 };
 use iosdb_core::service::Access;
 use std::fmt;
@@ -44,7 +44,7 @@ impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.access == Access::Write { "propose" } else { "query" })?;
         self.words.iter().try_for_each(|word| {
-            let is_plain = word.split(|byte| *byte == b'=').all(|part| word_of(part).as_bytes() == part);
+            let is_plain = word.split(|byte| *byte == b'=').all(|part| token_of(part).as_bytes() == part);
             write!(f, " {}", Token { bytes: word.clone(), quoted: !is_plain || begins_assertion(word) }.to_text())
         })
     }

@@ -69,8 +69,8 @@ impl Command {
         })?;
         let has_names = !split_before(text, |word| name_in(word).is_some()).1.is_empty();
         match (&kind, List::new(&template).items().map(recorded_command).collect()) {
-            (CommandKind::Unrecorded, Some(verbs)) if !has_names => {
-                kind = CommandKind::Recorded(Operation { mode, commands: verbs });
+            (CommandKind::Unrecorded, Some(commands)) if !has_names => {
+                kind = CommandKind::Recorded(Operation { mode, commands: commands });
             }
             (CommandKind::Watch { .. }, _) => require(mode == ReadMode::Leader && !has_names, || {
                 "a watch takes neither a kind of read nor the name of a lease".into()
@@ -149,14 +149,14 @@ fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(A
     };
     let parsed = text::parse_line(&line);
     let verb = line.split(' ').next().unwrap_or_default();
-    let verbs = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
+    let commands = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
     if parsed.as_ref().is_err_and(|why| why.0.starts_with(&format!("{verb:?} is not a command"))) {
-        let mut known: Vec<&str> = verbs.chain(["if", "watch", "lock", "unlock"]).collect();
+        let mut known: Vec<&str> = commands.chain(["if", "watch", "lock", "unlock"]).collect();
         known.dedup();
         return Err(unknown_token("command", verb, known));
     }
     // Otherwise the `--all` of `delete --all` would be a key.
-    let is_known = |word: &str| verbs.clone().any(|verb| text::is_option(verb.as_bytes(), word.as_bytes()));
+    let is_known = |word: &str| commands.clone().any(|verb| text::is_option(verb.as_bytes(), word.as_bytes()));
     match split_before(&line, |word| word.starts_with("--") && !is_known(word)).1.split([' ', '=']).next() {
         None | Some("") => {}
         Some("--read") => return Err("the kind of read comes first, as in \"c0 stale get k\"".into()),

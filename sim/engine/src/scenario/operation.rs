@@ -4,7 +4,7 @@ use super::{
     check,
     fields::{Percent, Value},
     parse::{Tokens, unknown_token},
-    tokens::word_of,
+    tokens::token_of,
 };
 use crate::{
     choice::{Chooser, Stream},
@@ -52,7 +52,7 @@ impl LockAction {
 
 impl fmt::Display for LockAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", if self.ttl.is_some() { "lock" } else { "unlock" }, word_of(&self.name))?;
+        write!(f, "{} {}", if self.ttl.is_some() { "lock" } else { "unlock" }, token_of(&self.name))?;
         self.ttl.filter(|ttl| *ttl != Self::DEFAULT_TTL).map_or(Ok(()), |ttl| write!(f, " ttl={ttl}"))
     }
 }
@@ -90,8 +90,8 @@ pub enum StoreCommand {
 
 impl Operation {
     /// An operation that only the leader is allowed to answer.
-    pub fn by_leader(verbs: Vec<StoreCommand>) -> Self {
-        Self { mode: ReadMode::Leader, commands: verbs }
+    pub fn by_leader(commands: Vec<StoreCommand>) -> Self {
+        Self { mode: ReadMode::Leader, commands: commands }
     }
 
     /// Whether two of its verbs can write the same key.
@@ -102,7 +102,7 @@ impl Operation {
 
     /// Whether the operation changes nothing, so that it can be sent as a read.
     pub fn is_read(&self) -> bool {
-        self.commands.iter().all(|verb| matches!(verb, StoreCommand::Get(_) | StoreCommand::Exists(_) | StoreCommand::Count | StoreCommand::List { .. }))
+        self.commands.iter().all(|store_command| matches!(store_command, StoreCommand::Get(_) | StoreCommand::Exists(_) | StoreCommand::Count | StoreCommand::List { .. }))
     }
 }
 
@@ -138,19 +138,19 @@ impl StoreCommand {
 impl fmt::Display for StoreCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StoreCommand::Get(key) => write!(f, "get {}", word_of(key)),
-            StoreCommand::Put(key, value) => write!(f, "put {} {}", word_of(key), word_of(value)),
-            StoreCommand::Delete(key) => write!(f, "delete {}", word_of(key)),
-            StoreCommand::Exists(key) => write!(f, "exists {}", word_of(key)),
+            StoreCommand::Get(key) => write!(f, "get {}", token_of(key)),
+            StoreCommand::Put(key, value) => write!(f, "put {} {}", token_of(key), token_of(value)),
+            StoreCommand::Delete(key) => write!(f, "delete {}", token_of(key)),
+            StoreCommand::Exists(key) => write!(f, "exists {}", token_of(key)),
             StoreCommand::Count => f.write_str("count"),
             StoreCommand::List { prefix, limit, from, keys_only } => {
                 let option = if *keys_only { " --keys-only" } else { "" };
-                write!(f, "ls {} --limit {limit}{option} (from {})", word_of(prefix), word_of(from))
+                write!(f, "ls {} --limit {limit}{option} (from {})", token_of(prefix), token_of(from))
             }
             StoreCommand::Absent(key, value) => {
-                write!(f, "if version({0}) = 0 then put {0} {1} end", word_of(key), word_of(value))
+                write!(f, "if version({0}) = 0 then put {0} {1} end", token_of(key), token_of(value))
             }
-            StoreCommand::Cas(key, old, new) => write!(f, "cas {} {} {}", word_of(key), word_of(old), word_of(new)),
+            StoreCommand::Cas(key, old, new) => write!(f, "cas {} {} {}", token_of(key), token_of(old), token_of(new)),
         }
     }
 }
@@ -351,7 +351,7 @@ impl Workload {
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
         let choice_key = |decision: u64| [u64::from(client), u64::from(number), decision];
         let roll = |decision| choose.between(0, 99, Stream::Operation, &choice_key(decision));
-        let verb = |position: u64, is_read: bool| self.store_command(choose, client, number, position, is_read);
+        let store_command = |position: u64, is_read: bool| self.store_command(choose, client, number, position, is_read);
         if roll(0) < u64::from(self.reads.0) {
             let mode = match () {
                 () if roll(3) < u64::from(self.participant.0) => ReadMode::Participant,

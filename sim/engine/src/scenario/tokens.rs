@@ -105,7 +105,7 @@ fn quoted_token(text: &str) -> Result<(Token, &str), String> {
 }
 
 /// Formats a byte string as a word: unquoted if that is unambiguous, otherwise in quotes.
-pub fn word_of(bytes: &[u8]) -> String {
+pub fn token_of(bytes: &[u8]) -> String {
     let needs_no_quotes = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\#;=".contains(byte);
     match std::str::from_utf8(bytes) {
         Ok(text) if !bytes.is_empty() && bytes.iter().all(needs_no_quotes) => text.to_string(),
@@ -158,12 +158,12 @@ mod tests {
     fn all_bytes_round_trip() {
         for byte in 0..=255u8 {
             for bytes in [vec![byte], vec![b'a', byte], vec![byte, b' ', byte]] {
-                let words = split(&word_of(&bytes)).unwrap();
+                let words = split(&token_of(&bytes)).unwrap();
                 assert_eq!(words.len(), 1, "{bytes:?}");
                 assert_eq!(words[0].bytes, bytes);
             }
         }
-        assert_eq!(word_of(b""), "\"\"");
-        assert_eq!(word_of(b"0.12.1"), "0.12.1");
+        assert_eq!(token_of(b""), "\"\"");
+        assert_eq!(token_of(b"0.12.1"), "0.12.1");
     }
 }

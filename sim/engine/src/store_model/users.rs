@@ -217,12 +217,12 @@ impl State {
     /// Whether a caller may perform `action` in this state. Members are trusted.
     pub fn verdict(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         let Some(user) = self.users.identify(caller)? else { return Ok(()) };
-        let rights = Permissions { state: self, name: caller.user().unwrap_or_default(), user };
+        let permissions = Permissions { state: self, name: caller.user().unwrap_or_default(), user };
         let is_allowed = user.roles.contains(ROOT)
             || match action {
-                Action::Request(request) => rights.allow_all(List::new(request)),
-                Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|it| rights.cover(it.keys, Allow::Read)),
-                Action::Use(right) => rights.include_permission(right),
+                Action::Request(request) => permissions.allow_all(List::new(request)),
+                Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|it| permissions.cover(it.keys, Allow::Read)),
+                Action::Use(right) => permissions.include_permission(right),
             };
         if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }
     }

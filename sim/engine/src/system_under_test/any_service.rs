@@ -4,7 +4,7 @@
 #![deny(clippy::missing_trait_methods)]
 
 use iosdb_core::{
-    CallerRef, Configuration, BinaryInfo, Programs, Revision, Nanos, Time, UnixTime,
+    CallerRef, Configuration, BinaryInfo, MemberBinaries, Revision, Nanos, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
@@ -103,8 +103,8 @@ impl Service for AnyService {
         delegate!(self, service => service.version())
     }
 
-    fn admit(&self, request: &[u8], programs: &Programs) -> Result<(), String> {
-        delegate!(self, service => service.admit(request, programs))
+    fn admit(&self, request: &[u8], binaries: &MemberBinaries) -> Result<(), String> {
+        delegate!(self, service => service.admit(request, binaries))
     }
 
     fn fingerprint(&self) -> u64 {

@@ -107,12 +107,12 @@ impl World {
             (true, key) => (StoreCommand::Delete { key }, CommandReply::Deleted { found: true }),
             (false, key) => (StoreCommand::Put { key, value: after.value[..].into() }, CommandReply::Written { modified }),
         };
-        let (verbs, answers) = changes.iter().filter(|it| self.is_history_key(&it.after.key)).map(convert).unzip();
+        let (commands, answers) = changes.iter().filter(|it| self.is_history_key(&it.after.key)).map(convert).unzip();
         let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });
         let now = self.now().0;
         let client = self.scenario.cluster.clients;
         let origin = Origin::Outside(revision);
-        let position = self.history.invoke(now, client.into(), verbs);
+        let position = self.history.invoke(now, client.into(), commands);
         self.history.end(now, position, outcome);
         let execution_mode = ExecutionMode::Write;
         let request = Bytes::new();

@@ -561,17 +561,17 @@ impl World {
             mode => ExecutionMode::Read(mode),
         };
         self.outcome.coverage.record_variant(&operation.mode);
-        let verbs = to_history_commands(&operation);
-        verbs.iter().for_each(|verb| self.outcome.coverage.record_variant(verb));
-        self.send_operation(client_id, (execution_mode, encode(&operation)), verbs, origin, &operation);
+        let commands = to_history_commands(&operation);
+        commands.iter().for_each(|verb| self.outcome.coverage.record_variant(verb));
+        self.send_operation(client_id, (execution_mode, encode(&operation)), commands, origin, &operation);
     }
 
-    /// Makes a client submit a request. The history records it as `verbs`, and the trace as `text`.
+    /// Makes a client submit a request. The history records it as `commands`, and the trace as `text`.
     pub(super) fn send_operation(
         &mut self,
         client_id: u8,
         (execution_mode, request): (ExecutionMode, Bytes),
-        verbs: Vec<history::StoreCommand>,
+        commands: Vec<history::StoreCommand>,
         origin: Origin,
         text: &dyn fmt::Display,
     ) {
@@ -581,9 +581,9 @@ impl World {
         let number = client.operations_begun;
         client.pending.push(self.records.len());
         match execution_mode {
-            ExecutionMode::Read(ReadMode::Stale) => self.history.invoke_stale(invoked.0, u64::from(client_id), verbs),
+            ExecutionMode::Read(ReadMode::Stale) => self.history.invoke_stale(invoked.0, u64::from(client_id), commands),
             ExecutionMode::Read(ReadMode::Leader | ReadMode::Participant) | ExecutionMode::Write => {
-                self.history.invoke(invoked.0, u64::from(client_id), verbs)
+                self.history.invoke(invoked.0, u64::from(client_id), commands)
             }
         };
         let payload = request.clone();
@@ -669,7 +669,7 @@ impl World {
         self.emit(Kind::WaitEnded { position, is_done });
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
         // A denial is a valid final outcome for a client whose rights the administrator changes (`is_tenant`). The
-        // oracle `rights` has already checked it.
+        // oracle `permissions` has already checked it.
         let is_denied = matches!(
             outcome,
             Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(_)) }

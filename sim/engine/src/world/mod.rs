@@ -442,10 +442,10 @@ impl World {
         }
         outcome.end_time = self.now();
         outcome.counters.add(Counter::ChangesCommitted, self.last_epoch().0.into());
-        let Tally { checks, counters, marks } = self.tally.take();
+        let Tally { checks, counters, coverage } = self.tally.take();
         outcome.checks.add(&checks);
         outcome.counters.merge(&counters);
-        outcome.coverage.merge(&marks);
+        outcome.coverage.merge(&coverage);
         if let Some(ghost) = &self.ghost {
             outcome.checks.add(ghost.checks());
             outcome.model_steps = ghost.model_steps();

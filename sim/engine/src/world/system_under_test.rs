@@ -55,8 +55,8 @@ impl World {
             Access::Write => ExecutionMode::Write,
             Access::Read => ExecutionMode::Read(ReadMode::Leader),
         };
-        let verbs = vec![StoreCommand::Get { key: Data(call.words.join(&b' ').into()) }];
-        self.send_operation(client_id, (execution_mode, bytes.into()), verbs, origin, call);
+        let commands = vec![StoreCommand::Get { key: Data(call.words.join(&b' ').into()) }];
+        self.send_operation(client_id, (execution_mode, bytes.into()), commands, origin, call);
     }
 }
 

@@ -288,7 +288,7 @@ impl World {
         }
     }
 
-    pub fn trace_lock_request(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
+    pub fn trace_client_action(&mut self, client: u8, label: &'static str, text: impl FnOnce() -> String) {
         if self.is_traced() {
             self.trace(TraceEvent::LockRequest { client, label, text: text() });
         }

@@ -66,7 +66,7 @@ impl Driver<'_> {
     }
 
     /// Sends a burst of calls with the password of the user who has limits. They share the gateway's sessions with the
-    /// calls of all others. The oracles `rights` and `model` check the refusals at the member.
+    /// calls of all others. The oracles `permissions` and `model` check the refusals at the member.
     pub(super) fn call_as_limited_user(&mut self, client: u8, random: &mut Random) {
         let (is_wrong, kind, key) = (random.one_in(8), random.below(3), Bytes::from("k0"));
         let headers: &[_] =

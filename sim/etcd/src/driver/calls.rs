@@ -302,13 +302,13 @@ impl Driver<'_> {
     fn trace_reply(&mut self, context: &Context, is_first: bool, reply: Result<String, &Failure>) {
         let (client, Some(number)) = (context.client, context.number) else { return };
         let (outcome, text) = match reply {
-            Ok(text) if !is_first => return self.world.trace_lock_request(client, "etcd", || format!("receives {text}")),
+            Ok(text) if !is_first => return self.world.trace_client_action(client, "etcd", || format!("receives {text}")),
             Ok(text) => (Outcome::Done { revision: None, answers: Vec::new() }, text),
             Err(Failure::Rejected(_, text) | Failure::Error(_, text)) => (Outcome::NotDone, text.clone()),
             Err(Failure::Unknown(_, text)) => (Outcome::Unknown, text.clone()),
         };
         if !is_first {
-            return self.world.trace_lock_request(client, "etcd", || format!("sees the end of a stream: {text}"));
+            return self.world.trace_client_action(client, "etcd", || format!("sees the end of a stream: {text}"));
         }
         self.world.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use iosdb_core::{ConnectionId, Index, NodeId, Nanos, message::ReportedRole};
 use iosdb_sim::internals::{
     choice::Stream,
-    scenario::{MessageKind, event::Subject},
+    scenario::{MessageKind, event::MessageFields},
     world::{
         Phase,
         network::MessageKey,
@@ -121,7 +121,7 @@ impl Driver<'_> {
         }
         let link = self.etcd_link(connection, is_to_member);
         let kind = if is_to_member { MessageKind::Request } else { MessageKind::Response };
-        let subject = Subject { kind, view: None, index: None };
+        let subject = MessageFields { kind, view: None, index: None };
         let leaves_at = self.world.departure_time(link, || bytes.len() as u64);
         let arrivals =
             self.world.send_on_link(leaves_at, link, MessageKey { subject, number: 1 << 62 | connection as u64 });
@@ -147,7 +147,7 @@ impl Driver<'_> {
 
     fn schedule_reset(&mut self, connection: usize) {
         let delay =
-            self.world.choose.span((Nanos::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
+            self.world.choose.duration((Nanos::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
         self.world.schedule_step(self.world.now() + delay, EtcdStep::Reset { connection });
     }
 

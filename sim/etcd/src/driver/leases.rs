@@ -19,7 +19,7 @@ use iosdb_gateway::messages::{
         CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
         ResignRequest, ResignResponse,
     },
-    v3lockpb::{LockAction, LockResponse, UnlockRequest, UnlockResponse},
+    v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use iosdb_sim::{Oracle, Random, internals::oracles::leaks::ABANDONED_LOCKS};
 
@@ -138,7 +138,7 @@ impl Driver<'_> {
         let timeout = if has_timeout { Timeout::After(Nanos::millis(random.below(500))) } else { Timeout::Never };
         if random.one_in(2) {
             let method = Method { timeout, ..method("/v3lockpb.Lock/Lock") };
-            let request = LockAction { name: queue_name(&self.world.scenario).into(), lease };
+            let request = LockRequest { name: queue_name(&self.world.scenario).into(), lease };
             let then = move |driver: &mut Driver<'_>, reply: Reply<LockResponse>| end(driver, reply.err());
             return self.call_then(client, method, &[request], Query::Lock(lease), then);
         }
@@ -154,7 +154,7 @@ impl Driver<'_> {
 
     /// Takes a lock that no other call wants, and never releases it.
     pub(super) fn lock_without_lease(&mut self, client: u8, number: u32) {
-        let request = LockAction { name: format!("{ABANDONED_LOCKS}{client}.{number}").into(), lease: 0 };
+        let request = LockRequest { name: format!("{ABANDONED_LOCKS}{client}.{number}").into(), lease: 0 };
         self.call::<LockResponse>(client, method("/v3lockpb.Lock/Lock"), &[request], Query::Other);
     }
 

@@ -112,10 +112,10 @@ fn response_of(verb: &StoreCommand, revision: u64, response: &Response) -> Optio
     })
 }
 
-fn outcome_of(verbs: &[StoreCommand], revision: i64, response: &Response) -> Outcome {
+fn outcome_of(commands: &[StoreCommand], revision: i64, response: &Response) -> Outcome {
     let revision = change_count(Revision(revision.cast_unsigned()));
     let responses = match response {
-        Response::ResponseTxn(reply) if verbs.len() > 1 => {
+        Response::ResponseTxn(reply) if commands.len() > 1 => {
             reply.responses.iter().filter_map(|operation| operation.response.as_ref()).collect()
         }
         _ => vec![response],
@@ -123,7 +123,7 @@ fn outcome_of(verbs: &[StoreCommand], revision: i64, response: &Response) -> Out
     let answer = |(verb, response)| {
         response_of(verb, revision, response).unwrap_or_else(|| CommandReply::Error("a response of the wrong type".into()))
     };
-    Outcome::Done { revision: Some(revision), answers: verbs.iter().zip(responses).map(answer).collect() }
+    Outcome::Done { revision: Some(revision), answers: commands.iter().zip(responses).map(answer).collect() }
 }
 
 impl Driver<'_> {
@@ -158,14 +158,14 @@ impl Driver<'_> {
         let (counter, outcome, why) = match reply {
             Ok((revision, response)) => {
                 let outcome = outcome_of(&self.world.history.operations()[position].request, revision, &response);
-                (Counter::Answered, self.world.change_log.without_other_workloads(outcome), None)
+                (Counter::Replied, self.world.change_log.without_other_workloads(outcome), None)
             }
             Err(Failure::Rejected(_, why) | Failure::Error(_, why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
             Err(Failure::Unknown(_, why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
         };
         self.world.outcome.counters.count(counter);
-        self.world.emit(Kind::WaitEnded { position, is_done: counter == Counter::Answered });
-        let needs_no_retry = counter == Counter::Answered || is_denied;
+        self.world.emit(Kind::WaitEnded { position, is_done: counter == Counter::Replied });
+        let needs_no_retry = counter == Counter::Replied || is_denied;
         if self.world.is_traced() {
             self.world.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
         }

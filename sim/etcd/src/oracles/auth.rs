@@ -1,4 +1,4 @@
-//! A part of the oracle `rights`: the management of users through etcd's service `Auth`, and passwords in headers.
+//! A part of the oracle `permissions`: the management of users through etcd's service `Auth`, and passwords in headers.
 
 use super::{Context, Failure, Reply, Verdict, decode, ensure, or_check_failure};
 use bytes::Bytes;

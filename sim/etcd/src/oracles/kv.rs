@@ -202,7 +202,7 @@ impl EtcdCheck {
                 Request::RequestRange(range)
                     if failure.is(Reason::Compacted) && oldest_revision_read(range.revision) < self.compacted =>
                 {
-                    event.tally().marks.insert(CoveragePoint::EtcdReadCompacted);
+                    event.tally().coverage.insert(CoveragePoint::EtcdReadCompacted);
                     return Ok(());
                 }
                 // In a transaction, etcd compares a negative revision with the compacted revision (initially -1).

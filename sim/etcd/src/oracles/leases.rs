@@ -285,7 +285,7 @@ impl EtcdCheck {
         if failure.is(Reason::SessionExpired) && self.lease(lease).lock_calls > 1 {
             return Ok(());
         }
-        event.tally().marks.insert(CoveragePoint::EtcdWaiterExpired);
+        event.tally().coverage.insert(CoveragePoint::EtcdWaiterExpired);
         self.check_lease_ended(event, lease)
     }
 

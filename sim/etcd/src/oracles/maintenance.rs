@@ -33,7 +33,7 @@ impl EtcdCheck {
         reply: Reply<MemberPromoteResponse>,
     ) -> Verdict {
         let Ok(MemberPromoteResponse { members, .. }) = reply else { return Ok(()) };
-        event.tally().marks.insert(CoveragePoint::EtcdMemberPromoted);
+        event.tally().coverage.insert(CoveragePoint::EtcdMemberPromoted);
         self.check_changed_members(event, &members, node, true)
     }
 
@@ -44,7 +44,7 @@ impl EtcdCheck {
         reply: Reply<MemberRemoveResponse>,
     ) -> Verdict {
         let Ok(MemberRemoveResponse { members, .. }) = reply else { return Ok(()) };
-        event.tally().marks.insert(CoveragePoint::EtcdMemberRemoved);
+        event.tally().coverage.insert(CoveragePoint::EtcdMemberRemoved);
         self.check_changed_members(event, &members, node, false)
     }
 

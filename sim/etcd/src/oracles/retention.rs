@@ -45,7 +45,7 @@ impl RetentionCheck {
                     && event.scenario.has_steady_clocks(SKEW_MAX_PPM as i32)
                     && let Some(age) = self.executed_at.get(&revision).map(|at| event.now.since(*at))
                 {
-                    event.tally().marks.insert(CoveragePoint::CompactedByAge);
+                    event.tally().coverage.insert(CoveragePoint::CompactedByAge);
                     if age + Nanos(retention.time.0 / 1_000_000 * SKEW_MAX_PPM) < retention.time {
                         return event.violation(Oracle::Etcd, format!("{id} compacts {revision} after only {age}"));
                     }

@@ -1,4 +1,4 @@
-//! A part of the oracle `rights`: logins, and the access decisions that a gateway makes itself.
+//! A part of the oracle `permissions`: logins, and the access decisions that a gateway makes itself.
 
 use super::{Context, EtcdCheck, Failure, Reason, Reply, Verdict, ensure};
 use iosdb_core::{

@@ -127,7 +127,7 @@ impl EtcdCheck {
         let revisions = &self.revisions;
         let state = &mut self.streams[usize::from(context.client)];
         if id == ALL_WATCHES {
-            event.tally().marks.insert(CoveragePoint::EtcdStreamProgress);
+            event.tally().coverage.insert(CoveragePoint::EtcdStreamProgress);
             let mut confirmed = state.watches.iter_mut().filter(|watch| watch.id.is_some());
             return confirmed.try_for_each(|watch| watch.advance(revisions, &[], revision));
         }
@@ -144,13 +144,13 @@ impl EtcdCheck {
         }
         if response.fragment {
             ensure!(watch.request.fragment, "a watch gets a fragment that it has not asked for");
-            event.tally().marks.insert(CoveragePoint::EtcdWatchFragment);
+            event.tally().coverage.insert(CoveragePoint::EtcdWatchFragment);
             state.fragments = Some((id, response.events));
             return Ok(());
         }
         let Some(last_event) = response.events.last() else {
             ensure!(watch.request.progress_notify, "a watch gets a notification that it has not asked for");
-            event.tally().marks.insert(CoveragePoint::EtcdWatchProgress);
+            event.tally().coverage.insert(CoveragePoint::EtcdWatchProgress);
             return watch.advance(revisions, &[], revision);
         };
         let last = entry_of(last_event).mod_revision;
@@ -203,7 +203,7 @@ impl EtcdCheck {
                 "a watch ends without a cause: {:?}",
                 response.cancel_reason
             );
-            event.tally().marks.insert(CoveragePoint::EtcdWatchCanceled);
+            event.tally().coverage.insert(CoveragePoint::EtcdWatchCanceled);
             return Ok(());
         }
         let (oldest, next) =
@@ -212,7 +212,7 @@ impl EtcdCheck {
             next < oldest && oldest <= self.compacted,
             "a watch from {next} is reported as compacted up to {oldest}"
         );
-        event.tally().marks.insert(CoveragePoint::EtcdWatchCompacted);
+        event.tally().coverage.insert(CoveragePoint::EtcdWatchCompacted);
         self.streams[usize::from(context.client)].compacted = (!watch.is_canceled).then_some(watch.request);
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Writes a layout as a scenario for the simulator, which loses each zone in turn.
 
-use super::placement;
+use super::places;
 use iosdb_admin::survival::Situation;
 use iosdb_core::{NodeId, NodeSet, QuorumSpec, Nanos};
 

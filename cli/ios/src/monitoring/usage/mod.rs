@@ -50,7 +50,7 @@ pub enum UsageCommand {
         #[arg(long)]
         once: bool,
         /// Redraw after this time
-        #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span, conflicts_with = "once")]
+        #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration, conflicts_with = "once")]
         every: Nanos,
         /// Show at most this many clients and this many prefixes [default: 20, or all in JSON]
         #[arg(long, value_name = "N")]

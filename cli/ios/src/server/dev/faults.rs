@@ -57,9 +57,9 @@ pub struct Faults {
 
 impl Faults {
     pub fn new(options: &FaultOptions, nodes: u8) -> Result<Option<Self>, CommandError> {
-        let refuse = |why: String| CommandError::new(Exit::Usage, why);
+        let reject = |why: String| CommandError::new(Exit::Usage, why);
         if fault_variable::value().is_some() {
-            return Err(refuse(format!("{VARIABLE} is for a single member. Unset it, and use:  ios dev --faults")));
+            return Err(reject(format!("{VARIABLE} is for a single member. Unset it, and use:  ios dev --faults")));
         }
         let Some(names) = &options.faults else { return Ok(None) };
         let seed = options.seed.map_or_else(fault_variable::random_seed, Ok)?;
@@ -67,11 +67,11 @@ impl Faults {
         let mut of_members = Vec::new();
         for name in names.split(',') {
             match OF_MEMBERS.into_iter().find(|(kind, _)| *kind == name) {
-                Some(("partition", _)) if nodes == 1 => return Err(refuse("a partition needs -n 2 or more".into())),
-                None if name.contains(' ') => return Err(refuse("--faults: use commas, --seed and --prefix".into())),
+                Some(("partition", _)) if nodes == 1 => return Err(reject("a partition needs -n 2 or more".into())),
+                None if name.contains(' ') => return Err(reject("--faults: use commas, --seed and --prefix".into())),
                 Some(kind) => of_members.push(kind),
                 None => {
-                    let listed = |why| refuse(format!("--faults: {why}, {}", OF_MEMBERS.map(|it| it.0).join(", ")));
+                    let listed = |why| reject(format!("--faults: {why}, {}", OF_MEMBERS.map(|it| it.0).join(", ")));
                     plan.kinds.extend(Plan::parse(name, seed).map_err(listed)?.kinds);
                 }
             }

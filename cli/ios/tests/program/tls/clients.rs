@@ -213,9 +213,9 @@ fn new_connection_must_finish_its_handshake_before_it_evicts_an_authenticated_on
         net::connect(&socket, &address).unwrap();
         TcpStream::from(socket)
     };
-    let mut stranger = from_other_host();
-    stranger.write_all(b"this is no TLS").unwrap();
-    assert_ends(stranger, "a connection without TLS");
+    let mut unauthenticated = from_other_host();
+    unauthenticated.write_all(b"this is no TLS").unwrap();
+    assert_ends(unauthenticated, "a connection without TLS");
     assert_eq!(closed(), 0);
     let _user = try_protocol_on(&cluster, from_other_host(), &native(), Some("users/root")).unwrap();
     eventually("the authenticated connection from the other host evicts an older one", || closed() > 0);

@@ -241,9 +241,9 @@ fn every_native_request_checks_its_caller() {
         Body::Close { session },
     ];
     for (login, denial) in [(None, Denial::NoUser), (Some(("root", "wrong")), Denial::Credentials)] {
-        let mut stranger = open(login);
+        let mut unauthenticated = open(login);
         for body in privileged.iter().chain(&for_all_users) {
-            assert_eq!(rejection(stranger.send_request(body.clone())), Some(Rejection::Denied(denial.clone())), "{body:?}");
+            assert_eq!(rejection(unauthenticated.send_request(body.clone())), Some(Rejection::Denied(denial.clone())), "{body:?}");
         }
     }
     let forbidden = Some(Rejection::Denied(Denial::Forbidden));
@@ -288,9 +288,9 @@ fn only_the_owner_can_use_a_session_and_revoking_a_permission_cancels_a_watch() 
 fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), login);
-    let [mut stranger, mut eve, mut root] =
+    let [mut unauthenticated, mut eve, mut root] =
         [None, Some(("eve", "marker-eve")), Some(("root", "marker-root"))].map(open);
-    (0..200).for_each(|_| _ = stranger.send_request(Admin::Report));
+    (0..200).for_each(|_| _ = unauthenticated.send_request(Admin::Report));
     eve.send_request(watch());
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 9, checksum: 0 };
     (1..9).for_each(|number| _ = root.send_request(Admin::SnapshotBlock { meta, number }));

@@ -11,7 +11,7 @@ use iosdb_store::{
     Compare, Keys, List, Operation, OperationReply, Put, PutLease, Range, Reply, Transaction, Watch,
     auth::{AuthRequest, ROOT},
     encode_list,
-    recipes::{Claim, LockRequestOptions, Recipe, RecipeInput, RecipeOutput, Report, Target},
+    recipes::{LockRequest, LockRequestOptions, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
 
 const WRITE: ExecutionMode = ExecutionMode::Write;
@@ -127,7 +127,7 @@ impl Native {
         self.put(cluster, key.as_bytes());
         let acquire_deadline = cluster.now() + PAUSE.times(100);
         let options = LockRequestOptions { target: Some(Target::lock(name)), ttl: TTL, acquire_deadline };
-        let claim = &mut Claim::new(options, cluster.next_id());
+        let claim = &mut LockRequest::new(options, cluster.next_id());
         assert!(matches!(waiter.next_report(cluster, claim), Report::Waiting { .. }), "nobody waits");
         cluster.run_for(PAUSE);
         let start = cluster.now();
@@ -137,7 +137,7 @@ impl Native {
     }
 
     /// No timer of the claim fires.
-    fn next_report(&self, cluster: &mut Cluster, claim: &mut Claim) -> Report {
+    fn next_report(&self, cluster: &mut Cluster, claim: &mut LockRequest) -> Report {
         let (mut input, mut outputs, mut report) = (RecipeInput::Wake, Vec::new(), None);
         loop {
             claim.step(cluster.now(), input, &mut outputs);

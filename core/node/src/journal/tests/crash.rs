@@ -214,7 +214,7 @@ pub(super) fn half_seal_interval(options: &JournalOptions) -> Nanos {
 
 /// Writes the next of the snapshot's three blocks, or completes (seals) the snapshot after the last block.
 pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
-    match journal.spec().expect("a snapshot is being written").length {
+    match journal.partial_snapshot().expect("a snapshot is being written").length {
         length @ (0 | 64) => journal.add_block(&[length as u8; 64]),
         128 => journal.add_block(b"end"),
         _ => return journal.finalize_snapshot(),

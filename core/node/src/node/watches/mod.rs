@@ -252,8 +252,8 @@ impl Watches {
         }
         let progress = ((self.seen, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
         let not_following_deadline = self.not_following_since.map(|since| since + election_timeout);
-        let rights = self.have_permissions_changed.then_some(self.next_permissions_check);
-        Time::earlier(Time::earlier(progress, rights), not_following_deadline)
+        let permissions = self.have_permissions_changed.then_some(self.next_permissions_check);
+        Time::earlier(Time::earlier(progress, permissions), not_following_deadline)
     }
 
     pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {

@@ -56,7 +56,7 @@ use crate::{
     replica::{
         Replica,
         election::timer::Evidence,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         step_context::StepContext,
     },
     time::Time,
@@ -390,7 +390,7 @@ impl Replica {
             context.journal.add_block(&data);
             self.catch_up.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
         }
-        if matches!(self.member.role, ConfiguredRole::Candidate(_)) {
+        if matches!(self.member.role, Role::Candidate(_)) {
             self.election.observe(context, Evidence::CandidacyAdvanced);
         }
     }

@@ -48,7 +48,7 @@ use crate::{
         catch_up::CatchUp,
         flow::request_queue::RequestQueue,
         leader::Leader,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         step_context::{StepContext, WithheldEffects},
     },
     time::{Nanos, Time},
@@ -83,9 +83,9 @@ impl Election {
     /// answers it.
     pub(crate) fn misses_leader(&self, member: &Member, now: Time) -> bool {
         match &member.role {
-            ConfiguredRole::Leader(leader) => !self.has_followers(member, leader, now),
-            ConfiguredRole::Candidate(_) | ConfiguredRole::PreCandidate(_) => true,
-            ConfiguredRole::Follower => {
+            Role::Leader(leader) => !self.has_followers(member, leader, now),
+            Role::Candidate(_) | Role::PreCandidate(_) => true,
+            Role::Follower => {
                 member.followed_leader.is_none()
                     || self.timer.is_leader_silent(now, member.response_timeout())
                     || self.is_leader_stalled(member, now)
@@ -173,22 +173,22 @@ impl Replica {
         self.catch_up.bulk_data_moved(now, peer);
         self.forwards.bulk_activity_at = now;
         match &mut self.member.role {
-            ConfiguredRole::Leader(leader) => {
+            Role::Leader(leader) => {
                 if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace) {
                     ack.heard_at = now;
                 }
             }
-            ConfiguredRole::Follower if self.member.followed_leader == Some(peer) => {
+            Role::Follower if self.member.followed_leader == Some(peer) => {
                 self.election.observe(context, Evidence::BulkDataMoved)
             }
             // In a new epoch, a member promises only once it has fetched all entries of the old one.
-            ConfiguredRole::Candidate(candidate)
+            Role::Candidate(candidate)
                 if self.catch_up.fetches_omitted_from(peer)
                     || candidate.since >= now - grace && !self.member.paxos.has_heard(peer) =>
             {
                 self.election.observe(context, Evidence::CandidacyAdvanced);
             }
-            ConfiguredRole::Follower | ConfiguredRole::PreCandidate(_) | ConfiguredRole::Candidate(_) => {}
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
     }
 
@@ -233,7 +233,7 @@ pub(super) fn is_disk_lagging(
     requests: &RequestQueue,
     withheld: &WithheldEffects,
 ) -> bool {
-    let ConfiguredRole::Leader(leader) = &member.role else { return false };
+    let Role::Leader(leader) = &member.role else { return false };
     // A withheld acceptance alone does not prove that the index is unsynced. A proposal that was reassigned from
     // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
     // already durable.

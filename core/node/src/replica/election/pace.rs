@@ -20,7 +20,7 @@ use crate::{
     quorum::QuorumSystem,
     replica::{
         Replica,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         recent_max::RecentMax,
         step_context::StepContext,
     },
@@ -155,7 +155,7 @@ impl Replica {
             || interval >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
         {
             self.member.paces.pinged_at = context.now;
-            let is_candidate = matches!(self.member.role, ConfiguredRole::Candidate(_));
+            let is_candidate = matches!(self.member.role, Role::Candidate(_));
             let ping = Ping { incarnation: self.member.incarnation, sent: context.now, is_candidate };
             context.send(self.member.links.verified(), PeerMessage::Ping(ping));
         }
@@ -182,7 +182,7 @@ impl Replica {
     }
 
     pub(crate) fn ping_received(&mut self, context: &mut StepContext, from: NodeId, ping: Ping) {
-        if ping.is_candidate && matches!(self.member.role, ConfiguredRole::Follower) {
+        if ping.is_candidate && matches!(self.member.role, Role::Follower) {
             self.election.observe(context, Evidence::CandidateHeard);
         }
         self.measure_own_sync(context);
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_peer_with_a_very_slow_sync_counts_as_failed() {
-        cluster().take(0).with_context(|replica, context| {
+        cluster().take(0).with_test_context(|replica, context| {
             let limit = replica.member.options.election_timeout.times(SLOWNESS_MAX);
             let ping = Ping { incarnation: replica.member.incarnation, sent: context.now, is_candidate: false };
             for (sync, is_measured) in [(limit, true), (limit + Nanos::nanos(1), false)] {
@@ -234,7 +234,7 @@ mod tests {
     fn only_the_oldest_reads_of_a_slow_cluster_count_as_pending() {
         let mut node = cluster().take(0);
         (1..=257).for_each(|tag| assert!(node.request_read(tag).is_empty()));
-        node.with_context(|replica, _| {
+        node.with_test_context(|replica, _| {
             replica.member.paces.quorum.sync = replica.member.options.election_timeout;
             assert_eq!([256, 257].map(|tag| replica.is_pending(ConnectionId(1), RequestKey::Tag(tag))), [true, false]);
         });

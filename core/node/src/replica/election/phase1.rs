@@ -20,7 +20,7 @@ use crate::{
     replica::{
         Replica,
         leader::Leader,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         step_context::{Effect, StepContext},
     },
     time::Time,
@@ -38,7 +38,7 @@ impl Election {
     /// Called when this node's candidacy, if it has one, times out or is preempted.
     pub(crate) fn count_failed_candidacy(&mut self, context: &mut StepContext, member: &Member) {
         // A quick failure is no sign of slow links or disks, and jitter resolves it.
-        if matches!(&member.role, ConfiguredRole::Candidate(it) if context.now.since(it.since) >= member.vote_timeout()) {
+        if matches!(&member.role, Role::Candidate(it) if context.now.since(it.since) >= member.vote_timeout()) {
             self.observe(context, Evidence::CandidacyTooSlow);
         }
     }
@@ -55,7 +55,7 @@ impl Replica {
         );
         let campaign = self.member.paxos.campaign(context, view);
         self.view_changed(context);
-        self.member.role = ConfiguredRole::Candidate(Candidate { view, since: context.now });
+        self.member.role = Role::Candidate(Candidate { view, since: context.now });
         self.election.observe(context, Evidence::CandidacyAdvanced);
         self.withheld.push(context.journal, campaign.map(Effect::Candidacy));
     }
@@ -113,7 +113,7 @@ impl Replica {
             Outcome::Fetch(wanted) => self.catch_up.fetch_omitted(context, &self.member, wanted),
             Outcome::Elected(voters) => {
                 let is_followed = self.member.quorums().has_phase2_quorum(voters);
-                self.member.role = ConfiguredRole::Leader(Box::new(Leader::new(self.member.promised(), is_followed, context.now)));
+                self.member.role = Role::Leader(Box::new(Leader::new(self.member.promised(), is_followed, context.now)));
                 self.member.followed_leader = Some(self.member.id);
                 self.catch_up.candidacy_ended();
                 self.end_election(context);
@@ -139,7 +139,7 @@ impl Replica {
         if view > self.member.promised() && context.now < self.reads.promise_blocked_until(&self.member, from) {
             return context.ignore(Ignored::Leased);
         }
-        if let ConfiguredRole::Leader(leader) = &self.member.role
+        if let Role::Leader(leader) = &self.member.role
             && view > self.member.promised()
             && self.election.has_followers(&self.member, leader, context.now)
         {
@@ -174,20 +174,20 @@ impl Replica {
             return context.ignore(Ignored::OldView);
         }
         match &self.member.role {
-            ConfiguredRole::Leader(_) => {
+            Role::Leader(_) => {
                 self.higher_promise_seen(context, promised);
-                if let ConfiguredRole::Leader(leader) = &mut self.member.role {
+                if let Role::Leader(leader) = &mut self.member.role {
                     // The leader has not moved to a higher view, so stop counting the sender as a follower.
                     leader.acks.remove(&from);
                 }
             }
-            ConfiguredRole::Candidate(_) => {
+            Role::Candidate(_) => {
                 self.election.count_failed_candidacy(context, &self.member);
                 self.become_follower(context, StepDown::HigherPromise);
                 // The holder of the higher promise may be about to lead.
                 self.election.observe(context, Evidence::CandidacyAdvanced);
             }
-            ConfiguredRole::Follower | ConfiguredRole::PreCandidate(_) => context.ignore(Ignored::Unsolicited),
+            Role::Follower | Role::PreCandidate(_) => context.ignore(Ignored::Unsolicited),
         }
     }
 
@@ -197,7 +197,7 @@ impl Replica {
     /// leaders would depose each other for ever.
     pub(crate) fn higher_promise_seen(&mut self, context: &mut StepContext, promised: View) {
         self.election.observe_view(promised);
-        let ConfiguredRole::Leader(leader) = &self.member.role else { return };
+        let Role::Leader(leader) = &self.member.role else { return };
         let renewed_recently = self.election.renewed_at.is_some_and(|at| context.now.since(at) < self.member.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently

@@ -38,7 +38,7 @@ use crate::{
     message::{ClientResponse, PeerMessage, Rejection, RequestKey},
     replica::{
         Replica,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         membership::changes::is_changing,
         replication::{Replication, delegation::is_healthy},
         step_context::StepContext,
@@ -169,18 +169,18 @@ impl Replica {
     }
 
     fn conclude_requested_transfer(&mut self, context: &mut StepContext, view: View) {
-        let is_elected_again = matches!(&self.member.role, ConfiguredRole::Leader(leader) if leader.view > view);
+        let is_elected_again = matches!(&self.member.role, Role::Leader(leader) if leader.view > view);
         if !is_elected_again && !self.proceed_with_transfer(context) {
             return;
         }
         let new_leader = self.member.other_leader();
         let result = match &mut self.member.role {
-            ConfiguredRole::Leader(leader) if leader.view == view => {
+            Role::Leader(leader) if leader.view == view => {
                 leader.successor = None;
                 Err(Rejection::NoTransfer("requests under way did not finish in time".to_string()))
             }
-            ConfiguredRole::Leader(_) => Err(Rejection::NoTransfer("the successor did not take over".to_string())),
-            ConfiguredRole::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
+            Role::Leader(_) => Err(Rejection::NoTransfer("the successor did not take over".to_string())),
+            Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
             _ => Err(Rejection::Deposed { leader: new_leader }),
         };
         self.election.end_requested_transfer(context, result);
@@ -191,7 +191,7 @@ impl Replica {
     /// out.
     pub fn proceed_with_transfer(&mut self, context: &mut StepContext) -> bool {
         let Some(Handover { view, since, .. }) = self.election.handover else { return true };
-        if let ConfiguredRole::Leader(leader) = &self.member.role
+        if let Role::Leader(leader) = &self.member.role
             && let Some(to) = leader.successor
             && self.member.commit_index() >= self.member.paxos.next_index().minus(1)
             && self.requests.is_drained()
@@ -214,7 +214,7 @@ impl Replica {
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.member.role, ConfiguredRole::Follower) && can_lead(context, &self.member, &self.catch_up);
+        let eligible = matches!(self.member.role, Role::Follower) && can_lead(context, &self.member, &self.catch_up);
         if view != self.member.promised() || !eligible {
             return context.ignore(Ignored::OldView);
         }
@@ -278,32 +278,32 @@ fn choose_successor(
     replication: &Replication,
     to: Option<NodeId>,
 ) -> Result<NodeId, Rejection> {
-    let ConfiguredRole::Leader(leader) = &member.role else { return Err(member.not_leader()) };
-    let refuse = |why: String| Err(Rejection::NoTransfer(why));
+    let Role::Leader(leader) = &member.role else { return Err(member.not_leader()) };
+    let reject = |why: String| Err(Rejection::NoTransfer(why));
     if let Some(next) = leader.successor {
-        return refuse(format!("a transfer to {next} is under way"));
+        return reject(format!("a transfer to {next} is under way"));
     }
     if !member.paxos.has_recovered() {
-        return refuse("the leader has only just been elected".to_string());
+        return reject("the leader has only just been elected".to_string());
     }
     if member.paxos.epoch_boundary().is_some() {
-        return refuse("the configuration is changing".to_string());
+        return reject("the configuration is changing".to_string());
     }
     let mut eligible = successors(member, replication, context.now);
     let responds = |to| replication.peers_by_latency(member, context.now).any(|(_, node)| node == to);
     match to {
-        Some(to) if to == member.id => refuse(format!("{to} leads already")),
-        Some(to) if !member.members().contains(to) => refuse(format!("{to} is not a member")),
-        Some(to) if !member.voters().contains(to) => refuse(format!("{to} is a reader; give it another role first")),
-        Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
-        Some(to) if is_far_behind(member, to) => refuse(format!("{to} is catching up; try again when it is ready")),
+        Some(to) if to == member.id => reject(format!("{to} leads already")),
+        Some(to) if !member.members().contains(to) => reject(format!("{to} is not a member")),
+        Some(to) if !member.voters().contains(to) => reject(format!("{to} is a reader; give it another role first")),
+        Some(to) if !responds(to) => reject(format!("{to} does not respond to the leader")),
+        Some(to) if is_far_behind(member, to) => reject(format!("{to} is catching up; try again when it is ready")),
         Some(to) if leader.acks.get(&to).is_some_and(|ack| ack.lacks_state) => {
-            refuse(format!("{to} waits for a snapshot of the state"))
+            reject(format!("{to} waits for a snapshot of the state"))
         }
         Some(to) if !eligible.any(|node| node == to) => {
-            refuse(format!("{to} cannot lead: its disk is stalled, it reaches too few members, or it has just started"))
+            reject(format!("{to} cannot lead: its disk is stalled, it reaches too few members, or it has just started"))
         }
         Some(to) => Ok(to),
-        None => eligible.next().map_or_else(|| refuse("no other member is ready to lead".to_string()), Ok),
+        None => eligible.next().map_or_else(|| reject("no other member is ready to lead".to_string()), Ok),
     }
 }

@@ -47,7 +47,7 @@ use crate::{
     replica::{
         Replica,
         election::transfer::respond,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         membership::{changes::SentChange, learners::as_learner},
         step_context::StepContext,
     },
@@ -520,7 +520,7 @@ impl Replica {
     ) {
         let reply = |context: &mut StepContext, outcome| context.send_to(from, PeerMessage::Forwarded { nonce, outcome });
         let latest_nonce = match &mut self.member.role {
-            ConfiguredRole::Leader(leader)
+            Role::Leader(leader)
                 if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
             {
                 let sender = (from, as_learner(nonce.0), forward_options.is_urgent);
@@ -620,7 +620,7 @@ mod tests {
     fn rejections_are_not_merged_across_many_notes() {
         let mut node = cluster().take(0);
         for (notes, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
-            node.with_context(|_, context| {
+            node.with_test_context(|_, context| {
                 report_rejection(context, NodeId(1), (Incarnation(1), 1), 0, &Rejection::OVERLOADED);
                 (0..notes).for_each(|_| context.ignore(Ignored::Unsolicited));
                 report_rejection(context, NodeId(1), (Incarnation(1), 1), 1, &Rejection::OVERLOADED);

@@ -284,8 +284,8 @@ mod tests {
         let mut restarted = original.clone();
         restarted.stop(NodeId(1));
         restarted.start(NodeId(1)).unwrap();
-        let hello = restarted.take(1).with_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, true));
-        original.take(0).with_context(|Replica { peer_evidence, member, .. }, context| {
+        let hello = restarted.take(1).with_test_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, true));
+        original.take(0).with_test_context(|Replica { peer_evidence, member, .. }, context| {
             let retries = member.options.election_timeout.times(CHALLENGE_TIMEOUTS).0 / member.retry_interval().0;
             for retry in 0..=retries {
                 peer_evidence.newcomer(context, member, &hello);
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn sightings_are_stored_after_a_delay() {
-        cluster().take(0).with_context(|Replica { peer_evidence, member, .. }, context| {
+        cluster().take(0).with_test_context(|Replica { peer_evidence, member, .. }, context| {
             let due = context.now + member.options.election_timeout.times(STORE_TIMEOUTS);
             peer_evidence.copies.unstored_since = Some(context.now);
             // A pause at the start of the cluster would lengthen the delay.

@@ -36,7 +36,7 @@ struct Accuser {
 
 fn hello_of(cluster: &mut Cluster, id: NodeId) -> Box<Hello> {
     let node = cluster.member(id).node.as_mut().unwrap();
-    node.with_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, false))
+    node.with_test_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, false))
 }
 
 /// Three voters and a reader, led by [`OTHER_VOTER`], after the removal of a fifth member.
@@ -140,7 +140,7 @@ fn only_a_voter_stops_a_member_by_rejecting_its_hello() {
     for why in harmless.into_iter().chain([Why::OldCopy, Why::Clone, Why::Incarnation, Why::Outdated(9)]) {
         let accusers = successful_accusers(|cluster, accuser| {
             let node = cluster.member(VICTIM).node.as_mut().unwrap();
-            node.with_context(|replica, _| replica.set_binary(Some(BinaryInfo { version: 1, names: [].into() })));
+            node.with_test_context(|replica, _| replica.set_binary(Some(BinaryInfo { version: 1, names: [].into() })));
             accuser.reject(cluster, why);
             has_stopped(cluster)
         });
@@ -200,7 +200,7 @@ fn a_member_is_reported_as_forked_only_on_its_own_evidence() {
 fn only_a_voter_proves_that_the_state_has_diverged() {
     let accusers = successful_accusers(|cluster, accuser| {
         let node = cluster.member(VICTIM).node.as_mut().unwrap();
-        let (index, state_hash) = node.with_context(|replica, _| replica.peer_evidence.checkpoint()).unwrap();
+        let (index, state_hash) = node.with_test_context(|replica, _| replica.peer_evidence.checkpoint()).unwrap();
         accuser.connect(cluster, |_| ());
         accuser.send_heartbeat(cluster);
         accuser.send(cluster, PeerMessage::Diverged { index, state_hash: !state_hash });
@@ -215,7 +215,7 @@ fn only_a_voter_proves_a_fork_by_contradicting_a_committed_entry() {
         accuser.connect(cluster, |_| ());
         let node = cluster.member(VICTIM).node.as_mut().unwrap();
         let status = node.status();
-        let fetch = node.with_context(|replica, context| {
+        let fetch = node.with_test_context(|replica, context| {
             replica.catch_up.fetch_up_to(context, &replica.member, accuser.id, status.commit_index.next());
             context.out.pop()
         });
@@ -262,7 +262,7 @@ fn a_member_that_is_up_to_date_believes_only_a_voter_that_more_is_committed() {
             let mut cluster = healthy.clone();
             accuser.connect(&mut cluster, |_| ());
             claim(&mut cluster, accuser);
-            cluster.take(VICTIM.0).with_context(|replica, _| replica.member.lacks_batches())
+            cluster.take(VICTIM.0).with_test_context(|replica, _| replica.member.lacks_batches())
         };
         let believed: Vec<_> = accusers.iter().filter(is_believed).map(|accuser| accuser.name).collect();
         assert_eq!(believed, ["voter"], "claim {number}");

@@ -7,7 +7,7 @@ use crate::{
     replica::{
         Replica,
         flow::admission::Request,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         step_context::StepContext,
     },
 };
@@ -17,7 +17,7 @@ impl Member {
     pub(super) fn binaries(&self) -> MemberBinaries<'_> {
         let Some(own) = &self.links.program else { return MemberBinaries::new() };
         let logged = match &self.role {
-            ConfiguredRole::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
+            Role::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
             _ => None,
         };
         let binary_of = |id| match self.links.binary_of(id) {
@@ -27,8 +27,8 @@ impl Member {
             announced => logged.and_then(|logged| logged.get(&id)).or(announced),
         };
         let ids = self.members().union(self.links.learner_ids()).union(self.reservations().keys().copied().collect());
-        let programs = ids.iter().map(|id| (id, binary_of(id)));
-        programs.filter(|(id, program)| program.is_some() || self.members().contains(*id)).collect()
+        let binaries = ids.iter().map(|id| (id, binary_of(id)));
+        binaries.filter(|(id, program)| program.is_some() || self.members().contains(*id)).collect()
     }
 
     /// The version of this member's program, and that of the cluster.
@@ -60,8 +60,8 @@ impl Replica {
             && self.member.paxos.has_recovered()
             && self.requests.backlog.has_unchecked()
         {
-            let programs = self.member.binaries();
-            self.requests.backlog.check_new(context, |request| check(request, &programs));
+            let binaries = self.member.binaries();
+            self.requests.backlog.check_new(context, |request| check(request, &binaries));
         }
     }
 }

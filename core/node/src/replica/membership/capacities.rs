@@ -10,7 +10,7 @@ use crate::{
     replica::{
         Replica,
         leader::Leader,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
     },
 };
 use alloc::{format, string::String};
@@ -37,14 +37,14 @@ impl Replica {
             }
         };
         let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
-        let programs = self.member.binaries().into_iter().filter_map(|(id, program)| Some((id, program?.clone())));
-        let current = leave_out_small_voters(&self.member, Capacities(rows.collect(), programs.collect()));
+        let binaries = self.member.binaries().into_iter().filter_map(|(id, program)| Some((id, program?.clone())));
+        let current = leave_out_small_voters(&self.member, Capacities(rows.collect(), binaries.collect()));
         self.member.role.leader_mut().pending_capacities = (current != *logged).then_some(current);
     }
 
     #[inline]
     pub(crate) fn set_state_bytes(&mut self, bytes: u64) {
-        let ConfiguredRole::Leader(leader) = &mut self.member.role else { return };
+        let Role::Leader(leader) = &mut self.member.role else { return };
         let is_outdated = |row: &Capacity| row.is_too_small_for(bytes) != row.is_left_out;
         if core::mem::replace(&mut leader.state_bytes, bytes) != bytes
             && leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).0.values().any(is_outdated)

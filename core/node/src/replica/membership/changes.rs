@@ -28,7 +28,7 @@ use crate::{
         election::transfer::{is_far_behind, respond},
         flow::forwarding::Forwards,
         leader::Leader,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         replication::delegation::{acked_recently, is_healthy},
         step_context::StepContext,
     },
@@ -100,7 +100,7 @@ impl Replica {
         let latest_nonce = match &mut self.member.role {
             // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
             // ascending order. Both kinds therefore share the entry whose key has `true`.
-            ConfiguredRole::Leader(leader) if leader.view == view => {
+            Role::Leader(leader) if leader.view == view => {
                 leader.last_forward_nonces.entry((from, None, true)).or_insert((Incarnation(0), 0))
             }
             _ => return context.ignore(Ignored::OldView),
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_last_epoch_that_a_view_can_encode_has_no_successor() {
-        cluster().take(0).with_context(|Replica { member, .. }, _| {
+        cluster().take(0).with_test_context(|Replica { member, .. }, _| {
             let mut check_after = |epoch: Epoch| {
                 member.paxos.skip_to_epoch(epoch);
                 let change = Change {

@@ -53,7 +53,7 @@ use crate::{
     replica::{
         Replica,
         flow::forwarding::Forwards,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         step_context::StepContext,
     },
     service::hash_words,
@@ -149,7 +149,7 @@ impl Member {
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Nanos> {
-        let last_ack = if let ConfiguredRole::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
+        let last_ack = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
         last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))
     }
@@ -188,7 +188,7 @@ impl Replica {
         let has_advanced =
             self.member.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
         let is_behind =
-            matches!(&self.member.role, ConfiguredRole::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
+            matches!(&self.member.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
         if status.wants_vote() && has_advanced && is_behind {
             self.member.links.record_lag(from, context.now);
         }
@@ -294,7 +294,7 @@ mod tests {
         cluster.replace_disk(id, crate::journal::format_to_join(id, 100, &cluster.configuration, bootstrap).unwrap());
         cluster.start(id).unwrap();
         cluster.settle();
-        cluster.take(0).with_context(|replica, context| {
+        cluster.take(0).with_test_context(|replica, context| {
             let end = context.now + replica.member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
             assert_eq!([Time(end.0 - 1), end].map(|now| has_lagging_learner(&replica.member, now)), [true, false]);
         });

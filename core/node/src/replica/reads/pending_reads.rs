@@ -97,7 +97,7 @@ impl<Q> PendingReads<Q> {
     }
 
     /// Records the answer to the current request: its reads must see everything up to `index`.
-    pub(super) fn answer(&mut self, index: Index) {
+    pub(super) fn record_response(&mut self, index: Index) {
         let InFlight { since, reads, .. } = self.in_flight.take().expect("a request is in flight");
         self.answered.push_back(ConfirmedReads { index, since, reads });
     }
@@ -179,7 +179,7 @@ mod tests {
         reads.push(read(1));
         reads.send_request((), Time::ZERO);
         reads.push(read(2));
-        reads.answer(Index(5));
+        reads.record_response(Index(5));
         let mut in_next_epoch = reads.clone();
         assert_eq!([4, 5, 6].map(|applied| reads.take_ready(Index(applied))), [None, Some([read(1)].into()), None]);
         in_next_epoch.request_again();

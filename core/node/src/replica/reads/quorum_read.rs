@@ -125,7 +125,7 @@ impl Reads {
         };
         if member.quorums().has_phase1_quorum(answered) {
             context.emit_event(NodeEvent::QuorumReadConfirmed { high, commit_index: member.commit_index() });
-            self.quorum_reads.respond(high);
+            self.quorum_reads.record_response(high);
         }
     }
 

@@ -183,7 +183,7 @@ impl Reads {
         }
         self.leader_time = time;
         match index {
-            Some(index) => self.at_follower.respond(index),
+            Some(index) => self.at_follower.record_response(index),
             // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
             None => {
                 let leader = member.followed_leader.filter(|leader| *leader != member.id && *leader != from);

@@ -31,7 +31,7 @@ use crate::{
         catch_up::ring_step,
         flow::request_queue::RequestQueue,
         leader::Leader,
-        member::{Member, ConfiguredRole},
+        member::{Member, Role},
         step_context::StepContext,
     },
     time::Time,
@@ -252,7 +252,7 @@ impl Replica {
 /// by whether it has a verified connection to the member.
 pub(crate) fn is_healthy(member: &Member, now: Time, node: NodeId) -> bool {
     let is_responsive = match &member.role {
-        ConfiguredRole::Leader(leader) => acked_recently(member, leader, now, node),
+        Role::Leader(leader) => acked_recently(member, leader, now, node),
         _ => true,
     };
     is_responsive && member.links.verified().contains(node)
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_member_is_unhealthy_after_a_few_silent_heartbeats() {
-        cluster().take(0).with_context(|replica, _| {
+        cluster().take(0).with_test_context(|replica, _| {
             let (member, leader) = (&replica.member, replica.member.role.leader());
             let end = leader.acks[&NodeId(1)].heard_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
             assert_eq!([Time(end.0 - 1), end].map(|now| acked_recently(member, leader, now, NodeId(1))), [true, false]);

@@ -166,9 +166,9 @@ fn built_in_roles_give_their_permission_and_no_keys() {
     ] {
         let mut it = Harness::new();
         it.manage(AuthRequest::GrantRole { user: "ada", role }).unwrap();
-        let mut rights = vec![User, Monitor, Backup, Operate, Root];
-        rights.retain(|right| it.store.authorize(user("ada").borrowed(), Action::Use(*right)).is_ok());
-        assert_eq!(rights, expected);
+        let mut permissions = vec![User, Monitor, Backup, Operate, Root];
+        permissions.retain(|right| it.store.authorize(user("ada").borrowed(), Action::Use(*right)).is_ok());
+        assert_eq!(permissions, expected);
         let report = BackupRequest::Report { time: UnixTime(1), warn_after: Nanos::ZERO };
         for request in [BackupRequest::Follow, BackupRequest::Read { position: 0, time: UnixTime(u64::MAX) }, report] {
             let verdicts = ["ada", "bob"].map(|name| it.may(name, Operation::Backup(request)));

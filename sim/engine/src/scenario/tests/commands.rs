@@ -7,7 +7,7 @@ use crate::{
     explanation::narrate,
     world::{World, run},
 };
-use iosdb_store::text::COMMANDS;
+use iosdb_store::text;
 
 /// The name of each command, an example, and the text for `docs/reference/scenarios.md`.
 pub(super) const COMMANDS: &[(&str, &str, &str)] = &[
@@ -46,7 +46,7 @@ fn parse(text: &str) -> Scenario {
 
 #[test]
 fn every_command_of_the_client_is_printed_told_and_checked() {
-    for verb in COMMANDS {
+    for verb in text::COMMANDS {
         assert!(COMMANDS.iter().any(|row| row.0 == verb.name), "add an example of {}", verb.name);
     }
     for (name, example, _) in COMMANDS {

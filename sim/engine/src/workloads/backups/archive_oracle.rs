@@ -127,7 +127,7 @@ impl ArchiveCheck {
                 Err(why) if promised.contains(&Some(time)) => {
                     return Err(Inconsistency(format!("the archive lacks {}: {why}", cited(&until))));
                 }
-                Err(Uncovered::Gap(_)) => event.tally().marks.insert(CoveragePoint::ArchiveGap),
+                Err(Uncovered::Gap(_)) => event.tally().coverage.insert(CoveragePoint::ArchiveGap),
                 Err(_) => {}
             }
         }
@@ -151,7 +151,7 @@ fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &Stat
     difference.map(wrong).map_or(Ok(()), Err)?;
     event.count(Oracle::Restore);
     if !plan.segments.is_empty() {
-        event.tally().marks.insert(CoveragePoint::ArchiveReplayed);
+        event.tally().coverage.insert(CoveragePoint::ArchiveReplayed);
     }
     restored.prepare_restore(RestoredLeases::Keep).audit(false)
 }

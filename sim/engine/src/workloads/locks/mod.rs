@@ -534,13 +534,13 @@ impl Driver<'_> {
             Report::Proclaimed { revision } => {
                 self.world.outcome.coverage.insert(CoveragePoint::Proclaimed);
                 self.world
-                    .trace_lock_request(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
+                    .trace_client_action(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
             }
             Report::NotProclaimed { .. } => self.world.outcome.coverage.insert(CoveragePoint::ProclamationRefused),
             Report::Leader(leader) => {
                 let leader = leader.as_ref();
                 if self.report(LockEvent::LeaderObserved { client: client_id, leader }) {
-                    self.world.trace_lock_request(client_id, "observes", || format!("observes {}", describe_leader(leader)));
+                    self.world.trace_client_action(client_id, "observes", || format!("observes {}", describe_leader(leader)));
                 }
             }
             Report::Waiting { .. } => {}
@@ -595,7 +595,7 @@ impl Driver<'_> {
             && let Some(Fence { token, .. }) = holding.fence
         {
             let lock_request_noun = lock_request_noun(self.world.scenario.workload.claim);
-            self.world.trace_lock_request(client_id, "holds", || format!("gets {lock_request_noun}, with the token {token}"));
+            self.world.trace_client_action(client_id, "holds", || format!("gets {lock_request_noun}, with the token {token}"));
         }
         is_new
     }
@@ -604,7 +604,7 @@ impl Driver<'_> {
         if let Some(&Holding { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
             let lock_request_noun = lock_request_noun(self.world.scenario.workload.claim);
             let text = || format!("knows that it does not hold {lock_request_noun} with the token {token} any more");
-            self.world.trace_lock_request(client_id, "stops holding", text);
+            self.world.trace_client_action(client_id, "stops holding", text);
         }
         self.report(LockEvent::Dropped(client_id));
     }
@@ -631,7 +631,7 @@ impl Driver<'_> {
         let fenced = Transaction::default().when(fence.compare()).then(put);
         let write = if self.world.scenario.workload.tokens { fenced.operation() } else { put };
         let input = self.submit_write(client_id, encode_list(&[write]).into())?;
-        self.world.trace_lock_request(client_id, "guarded write", || format!("sends the write \"guarded = {token}\""));
+        self.world.trace_client_action(client_id, "guarded write", || format!("sends the write \"guarded = {token}\""));
         Some(input)
     }
 

@@ -4,7 +4,7 @@ use super::{LockStep, Driver, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
 use crate::{
     choice::Stream,
     oracle::Oracle,
-    scenario::{assertion::Expected, operation::LockAction, describe::word_of},
+    scenario::{assertion::Expected, operation::LockAction, tokens::token_of},
 };
 use iosdb_core::{Nanos, Time};
 use iosdb_store::recipes::{LockRequest, LockRequestOptions, End, RecipeInput, RecipeOutput, Report, Target};
@@ -68,7 +68,7 @@ impl Driver<'_> {
 
     pub(super) fn on_planned_lock_output(&mut self, client: u8, id: u64, output: RecipeOutput, is_store_reply: bool) {
         let lock = self.planned_lock(client, id);
-        let (before, name) = (lock.state, word_of(&lock.name));
+        let (before, name) = (lock.state, token_of(&lock.name));
         match (output, before) {
             (RecipeOutput::Finished, State::Releasing { operation }) => {
                 lock.state = State::Ended;
@@ -78,7 +78,7 @@ impl Driver<'_> {
             (RecipeOutput::Report(Report::Held(holding) | Report::Unconfirmed(holding)), _) => {
                 lock.state = State::Held { until: holding.until };
                 if let (State::Acquiring { operation }, Some(fence)) = (before, holding.fence) {
-                    self.world.trace_lock_request(client, "holds", || {
+                    self.world.trace_client_action(client, "holds", || {
                         format!("gets the lock {name}, with the token {}", fence.token)
                     });
                     self.end_lock_operation(client, operation, None);
@@ -92,7 +92,7 @@ impl Driver<'_> {
             }
             (RecipeOutput::Report(Report::Ended(_)), _) => {
                 lock.state = State::Ended;
-                self.world.trace_lock_request(client, "stops holding", || format!("has lost the lock {name}"));
+                self.world.trace_client_action(client, "stops holding", || format!("has lost the lock {name}"));
             }
             _ => {}
         }
@@ -101,7 +101,7 @@ impl Driver<'_> {
     fn check_single_holder(&mut self, name: &str) {
         self.world.outcome.checks.count(Oracle::Lock);
         let is_held = |lock: &PlannedLock| {
-            word_of(&lock.name) == name && matches!(lock.state, State::Held { until } if until > self.world.now())
+            token_of(&lock.name) == name && matches!(lock.state, State::Held { until } if until > self.world.now())
         };
         let holders =
             self.state().clients.iter().enumerate().filter(|(_, recipes)| recipes.planned.values().any(is_held));

@@ -50,7 +50,7 @@ impl Undos {
             }
             Action::Conflict => {
                 if step.changed <= scope.last {
-                    event.tally().marks.insert(CoveragePoint::UndoConflict);
+                    event.tally().coverage.insert(CoveragePoint::UndoConflict);
                 }
                 newer.next().is_some()
             }

@@ -1,4 +1,4 @@
-//! The user accounts of simulated clients, and the administrator who manages those accounts. The oracle `rights`
+//! The user accounts of simulated clients, and the administrator who manages those accounts. The oracle `permissions`
 //! checks the responses.
 //!
 //! The first client and the simulated operator act as the user `root`. The first client is the administrator: it sets

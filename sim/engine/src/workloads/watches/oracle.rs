@@ -96,13 +96,13 @@ impl WatchCheck {
             return event.violation(Oracle::Watch, text);
         }
         if !received.is_empty() {
-            event.tally().marks.record_watch(filter);
+            event.tally().coverage.record_watch(filter);
         }
         event.tally().counters.add(Counter::WatchEvents, received.len() as u64);
         Ok(())
     }
 
-    /// A refusal is valid only if the watch's next revision was compacted, or if access was denied (the oracle `rights`
+    /// A refusal is valid only if the watch's next revision was compacted, or if access was denied (the oracle `permissions`
     /// checks denials).
     fn check_end(
         &mut self,

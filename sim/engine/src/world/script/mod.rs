@@ -12,7 +12,7 @@ use crate::{
         assertion::{Expected, Leaders, Observed},
         check::TIME_MAX,
         faults::{Jump, Party, SetDate},
-        describe::quote,
+        tokens::quote,
     },
 };
 use iosdb_checker::history::{self, Outcome};

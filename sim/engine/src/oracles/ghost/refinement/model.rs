@@ -7,7 +7,7 @@ use iosdb_core::{
     Change, Configuration, Digest, DataDirectoryId, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
 };
 use iosdb_proof::{
-    eval::{Interpretation, BinaryInfo, Row, State, Value},
+    eval::{Interpretation, Program, Row, State, Value},
     model::{SortId, SymbolId},
 };
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -67,9 +67,9 @@ actions! {
     ConfirmLeaseRead = "confirm_lease_read(r, v, _)",
 }
 
-static PROGRAM: LazyLock<BinaryInfo> = LazyLock::new(|| {
+static PROGRAM: LazyLock<Program> = LazyLock::new(|| {
     let model = iosdb_proof::parser::parse(iosdb_proof::PROTOCOL);
-    model.and_then(|model| BinaryInfo::new(model, SIGNATURES)).expect("the signatures are those of the model")
+    model.and_then(|model| Program::new(model, SIGNATURES)).expect("the signatures are those of the model")
 });
 
 pub fn action_names() -> impl Iterator<Item = &'static str> {

@@ -575,7 +575,7 @@ fn detects_oversized_batch_and_message_to_self() {
         let mut builder = BatchBuilder::default();
         (0..command_count).for_each(|_| builder.push(&keep_alive));
         let mut test = Fixture::with_leader(N0, N1, 1);
-        let (view, index, batch) = (view(1, N0), Index(1), builder.finish(ChangeTimestamp::without_leader(Time::ZERO)));
+        let (view, index, batch) = (view(1, N0), Index(1), builder.finish(Timestamp::without_leader(Time::ZERO)));
         test.sends(N0, PeerMessage::Accept { view, index, batch, commit_index: Index::ZERO, coordinator: N0 });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Bounds, "batch holds 3") }
     }

@@ -319,7 +319,7 @@ fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so()
         let mut batch = BatchBuilder::default();
         batch.push(&Command::Request { session, sequence, acked, payload: "w".into() });
         let forward_options = Box::new(ForwardOptions { view, is_urgent: false, timeouts: vec![1] });
-        PeerMessage::Forward { nonce, batch: batch.finish(ChangeTimestamp::without_leader(Time::ZERO)), forward_options }
+        PeerMessage::Forward { nonce, batch: batch.finish(Timestamp::without_leader(Time::ZERO)), forward_options }
     };
     let queues = |run: Run, view| run.gets(forward(view)).notes(NodeEvent::ForwardQueued { from: N1, commands: 1 });
     queues(queues(Run::leader(), OWN), OWN).fails("twice");

@@ -42,7 +42,7 @@ const SKEW_PPM_MAX: i32 = 500;
 pub enum LockEvent<'a> {
     /// `holding.until` is in simulated time.
     Held { client: u8, holding: &'a Holding },
-    /// `is_rejected`: the recipe has just met a denial, an alarm or a limit. `rights` and `model` check those.
+    /// `is_rejected`: the recipe has just met a denial, an alarm or a limit. `permissions` and `model` check those.
     Ended { client: u8, end: &'a End, is_rejected: bool },
     /// The client knows that it holds nothing, or has died.
     Dropped(u8),
