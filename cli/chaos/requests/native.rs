@@ -5,7 +5,7 @@ use crate::{
     scene::{HASH, LEASE, PREFIX, RANGE, Scene, key},
 };
 use iosdb_core::{
-    Change, ClusterId, ConfigurationSpec, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Nanos,
+    Change, ClusterId, ConfigurationSpec, Credentials, Epoch, Index, LeaseId, Nanos, NodeId, Sequence, SessionId,
     UnixTime,
     message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotMeta, Topic},
     permissions::{ClusterPermission, UserLimits},

@@ -9,7 +9,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{
-    Credentials, Index, Revision, Sequence, SessionId, Nanos,
+    Credentials, Index, Nanos, Revision, Sequence, SessionId,
     client::{ClientOptions, Outcome},
     message::{Body, ClientRequest, ClientResponse},
     permissions::UserLimits,

@@ -1,15 +1,15 @@
 //! Compares the archive, and clusters that are restored from it or from a backup, with what the watches received.
 
 use crate::{
-    lock_rules::WatchedChanges,
     files::remove_directory,
+    lock_rules::WatchedChanges,
     outcome::{FaultOutcome, RunError, ensure, violation},
     process_faults::kill_member,
     test_cluster::{RESPONSE_TIMEOUT, TestCluster, took_effect},
     watchers::abridge,
 };
 use iosdb_client::{Change, Operation, Value};
-use iosdb_core::{LeaseId, Revision, Nanos, Time, UnixTime};
+use iosdb_core::{LeaseId, Nanos, Revision, Time, UnixTime};
 use iosdb_harness::describe_exit;
 use iosdb_net::clock::unix_ns;
 use rand::seq::IndexedRandom;

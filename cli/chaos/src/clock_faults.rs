@@ -12,7 +12,7 @@ use crate::{
 };
 use iosdb_client::driver::send_request;
 use iosdb_core::{
-    NodeId, Nanos, Time,
+    Nanos, NodeId, Time,
     message::{Admin, ClientRequest, ReportedRole},
 };
 use rand::{Rng, seq::IndexedRandom};
@@ -85,7 +85,9 @@ pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     set_offset(&file, error)?;
     cluster.retry(|cluster| {
         let is_reported = cluster.members.get(id).log().contains("certificate-invalid")
-            || diagnostics(cluster)?.iter().any(|diagnostic| diagnostic["name"] == "clock-off" && diagnostic["node"] == id);
+            || diagnostics(cluster)?
+                .iter()
+                .any(|diagnostic| diagnostic["name"] == "clock-off" && diagnostic["node"] == id);
         ensure(is_reported, format!("nothing reports that the clock of n{id} is wrong by {error} s"))
     })?;
     cluster.wait_between(Nanos::secs(1), Nanos::secs(4))?;

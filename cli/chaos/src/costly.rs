@@ -277,7 +277,8 @@ impl Report {
         let refresh_ms = refresh.0 / 1_000_000;
         if global.output == Some(Format::Json) {
             line(json!({
-                "user_batches": user.batches, "user_successes": user.successes, "unauthenticated_batches": unauthenticated.batches,
+                "user_batches": user.batches, "user_successes": user.successes,
+                "unauthenticated_batches": unauthenticated.batches,
                 "peak_mib": peak_mib, "step_us": step_us, "refresh_ms": refresh_ms, "violations": violations,
             }))?;
         } else {

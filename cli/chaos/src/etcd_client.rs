@@ -4,7 +4,7 @@ use crate::access::Access;
 use bytes::Bytes;
 use iosdb::EtcdClient;
 use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, StoreCommand, store::change_count};
-use iosdb_core::{Revision, Nanos};
+use iosdb_core::{Nanos, Revision};
 use iosdb_gateway::{
     client::CallError,
     messages::{
@@ -180,7 +180,9 @@ fn answer(verb: &StoreCommand, revision: u64, response: &Response) -> CommandRep
             CommandReply::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
         }
         (StoreCommand::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
-        (StoreCommand::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
+        (StoreCommand::Delete { .. }, Response::ResponseDeleteRange(delete)) => {
+            CommandReply::Deleted { found: delete.deleted > 0 }
+        }
         (StoreCommand::Cas { .. }, Response::ResponseTxn(transaction)) => {
             match (transaction.succeeded, transaction.responses.first().and_then(|first| first.response.as_ref())) {
                 (true, Some(Response::ResponsePut(_))) => CommandReply::Swapped { modified: Some(revision) },

@@ -3,7 +3,7 @@
 //! As in the API server, each write is a transaction that compares the revision of its key. Every object has one
 //! writer. So if a compare fails, and no earlier attempt of the same write explains that, a write was lost.
 
-use crate::{access::Access, lock_rules::KUBERNETES_PREFIX, etcd_client::FailoverClient};
+use crate::{access::Access, etcd_client::FailoverClient, lock_rules::KUBERNETES_PREFIX};
 use bytes::Bytes;
 use iosdb::{EtcdClient, exit::CommandError};
 use iosdb_core::{Nanos, Time};

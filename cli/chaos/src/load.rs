@@ -7,11 +7,11 @@
 use crate::{
     access::Access,
     arguments::ChaosOptions,
-    lock_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
-    locks::LockAndLeaseClients,
     etcd_client::FailoverClient,
     gaps::Gaps,
     kubernetes::Kubernetes,
+    lock_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
+    locks::LockAndLeaseClients,
     watchers::Watchers,
 };
 use iosdb::exit::CommandError;
@@ -21,7 +21,7 @@ use iosdb_checker::history::{
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Revision, Nanos, Time,
+    Nanos, Revision, Time,
     client::{ClientOptions, ExecutionMode, Outcome},
     message::ReadMode,
 };
@@ -380,7 +380,12 @@ impl Worker {
     }
 
     /// Sends a request, and records its start and its outcome in the history.
-    fn send_request(&mut self, request: Vec<StoreCommand>, mode: ReadMode, timeout: Nanos) -> Result<history::Outcome, CommandError> {
+    fn send_request(
+        &mut self,
+        request: Vec<StoreCommand>,
+        mode: ReadMode,
+        timeout: Nanos,
+    ) -> Result<history::Outcome, CommandError> {
         let writes = request.iter().any(StoreCommand::writes);
         let is_stale = !writes && mode == ReadMode::Stale;
         let invoke = if is_stale { History::invoke_stale } else { History::invoke };

@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_client::driver::send_request;
 use iosdb_core::{
-    DataDirectoryId, NodeId, Nanos,
+    DataDirectoryId, Nanos, NodeId,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_harness::MemberProcess;
@@ -62,7 +62,11 @@ fn lose_and_replace(
 
 /// Waits until member `id` is a voter, and all members agree on which disk it votes with. That disk must differ from
 /// `lost_disk`. Returns the disk's nonce.
-fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DataDirectoryId>) -> Result<DataDirectoryId, RunError> {
+fn await_voter(
+    cluster: &mut TestCluster,
+    id: u8,
+    lost_disk: Option<DataDirectoryId>,
+) -> Result<DataDirectoryId, RunError> {
     let (mut agreed_disk, mut exit_error) = (None, None);
     let which_disk = if lost_disk.is_some() { "a new disk" } else { "one disk" };
     cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {which_disk} votes for n{id}"), |cluster| {

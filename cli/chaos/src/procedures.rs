@@ -152,7 +152,9 @@ pub fn doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     kill_member(cluster, id)?;
     let diagnostic = cluster.retry(|cluster| match &diagnostics(cluster)?[..] {
-        [diagnostic] if diagnostic["name"] == "member-down" && diagnostic["node"] == id => Ok(diagnostic["what"].to_string()),
+        [diagnostic] if diagnostic["name"] == "member-down" && diagnostic["node"] == id => {
+            Ok(diagnostic["what"].to_string())
+        }
         diagnostics => Err(violation(format!("n{id} is dead, but `ios doctor` reports {}", Value::from(diagnostics)))),
     })?;
     cluster.start(id)?;

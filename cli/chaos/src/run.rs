@@ -2,12 +2,11 @@
 
 use crate::{
     arguments::ChaosOptions,
-    backups,
-    lock_rules::{FaultWindow, LockAndLeaseRecords},
-    clock_faults, data_faults,
+    backups, clock_faults, data_faults,
     deployment::Deployment,
     disk_faults,
     load::Observations,
+    lock_rules::{FaultWindow, LockAndLeaseRecords},
     lost_disk, members, network_faults,
     outcome::{FaultOutcome, RunError, violation},
     overload_faults,
@@ -23,7 +22,7 @@ use iosdb::{
     output::notice,
     temp_dir,
 };
-use iosdb_core::{Revision, Nanos, Time};
+use iosdb_core::{Nanos, Revision, Time};
 use iosdb_net::clock::unix_ns;
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};

@@ -10,7 +10,7 @@ use crate::{
     soak::{Recorder, SURVIVOR},
 };
 use iosdb::{exit::CommandError, signals::stop_flag};
-use iosdb_core::{Index, Revision, Nanos, Time};
+use iosdb_core::{Index, Nanos, Revision, Time};
 use iosdb_harness::{LocalCluster, MemberProcess, relay::Relay};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;

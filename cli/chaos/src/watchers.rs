@@ -3,10 +3,10 @@
 //! At the end these clients must have seen the same changes in the same order. Every acknowledged write must occur
 //! exactly once among those changes.
 
-use crate::{access::Access, lock_rules::WatchedChanges, etcd_client::FailoverClient};
+use crate::{access::Access, etcd_client::FailoverClient, lock_rules::WatchedChanges};
 use iosdb::exit::CommandError;
 use iosdb_client::{Change, Store, StoreError, Value};
-use iosdb_core::{LeaseId, Revision, Nanos, Time};
+use iosdb_core::{LeaseId, Nanos, Revision, Time};
 use iosdb_gateway::messages::mvccpb::{Event, event::EventType};
 use iosdb_net::clock::{Clock, until};
 use std::{

@@ -60,8 +60,10 @@ fn contents(address: &str, ignored: &[&str]) -> Vec<Value> {
         assert!(answer.contains(expected), "{user} {words}: {answer}");
     }
     assert!(output_of(etcdctl_at(address, &["get", "app/a"]), "").contains("user name is empty"));
-    let lease =
-        send_request(address, &format!("lease timetolive --keys {}", send_request(address, "lease list").lines().last().unwrap()));
+    let lease = send_request(
+        address,
+        &format!("lease timetolive --keys {}", send_request(address, "lease list").lines().last().unwrap()),
+    );
     assert!(lease.contains("TTL(3000s)") && lease.contains("[leased]"), "{lease}");
     let mut all: Value = serde_json::from_str(&send_request(address, "get a --from-key -w json")).unwrap();
     let mut keys = std::mem::take(all["kvs"].as_array_mut().unwrap());

@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, TIMEOUT, hints::AdvisedCluster, assert_success, clean, doctor::doctor, eventually,
+        Cluster, IOS, Process, TIMEOUT, assert_success, clean, doctor::doctor, eventually, hints::AdvisedCluster,
         unique_loopback_address,
     },
     tools::{require_root, tool},

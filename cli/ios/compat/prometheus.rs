@@ -4,7 +4,7 @@ use crate::{
     etcd_import::Etcd,
     fixture::{
         Cluster, Process, assert_success,
-        http::{send_request, complete_metrics, exchange, get},
+        http::{complete_metrics, exchange, get, send_request},
         pages::alert_of,
         unique_loopback_address,
     },

@@ -3,7 +3,7 @@
 use crate::{
     fixture::{
         Cluster, Process, clean,
-        doctor::{SLOW_ELECTIONS, send_request, diagnostics, slowest_phase},
+        doctor::{SLOW_ELECTIONS, diagnostics, send_request, slowest_phase},
         eventually,
         http::get,
     },
@@ -108,8 +108,9 @@ fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
         cluster.ios(&["put", "a", "1"]);
         slowest_phase(&cluster, 0).as_deref() == Some("sync")
     });
-    let reports_slow_disk =
-        |diagnostic: &Value| diagnostic["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes");
+    let reports_slow_disk = |diagnostic: &Value| {
+        diagnostic["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes")
+    };
     eventually("the doctor finds the disk slow", || {
         let (found, code) = send_request(&cluster, &["doctor"]);
         code == 8 && found.iter().any(reports_slow_disk)

@@ -1,7 +1,7 @@
 //! Exit codes and user-facing errors. Each error has an exit code for scripts and a message for stderr.
 
 use iosdb_admin::access::access_hint;
-use iosdb_client::{ReplySummary, ExecutionError, MemberError, MemberErrors, StoreError, Unreachable};
+use iosdb_client::{ExecutionError, MemberError, MemberErrors, ReplySummary, StoreError, Unreachable};
 use iosdb_core::{
     Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
@@ -172,7 +172,9 @@ impl CommandError {
         };
         let exit = if is_unreachable { Exit::Unreachable } else { Exit::NotDone };
         let cause = match why {
-            WhyNotDone::Refused(rejection) | WhyNotDone::Deadline { last: Some(rejection) } => Cause::of_rejection(rejection),
+            WhyNotDone::Refused(rejection) | WhyNotDone::Deadline { last: Some(rejection) } => {
+                Cause::of_rejection(rejection)
+            }
             _ => None,
         };
         Self { exit, message: format!("not done: {why}"), cause }

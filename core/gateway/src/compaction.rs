@@ -5,7 +5,7 @@
 //! with the smallest budget decides how much history is kept.
 
 use crate::status::MemberStatus;
-use iosdb_core::{Revision, Nanos, Time};
+use iosdb_core::{Nanos, Revision, Time};
 use std::collections::VecDeque;
 
 /// How often the size of the history is checked while no etcd client is active.

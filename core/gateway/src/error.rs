@@ -254,8 +254,12 @@ impl From<Rejection> for Error {
             Rejection::Denied(Denial::Credentials) => INVALID_TOKEN,
             Rejection::Denied(Denial::Forbidden | Denial::ForbiddenBecause(_)) => PERMISSION_DENIED,
             Rejection::Deposed { .. } | Rejection::Expired | Rejection::Stale => TIMED_OUT,
-            Rejection::Invalid(_) | Rejection::NotServed { .. } => Error::with_text(InvalidArgument, rejection.to_string()),
-            Rejection::NoTransfer(_) | Rejection::NoChange(_) => Error::with_text(FailedPrecondition, rejection.to_string()),
+            Rejection::Invalid(_) | Rejection::NotServed { .. } => {
+                Error::with_text(InvalidArgument, rejection.to_string())
+            }
+            Rejection::NoTransfer(_) | Rejection::NoChange(_) => {
+                Error::with_text(FailedPrecondition, rejection.to_string())
+            }
         }
     }
 }

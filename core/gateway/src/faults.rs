@@ -5,7 +5,7 @@
 //! calls about other keys do not change it. Two rules leave room for progress: no two such calls in a row get a fault,
 //! and each kind pauses after it has struck. Only the pauses depend on time.
 
-use iosdb_core::{NodeId, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Time};
 use std::{collections::BTreeSet, fmt};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn only_the_chosen_kinds_strike_and_only_below_the_prefix() {
-        let kinds = |plan| Vec::from_iter(BTreeSet::from_iter(faults(plan, Nanos::secs(5), b"b").into_iter().flatten()));
+        let kinds =
+            |plan| Vec::from_iter(BTreeSet::from_iter(faults(plan, Nanos::secs(5), b"b").into_iter().flatten()));
         assert_eq!(kinds("all prefix=app/"), OF_WRITES);
         assert_eq!(kinds("refusal,stale-read"), [Kind::Refusal]);
         assert!(kinds("all prefix=b").is_empty() && kinds("stale-read").is_empty());

@@ -998,7 +998,8 @@ impl Gateway {
     }
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
-        self.rejected_calls += u64::from(result.as_ref().is_err_and(|error| error.kind == error::Kind::TooManyRequests));
+        self.rejected_calls +=
+            u64::from(result.as_ref().is_err_and(|error| error.kind == error::Kind::TooManyRequests));
         if let Err(error::Error { limit: Some(limit), .. }) = result {
             self.reached_limits.count_rejection(limit);
         }

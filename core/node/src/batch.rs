@@ -489,8 +489,8 @@ fn is_batch(bytes: &[u8]) -> bool {
 fn read_change(bytes: &[u8]) -> Option<Change> {
     let [CHANGE, level, rest @ ..] = bytes else { return None };
     let (change, rest): (Change, _) = postcard::take_from_bytes(rest).ok()?;
-    let is_level_valid =
-        change.level == u32::from(*level) && (feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&change.level);
+    let is_level_valid = change.level == u32::from(*level)
+        && (feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&change.level);
     (is_level_valid && rest.is_empty()).then_some(change)
 }
 
@@ -621,7 +621,9 @@ mod tests {
 
     #[test]
     fn change_round_trips_and_has_no_commands() {
-        for (content, level) in changes().into_iter().zip([feature_level::FIRST_FEATURE_LEVEL, feature_level::SYNTHETIC_FEATURE_LEVEL]) {
+        for (content, level) in
+            changes().into_iter().zip([feature_level::FIRST_FEATURE_LEVEL, feature_level::SYNTHETIC_FEATURE_LEVEL])
+        {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
             assert_eq!(change.as_change(), Some(content));
             assert_eq!((change.timestamp(), change.len(), change.is_noop()), (None, 0, false));

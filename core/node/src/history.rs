@@ -179,7 +179,7 @@ impl ConfigurationHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::configuration::{ConfigurationSpec, ConfigurationError};
+    use crate::configuration::{ConfigurationError, ConfigurationSpec};
     use alloc::{string::ToString, vec};
 
     /// The history of a log of `length` batches. `changes` lists the batches that change the window, each as (index,

@@ -58,25 +58,25 @@ pub mod wire;
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Timestamp};
 pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair, permissions};
 pub use configuration::{
-    Change, Configuration, ConfigurationSpec, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
+    Change, Configuration, ConfigurationError, ConfigurationSpec, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     Reservation, WINDOW_MAX,
     address::{ZONE_MAX, check_zone},
-    capacity::{Capacities, Capacity},
-    layout::{Delays, Fate, Layout, Progress, Survival},
-    feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
     binary::{BinaryInfo, MemberBinaries, Versions},
-    role::{Placement, ConfiguredRole},
+    capacity::{Capacities, Capacity},
+    feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
+    layout::{Delays, Fate, Layout, Progress, Survival},
     membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},
+    role::{ConfiguredRole, Placement},
     units,
 };
 pub use history::{ConfigurationHistory, EpochConfiguration};
 pub use ids::{
-    ClusterId, ConnectionId, Digest, DataDirectoryId, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
+    ClusterId, ConnectionId, DataDirectoryId, Digest, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
     ParseNodeIdError, Revision, Sequence, SessionId, View, member_id,
 };
 pub use interface::{
-    CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, NodeEvent, Output, ReadDisk,
-    StepDown, Timer,
+    CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, NodeEvent, Output,
+    ReadDisk, StepDown, Timer,
 };
 pub use limits::{Durations, Limit, Limits};
 pub use message::lineage::{Lineage, RecoveredVotes, Sighting, Start};
@@ -96,6 +96,6 @@ pub use replica::flow::log_clock::{TIMESTAMP_STEP_MAX, tick_interval};
 pub use replica::step_context::StepContext;
 pub use service::work;
 pub use time::{
-    ParseNanosError, Nanos, Time,
+    Nanos, ParseNanosError, Time,
     unix_time::{ParseTimeError, UnixTime},
 };

@@ -35,7 +35,7 @@ use crate::{
     batch::Batch,
     configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
-    ids::{ClusterId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
     journal::{Identity, Journal, JournalError, Recovered, RecoveredEntry, UnsealedDisk, identity_of, salvage},
     message::PromiseEntry,
@@ -143,8 +143,10 @@ impl<S: Service> SurvivingDisk<S> {
         let (state, mut answer) = ((replay.machine, replay.history), response_of(recovered));
         answer.has_lost_state = state.0.applied() < answer.compacted_through;
         if is_identity_lost {
-            let disks =
-                genesis.members().iter().map(|id| if *id == identity.node { identity.nonce } else { DataDirectoryId(0) });
+            let disks = genesis
+                .members()
+                .iter()
+                .map(|id| if *id == identity.node { identity.nonce } else { DataDirectoryId(0) });
             identity.bootstrapped = Some((ClusterId(identity.nonce.0), disks.collect()));
         }
         let is_retired = identity.incarnation.is_retired();
@@ -188,7 +190,9 @@ impl<S: Service> SurvivingDisk<S> {
 }
 
 /// The phase 1 answer about all entries that were not executed while the disk was read.
-fn response_of(Recovered { identity, base, evicted, entries, commit_index, lost_through, .. }: Recovered) -> PromiseReply {
+fn response_of(
+    Recovered { identity, base, evicted, entries, commit_index, lost_through, .. }: Recovered,
+) -> PromiseReply {
     let compacted_through = base.plus(evicted.len() as u64);
     let last = entries.last().map_or(compacted_through, |entry| entry.index);
     let end = if lost_through < Index::MAX { last.max(lost_through) } else { last }.next();

@@ -91,7 +91,9 @@ impl Display for NodeEvent {
             NodeEvent::Widened { index } => write!(f, "Widened {index}"),
             NodeEvent::Reassigned { index, from, to } => write!(f, "Reassigned {index} from={from} to={to}"),
             NodeEvent::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
-            NodeEvent::SnapshotTaken { index, state_hash } => write!(f, "SnapshotTaken {index} state={state_hash:016x}"),
+            NodeEvent::SnapshotTaken { index, state_hash } => {
+                write!(f, "SnapshotTaken {index} state={state_hash:016x}")
+            }
             NodeEvent::BatchUnreadable { index } => write!(f, "BatchUnreadable {index}"),
             NodeEvent::Corrupted { file } => write!(f, "Corrupted {file}"),
             NodeEvent::SnapshotLost { index } => write!(f, "SnapshotLost {index}"),
@@ -399,7 +401,9 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             }
             ClientResponse::Done { tag } => write!(f, "Done tag={tag}"),
             ClientResponse::ClusterQuery { tag, .. } => write!(f, "ClusterQuery tag={tag}"),
-            ClientResponse::Membership { tag, membership } => write!(f, "Membership tag={tag} epoch={}", membership.in_force.epoch),
+            ClientResponse::Membership { tag, membership } => {
+                write!(f, "Membership tag={tag} epoch={}", membership.in_force.epoch)
+            }
             ClientResponse::Read { tag, revision, payload } => {
                 write!(f, "Read tag={tag} revision={revision} bytes={}", payload.as_ref().len())
             }

@@ -11,7 +11,7 @@ mod clusters;
 use bytes::Bytes;
 use clusters::{NodeCluster, ReplicaCluster};
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Index, NodeId, Sequence, SessionId, Nanos, Timestamp, Time, View,
+    Batch, BatchBuilder, Command, Index, Nanos, NodeId, Sequence, SessionId, Time, Timestamp, View,
     message::{Body, ClientRequest, PeerMessage},
     wire::{Encoder, FrameReader, Framed, HEAD_LEN, MAGIC, SmallPayloads, VERSION, checksum},
 };

@@ -56,15 +56,15 @@ mod summary;
 mod stream;
 mod watch;
 
-pub use author::{Author, ProgramName, ChangeTimestamp};
+pub use author::{Author, ChangeTimestamp, ProgramName};
 pub use backup::{BackupFilter, StateParts};
 pub use calendar::Calendar;
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};
 pub use reply::{
-    ReplySummary, ChangePage, DecodeReplyError, Event, ExecutionError, Found, Metadata, OperationReply, Pair, Reply,
-    ReplyError, TimestampedEvent,
+    ChangePage, DecodeReplyError, Event, ExecutionError, Found, Metadata, OperationReply, Pair, Reply, ReplyError,
+    ReplySummary, TimestampedEvent,
 };
 pub use request::{
     BadRequest, ChangeQuery, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation,

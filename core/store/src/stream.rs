@@ -25,7 +25,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::num::NonZeroU64;
-use iosdb_core::{ClusterId, LeaseId, Revision, Nanos, UnixTime};
+use iosdb_core::{ClusterId, LeaseId, Nanos, Revision, UnixTime};
 
 /// A request of a program that takes backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

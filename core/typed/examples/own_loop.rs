@@ -1,8 +1,8 @@
 //! Three nodes agree on a command. This loop is their network, their disks and their clock.
 
 use iosdb_core::{
-    Configuration, ConfigurationSpec, ConnectionId, DataDirectoryId, Input, Node, NodeConfig, NodeId, Options, Output,
-    RamDisk, Sequence, Nanos, Time, journal,
+    Configuration, ConfigurationSpec, ConnectionId, DataDirectoryId, Input, Nanos, Node, NodeConfig, NodeId, Options,
+    Output, RamDisk, Sequence, Time, journal,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_typed::{Context, Request, StateMachine, Typed};
@@ -68,7 +68,9 @@ fn main() -> Result<(), Box<dyn Error>> {
                     let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Nanos::FOREVER);
                     inputs.push_back((id, from_client(Body::Write { session, sequence, acked, timeout, payload })));
                 }
-                Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => Err(rejection.to_string())?,
+                Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => {
+                    Err(rejection.to_string())?
+                }
                 Output::Fence(fault) => Err(fault.to_string())?,
                 _ => {}
             }

@@ -7,7 +7,7 @@ use crate::{
     names::find_name,
 };
 use alloc::{format, string::String};
-use iosdb_core::{NodeSet, BinaryInfo, MemberBinaries};
+use iosdb_core::{BinaryInfo, MemberBinaries, NodeSet};
 
 const UPGRADE_FIRST: &str = "Run the new program at all members and learners first, or remove those that are gone";
 

@@ -21,10 +21,10 @@ use crate::{
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
 use iosdb_core::{
-    CallerRef, Capacity, BinaryInfo, MemberBinaries, Revision, Nanos, Time,
+    BinaryInfo, CallerRef, Capacity, MemberBinaries, Nanos, Revision, Time,
     service::{
-        Access, ApplyContext, REPLY_SUMMARY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
-        RequestError, Permissions, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
+        Access, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, Permissions,
+        REPLY_SUMMARY_MAX, RequestError, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
     },
 };
 use xxhash_rust::xxh3::xxh3_64;

@@ -18,8 +18,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Change, ConfigurationSpec, ConnectionId, DataDirectoryId, Epoch, Input, NodeId, Revision, Seal, Sequence, SessionId,
-    Nanos,
+    Change, ConfigurationSpec, ConnectionId, DataDirectoryId, Epoch, Input, Nanos, NodeId, Revision, Seal, Sequence,
+    SessionId,
     message::{Admin, Body, ClientRequest, ReadMode},
     wire::{Encoder, Framed, decode_frame},
 };

@@ -3,7 +3,7 @@
 
 use crate::snapshot::{empty_machine, take_snapshot};
 use iosdb_core::{
-    ClusterId, LeaseId, NodeId, Revision, Nanos,
+    ClusterId, LeaseId, Nanos, NodeId, Revision,
     backup::RestoredLeases,
     service::{Integrity, Machine, Watchable},
 };

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use http::Response;
 use iosdb_core::{
-    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Revision, SessionId, Nanos, Time, View,
+    ClusterId, ConnectionId, Incarnation, Index, Input, Nanos, NodeId, Revision, SessionId, Time, View,
     message::{Body, ClientRequest, ClientResponse, ReadMode, ReportedRole, Status},
     service::{Access, ApplyContext, Service, Watchable},
 };

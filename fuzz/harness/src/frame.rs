@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, BatchBuilder, ClusterId, Command, Digest, DataDirectoryId, Incarnation, Index, NodeId, Revision, Sequence,
-    SessionId, Nanos, Timestamp, Time, View,
+    Batch, BatchBuilder, ClusterId, Command, DataDirectoryId, Digest, Incarnation, Index, Nanos, NodeId, Revision,
+    Sequence, SessionId, Time, Timestamp, View,
     lifecycle::Metadata,
     message::{
-        Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Handshake, PeerMessage, Promise,
-        PromiseEntry, Quarantine, ReadMode, Rejection, RequestKey, ReportedRole, Status, ClusterQueryMessage, Unknown,
+        Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, ClusterQueryMessage, Handshake, Hello, PeerMessage,
+        Promise, PromiseEntry, Quarantine, ReadMode, Rejection, ReportedRole, RequestKey, Status, Unknown,
     },
     wire::{
-        Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Chunk, Received, SmallPayloads, VERSION,
+        Chunk, Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Received, SmallPayloads, VERSION,
         checksum, decode_frame,
     },
 };

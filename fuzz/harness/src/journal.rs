@@ -6,8 +6,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, DataDirectoryId, DiskResult, FileId, Index, NodeConfig, NodeId, OpenError, Output, Seal,
-    Sequence, SessionId, Nanos, Timestamp, Time, View,
+    Batch, BatchBuilder, Command, DataDirectoryId, DiskResult, FileId, Index, Nanos, NodeConfig, NodeId, OpenError,
+    Output, Seal, Sequence, SessionId, Time, Timestamp, View,
     journal::{self, Journal, JournalError, Record, Recovered},
     message::{Body, ClientRequest},
 };

@@ -3,7 +3,7 @@
 use crate::cluster::config;
 use bytes::Bytes;
 use iosdb_core::{
-    BatchBuilder, Command, Configuration, ConfigurationHistory, Index, Seal, Sequence, SessionId, Timestamp, Time,
+    BatchBuilder, Command, Configuration, ConfigurationHistory, Index, Seal, Sequence, SessionId, Time, Timestamp,
     service::{Machine, Restorer, SnapshotError, Snapshotter},
 };
 use iosdb_store::{Operation, Store};

@@ -69,8 +69,9 @@ impl Cluster {
     /// Asks each member which configuration is in force, and returns the newest one.
     pub fn in_force(&self) -> Result<InForce, ClusterError> {
         let (cluster, mut errors, mut answers) = (self.clone(), MemberErrors::default(), Vec::new());
-        let ask =
-            move |endpoint: &str| send_request(cluster.at(endpoint), &ClientRequest::new(0, Admin::Membership), cluster.timeout);
+        let ask = move |endpoint: &str| {
+            send_request(cluster.at(endpoint), &ClientRequest::new(0, Admin::Membership), cluster.timeout)
+        };
         let mut race = Race::new(self.addresses()?, ask);
         while let Some((endpoint, answer)) = race.next() {
             match answer {

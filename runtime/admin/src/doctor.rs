@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, hint::Hint, diagnose, format_duration, merge_shared},
+    diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, diagnose, format_duration, hint::Hint, merge_shared},
     health::{ClusterHealth, NoCommit, why_no_leader},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
@@ -47,7 +47,8 @@ fn all_diagnostics(
         is_taken_over && diagnostic.name == MEMBER_DOWN
             || quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&diagnostic.name)
     };
-    let mut member_diagnostics = merge_shared(diagnose(members).into_iter().filter(|diagnostic| !is_redundant(diagnostic)));
+    let mut member_diagnostics =
+        merge_shared(diagnose(members).into_iter().filter(|diagnostic| !is_redundant(diagnostic)));
     for diagnostic in member_diagnostics.iter_mut().filter(|it| quorum_loss.is_some() && it.name == QUARANTINED.name) {
         let advice = "it can join once the cluster has a leader".into();
         *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), advice);
@@ -86,7 +87,9 @@ fn no_commit_diagnostic(members: &[PolledMember], why: &NoCommit) -> Diagnostic 
 
 pub fn summary(diagnostics: &[Diagnostic], members: &[PolledMember], commit: &Result<Nanos, NoCommit>) -> String {
     let cluster_state = match (leader(members), commit) {
-        (Some(leader), Ok(latency)) => format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency)),
+        (Some(leader), Ok(latency)) => {
+            format!("{} leads, and a commit took {}", leader.name(), format_duration(*latency))
+        }
         _ if statuses(members).next().is_none() => "no member answers".to_owned(),
         _ => "new writes cannot be committed".to_owned(),
     };

@@ -1,6 +1,6 @@
 //! Describes what an edit of the configuration has done to the members.
 
-use iosdb_core::{DataDirectoryId, Edit, NodeId, Placement, MembershipEntry};
+use iosdb_core::{DataDirectoryId, Edit, MembershipEntry, NodeId, Placement};
 use iosdb_engine_client::EditOutcome;
 
 /// One line of output for each member that `edit` affects.

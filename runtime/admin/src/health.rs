@@ -3,16 +3,16 @@
 use crate::{
     Cluster,
     diagnosis::{diagnose, format_duration},
-    members::{PolledMember, query_all, is_reader, leader, statuses},
+    members::{PolledMember, is_reader, leader, query_all, statuses},
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
-    NodeId, Nanos,
+    Nanos, NodeId,
     message::{Body, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_engine_client::{
     MemberError,
-    driver::{query_member, connect},
+    driver::{connect, query_member},
 };
 use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
@@ -175,7 +175,8 @@ impl ClusterHealth {
     fn lines(&self) -> Vec<HealthLine> {
         let diagnostics = diagnose(&self.members);
         let problem = |position| {
-            let mut current = diagnostics.iter().filter(|diagnostic| diagnostic.is_current && diagnostic.member == Some(position));
+            let mut current =
+                diagnostics.iter().filter(|diagnostic| diagnostic.is_current && diagnostic.member == Some(position));
             current.next().map(|diagnostic| format!("{}; {}", diagnostic.description, diagnostic.hint()))
         };
         let members = self.members.iter().enumerate().map(|(position, member)| HealthLine {
@@ -270,7 +271,8 @@ impl HealthLine {
 
     pub fn to_line(&self) -> String {
         let address = self.address.iter().map(|at| format!(" {at}")).collect::<String>();
-        let latency = self.latency.iter().map(|latency| format!(" took={}", format_duration(*latency))).collect::<String>();
+        let latency =
+            self.latency.iter().map(|latency| format!(" took={}", format_duration(*latency))).collect::<String>();
         let problem = self.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
         format!("{}{address} {}{latency}{problem}", self.name, self.health())
     }

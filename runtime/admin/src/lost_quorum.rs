@@ -32,7 +32,8 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
         return Some(diagnostic("no member has any data", mount, restore.into()));
     }
     let has_lost_disk = |member: &&PolledMember| {
-        member.lacks_data() || member.status().is_some_and(|it| matches!(it.role, ReportedRole::Learner | ReportedRole::Quarantined))
+        member.lacks_data()
+            || member.status().is_some_and(|it| matches!(it.role, ReportedRole::Learner | ReportedRole::Quarantined))
     };
     let lost_members: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
@@ -101,7 +102,8 @@ fn freshest(members: &[PolledMember]) -> Option<(&PolledMember, &Status)> {
 /// Whether another disk may have writes that the freshest lacks, or all together are certain to have every write.
 fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> bool {
     let Some((_, best)) = freshest(members) else { return true };
-    let voters = survivors(members).filter(|(_, it)| !matches!(it.role, ReportedRole::Quarantined | ReportedRole::Learner));
+    let voters =
+        survivors(members).filter(|(_, it)| !matches!(it.role, ReportedRole::Quarantined | ReportedRole::Learner));
     let is_complete = |disks| !quorums.has_phase2_quorum(quorums.members().difference(disks));
     survivors(members).any(|(_, other)| {
         other.last > best.last || other.node != best.node && (best.log_incomplete || best.unknown > 0)
@@ -176,11 +178,13 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
         stop.into_iter().chain([seal])
     };
     let mut commands: Vec<String> = survivors.iter().flat_map(seal).collect();
-    let (home, beside) = (&survivors[0].1.startup_options.machine, survivors[0].1.startup_options.data.trim_end_matches('/'));
+    let (home, beside) =
+        (&survivors[0].1.startup_options.machine, survivors[0].1.startup_options.data.trim_end_matches('/'));
     let mut disks = Vec::new();
     for (member, StartInfo { startup_options, .. }) in &survivors {
         let is_copied = startup_options.machine != *home;
-        let disk = quoted(&if is_copied { format!("{beside}.{}", member.name()) } else { startup_options.data.clone() });
+        let disk =
+            quoted(&if is_copied { format!("{beside}.{}", member.name()) } else { startup_options.data.clone() });
         if member.node.is_some_and(|id| lost_members.contains(id)) {
             text += &format!(" The new disk of {} has no vote, but may hold late writes.", member.name());
         }

@@ -11,15 +11,16 @@ use iosdb_config::{
     shell_commands::{as_user, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, NodeId, NodeSet, Placement, Nanos, Time, UnixTime,
+    ClusterId, Epoch, Nanos, NodeId, NodeSet, Placement, Time, UnixTime,
     journal::UnsealedDisk,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, StartupOptions, Quarantine, Rejection, Report, ReportedRole, Status, is_address,
+        Admin, Body, ClientRequest, ClientResponse, Quarantine, Rejection, Report, ReportedRole, StartupOptions,
+        Status, is_address,
     },
 };
 use iosdb_engine_client::{
     MemberError,
-    driver::{RequestError, Race, send_request},
+    driver::{Race, RequestError, send_request},
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},
@@ -27,7 +28,7 @@ use iosdb_net::{
 };
 use iosdb_server::{
     Directory, Owner, Silence,
-    overview::{OverviewReply, Overview},
+    overview::{Overview, OverviewReply},
 };
 use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
@@ -89,7 +90,8 @@ impl StartInfo {
         // a socket to the member's IP address, which succeeds only for a local address.
         let has_local_address =
             || names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
-        let is_local = [&machine(), names::host_of(endpoint)].contains(&startup_options.machine.as_str()) && has_local_address();
+        let is_local =
+            [&machine(), names::host_of(endpoint)].contains(&startup_options.machine.as_str()) && has_local_address();
         let is_blank = is_local && Directory::is_blank(Path::new(&startup_options.data)).unwrap_or(false);
         Self { startup_options: startup_options.clone(), is_local, is_blank }
     }
@@ -214,7 +216,8 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
             Err(Silence::NoLink) if !is_reachable_by_others(node) => Err(NoReport::NoLink(own_report.status.node)),
             Err(_) => return None,
         };
-        let startup_options = own_report.member_startup_options.get(&node).filter(|startup_options| startup_options.is_printable());
+        let startup_options =
+            own_report.member_startup_options.get(&node).filter(|startup_options| startup_options.is_printable());
         Some(PolledMember {
             endpoint: own_report.client_addresses.get(&node).cloned().unwrap_or_default(),
             node: Some(node),
@@ -223,7 +226,11 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
             response: answer,
             latency,
             is_connected: own_report.status.reachable.contains(&node),
-            start: startup_options.map(|startup_options| StartInfo { startup_options: startup_options.clone(), is_local: false, is_blank: false }),
+            start: startup_options.map(|startup_options| StartInfo {
+                startup_options: startup_options.clone(),
+                is_local: false,
+                is_blank: false,
+            }),
         })
     };
     overview.members.iter().filter_map(member).collect()
@@ -234,7 +241,9 @@ fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartIn
     let node = member.node?;
     let others = members.iter().filter_map(|other| other.response.as_ref().ok());
     let mut reports = member.response.as_ref().ok().into_iter().chain(others);
-    let startup_options = reports.find_map(|report| report.member_startup_options.get(&node)).filter(|startup_options| startup_options.is_printable())?;
+    let startup_options = reports
+        .find_map(|report| report.member_startup_options.get(&node))
+        .filter(|startup_options| startup_options.is_printable())?;
     Some(StartInfo::of(startup_options, &member.endpoint))
 }
 
@@ -252,7 +261,8 @@ fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMembe
         None => return None,
     };
     let [stop, config, data, client] = [stop, package::CONFIG, package::DATA, &member.endpoint].map(str::to_owned);
-    let startup_options = Some(StartupOptions { machine, start, stop, config, data, client }).filter(StartupOptions::is_printable)?;
+    let startup_options =
+        Some(StartupOptions { machine, start, stop, config, data, client }).filter(StartupOptions::is_printable)?;
     Some(StartInfo::of(&startup_options, &member.endpoint))
 }
 
@@ -267,19 +277,22 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
-    let member_startup_options = reports.flat_map(|report| &report.member_startup_options).map(|(node, startup_options)| (node, &startup_options.client));
-    let missing =
-        addresses(members).chain(member_startup_options.filter(|(_, address)| is_address(address))).filter(|(node, address)| {
-            !responders.contains(node) && members.iter().all(|member| member.endpoint != **address)
-        });
+    let member_startup_options = reports
+        .flat_map(|report| &report.member_startup_options)
+        .map(|(node, startup_options)| (node, &startup_options.client));
+    let missing = addresses(members).chain(member_startup_options.filter(|(_, address)| is_address(address))).filter(
+        |(node, address)| !responders.contains(node) && members.iter().all(|member| member.endpoint != **address),
+    );
     missing.map(|(_, address)| address.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Asks all endpoints at the same time, each from its own thread.
 fn ask_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::send_request(address, cluster))).collect();
+        let threads: Vec<_> = endpoints
+            .into_iter()
+            .map(|address| scope.spawn(move || PolledMember::send_request(address, cluster)))
+            .collect();
         threads.into_iter().map(|thread| thread.join().expect("polling a member does not panic")).collect()
     })
 }

@@ -5,8 +5,8 @@ use crate::{
     members::{PolledMember, StartInfo},
 };
 use iosdb_core::{
-    ClusterId, Incarnation, Index, NodeId, Revision, Nanos, Time, View,
-    message::{Host, StartupOptions, Report, ReportedRole, Status, Utilization},
+    ClusterId, Incarnation, Index, Nanos, NodeId, Revision, Time, View,
+    message::{Host, Report, ReportedRole, StartupOptions, Status, Utilization},
 };
 
 fn endpoint(id: u8) -> String {

@@ -7,7 +7,7 @@
 use crate::members::PolledMember;
 use iosdb_config::{ClusterFile, MemberConfig};
 use iosdb_core::{
-    NodeId, Nanos,
+    Nanos, NodeId,
     message::{Body, ClientRequest, ListenerKind, ListenerReport},
 };
 use iosdb_engine_client::{

@@ -101,7 +101,8 @@ fn describe(command: String, config: String, data: &Path, client: String) -> Opt
         _ if process == 1 => Default::default(),
         _ => (command, format!("kill {process}")),
     };
-    Some(StartupOptions { machine, start, stop, config, data: absolute_text(data)?, client }).filter(StartupOptions::is_printable)
+    Some(StartupOptions { machine, start, stop, config, data: absolute_text(data)?, client })
+        .filter(StartupOptions::is_printable)
 }
 
 /// `kubectl` with a namespace, and the name of a pod, if `address` is that of a pod in a StatefulSet.

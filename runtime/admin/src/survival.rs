@@ -5,7 +5,7 @@ use crate::{
     members::{PolledMember, leader, member_names},
 };
 use iosdb_core::{
-    Change, Configuration, Delays, Layout, NodeId, NodeSet, Progress, Membership, Nanos,
+    Change, Configuration, Delays, Layout, Membership, Nanos, NodeId, NodeSet, Progress,
     message::{Report, ReportedRole, Storage},
 };
 use iosdb_server::conditions::{BEHIND, REPAIRING};
@@ -117,7 +117,8 @@ pub fn shortfall(membership: &Membership, change: &Change) -> Option<String> {
     let [before, after] = [&membership.in_force.draft, &change.draft]
         .map(|draft| Some(Layout::new(Configuration::new(draft.clone()).ok()?, zones.clone())));
     let (before, after) = (before?, after?);
-    let is_down = |id: &NodeId| *id != membership.node && membership.voters[id].silent.is_none_or(|it| it > SILENCE_MAX);
+    let is_down =
+        |id: &NodeId| *id != membership.node && membership.voters[id].silent.is_none_or(|it| it > SILENCE_MAX);
     let down: NodeSet = membership.voters.keys().copied().filter(is_down).collect();
     let [old, new] = [&before, &after].map(|layout| layout.survival(down).failures());
     let now = || format!("the cluster would survive fewer failures while {} does not answer", member_names(down));

@@ -6,7 +6,7 @@ use crate::{
     input::{self, Decryption},
     location::Location,
     notice::{Notice, Notify},
-    series::{Dated, DIRECTORY_SERIES, date_of},
+    series::{DIRECTORY_SERIES, Dated, date_of},
     timeline::{continues, extent, timelines},
 };
 use iosdb_core::{

@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_admin::backup::{self, ReadError, Restored, ends_with_checksum};
 use iosdb_core::{
-    ClusterId, Configuration, ConfigurationSpec, ConfigurationHistory, LeaseId, NodeId, UnixTime,
+    ClusterId, Configuration, ConfigurationHistory, ConfigurationSpec, LeaseId, NodeId, UnixTime,
     service::{Costs, Machine, Service, Snapshotter},
 };
 use iosdb_gateway::database::{MAGIC_END, State, is_database};

@@ -6,7 +6,7 @@ use crate::{
     durable::remove_unlocked_parts,
     error::{BackupError, Mistake, RequestError},
     input::is_encrypted,
-    job::{Destination, Job, send_request, copy_from_any_source},
+    job::{Destination, Job, copy_from_any_source, send_request},
     keys,
     location::Location,
     notice::Notice,
@@ -19,7 +19,7 @@ use iosdb_core::{ClusterId, Nanos, UnixTime};
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
     Operation, OperationReply,
-    archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, ArchiveWriter, Object, Task},
+    archive::{ArchiveWriter, BackupRequest, Catalog, Done, FollowError, FollowOptions, Object, Task},
 };
 use std::{
     sync::{
@@ -73,12 +73,7 @@ struct Worker {
 
 /// Keeps the archive in `dir` up to date until a value arrives in `signals`, and returns that value. A task that has
 /// begun by then goes on in the background.
-pub fn follow<S: Copy>(
-    job: &Job,
-    dir: Location,
-    schedule: Schedule,
-    signals: &Receiver<S>,
-) -> Result<S, BackupError> {
+pub fn follow<S: Copy>(job: &Job, dir: Location, schedule: Schedule, signals: &Receiver<S>) -> Result<S, BackupError> {
     loop {
         if let Some(signal) = follow_cluster(job, dir.clone(), schedule, signals)? {
             return Ok(signal);
@@ -258,9 +253,7 @@ impl Worker {
                 }
             }
             Task::Delete(object) => self.dir.join(&object.name(self.cluster)).delete()?,
-            Task::Verify(object) => {
-                done.verdict = Some(self.job.verify(&self.dir.join(&object.name(self.cluster)))?)
-            }
+            Task::Verify(object) => done.verdict = Some(self.job.verify(&self.dir.join(&object.name(self.cluster)))?),
         }
         Ok(done)
     }

@@ -17,8 +17,8 @@ use iosdb_admin::{
     Cluster,
     backup::{self, SnapshotCopy, Source, not_a_snapshot},
 };
-use iosdb_client::{EncodedReply, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
-use iosdb_core::{ClusterId, Revision, Nanos, UnixTime};
+use iosdb_client::{ClientOptions, EncodedReply, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
+use iosdb_core::{ClusterId, Nanos, Revision, UnixTime};
 use iosdb_store::{
     Operation, Transaction,
     archive::{BackupRequest, Object, Point},

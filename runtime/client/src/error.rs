@@ -2,7 +2,7 @@
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
 use iosdb_engine_client::{CallError, Effect, MemberErrors};
-use iosdb_store::{ReplySummary, ExecutionError};
+use iosdb_store::{ExecutionError, ReplySummary};
 use std::io;
 
 /// The reason why a call has failed. [`StoreError::effect`] says whether it is safe to retry.

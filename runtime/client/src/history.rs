@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_types, reason = "`SystemTime` is a value of the API here; no clock is read")]
 
 use crate::entry::Change;
-use iosdb_core::{Revision, Nanos, UnixTime};
+use iosdb_core::{Nanos, Revision, UnixTime};
 use iosdb_store::{self as store, TimestampedEvent};
 use std::{
     fmt,

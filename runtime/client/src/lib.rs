@@ -44,13 +44,12 @@ mod history;
 mod recipes;
 mod transaction;
 
-pub use reply::EncodedReply;
 pub use blocking::{Election, HistoryPages, Leaders, Leadership, Lease, Lock, LockGuard, Pages, Range, Store, Watch};
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Page, Value};
 pub use error::{StoreError, WhyNotObtained};
 pub use history::{Author, HistoryPage, PastChange};
 pub use iosdb_core::{
-    Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Membership, Setting,
+    Addresses, Credentials, Edit, EditError, LeaseId, Membership, NodeId, Revision, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},
     message::{ReadMode, Rejection},
     permissions::Denial,
@@ -63,9 +62,10 @@ pub use iosdb_engine_client::{
 pub use iosdb_net::tls::TlsFileError;
 pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
 pub use iosdb_store::{
-    ReplySummary, ChangeQuery, ExecutionError, Keys, Metadata, Part, Relation,
+    ChangeQuery, ExecutionError, Keys, Metadata, Part, Relation, ReplySummary,
     recipes::{Fence, Leader},
 };
+pub use reply::EncodedReply;
 pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};
 
 // Former names, kept for source compatibility. They are re-exports because variants cannot be imported through a type

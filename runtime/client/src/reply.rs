@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, client::Outcome};
-use iosdb_store::{ReplySummary, OperationReply, Reply};
+use iosdb_store::{OperationReply, Reply, ReplySummary};
 
 /// The result of [`Store::send`](crate::Store::send).
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -4,7 +4,7 @@
 
 use super::{
     members::check_member,
-    settings::{SettingsBuilder, SETTINGS, Setting, in_section, removed, sections, variable},
+    settings::{SETTINGS, Setting, SettingsBuilder, in_section, removed, sections, variable},
 };
 use crate::spelling::closest_name;
 use toml::{
@@ -94,7 +94,12 @@ impl<'t> Document<'t> {
         Ok(())
     }
 
-    fn read_table(&mut self, section: &str, table: Option<&Value<'_>>, draft: &mut SettingsBuilder) -> Result<(), ConfigError> {
+    fn read_table(
+        &mut self,
+        section: &str,
+        table: Option<&Value<'_>>,
+        draft: &mut SettingsBuilder,
+    ) -> Result<(), ConfigError> {
         let (table_line, empty) = (table.map(|table| self.line_of(table.span().start)), DeTable::new());
         let table = table.map_or(Some(&empty), |table| table.get_ref().as_table());
         let table =

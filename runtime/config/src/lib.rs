@@ -32,7 +32,7 @@ pub use tls::TlsTable;
 pub use values::{parse_zone, to_json};
 
 use document::Document;
-use iosdb_core::{Configuration, ConfigurationSpec, ConfigurationError, NodeId, Options, QuorumError, Nanos};
+use iosdb_core::{Configuration, ConfigurationError, ConfigurationSpec, Nanos, NodeId, Options, QuorumError};
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Port, ServerConfig};
 use members::{addresses, check_listen};
 use settings::SettingsBuilder;

@@ -1,7 +1,7 @@
 //! Members in `ios.toml`: their ids, zones and roles, their advertised addresses and their listen addresses.
 
 use iosdb_core::{
-    Addresses, NodeId, ConfiguredRole,
+    Addresses, ConfiguredRole, NodeId,
     message::{check_address, is_wildcard},
 };
 use std::collections::BTreeMap;

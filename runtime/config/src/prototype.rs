@@ -322,7 +322,7 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use iosdb_core::{Delegate, Participant, Nanos};
+    use iosdb_core::{Delegate, Nanos, Participant};
     use iosdb_server::Persistence;
 
     const SERVERS: &str = "[servers]\naddress = 127.0.0.1:8090:8080\naddress = 127.0.0.1:8091:8081\n";

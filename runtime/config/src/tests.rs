@@ -2,7 +2,7 @@
 
 use super::*;
 use expect_test::{Expect, expect};
-use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Nanos};
+use iosdb_core::{Delegate, JournalOptions, Lease, Nanos, Participant, QuorumSpec, Seal};
 use iosdb_net::tls::{PeerRules, TlsMode};
 
 const MEMBERS: &str = r#"
@@ -463,7 +463,8 @@ fn a_local_cluster_does_not_inherit_automatic_replacement() {
 /// Fails if two rows of the settings table write to the same field, as after a copy-and-paste mistake.
 #[test]
 fn each_setting_has_its_own_field() {
-    let values = |draft: &SettingsBuilder| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();
+    let values =
+        |draft: &SettingsBuilder| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();
     for setting in settings::SETTINGS {
         let mut draft = SettingsBuilder::default();
         let before = values(&draft);

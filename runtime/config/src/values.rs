@@ -1,6 +1,6 @@
 //! The types of settings: which values each accepts, and how a value is written in TOML.
 
-use iosdb_core::{Lease, NodeId, Nanos, check_zone, units};
+use iosdb_core::{Lease, Nanos, NodeId, check_zone, units};
 use iosdb_net::tls::TlsMode;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;

@@ -3,7 +3,9 @@
 use crate::{backup, config::Config, error::Error};
 use iosdb_admin::Cluster;
 use iosdb_core::{Configuration, Nanos, service::Access};
-use iosdb_engine_client::{EncodedReply, Edit, Operator, Membership, ServiceClient, block_on, monitor::Monitor, park_once_for};
+use iosdb_engine_client::{
+    Edit, EncodedReply, Membership, Operator, ServiceClient, block_on, monitor::Monitor, park_once_for,
+};
 use iosdb_net::clock::Clock;
 use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
 use std::{

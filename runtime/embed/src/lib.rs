@@ -14,9 +14,9 @@ pub use config::Config;
 pub use error::Error;
 pub use iosdb_config::ClusterFile;
 pub use iosdb_core::Versions;
-pub use iosdb_engine_client::{Edit, Effect, NodeId, Membership, Tls};
+pub use iosdb_engine_client::{Edit, Effect, Membership, NodeId, Tls};
 pub use iosdb_server::Leaders;
 pub use iosdb_typed::{
-    CodecError, Context, Index, REPLY_MAX, REQUEST_MAX, ReplyError, Saved, Nanos, StateMachine, Time, decode, encode,
+    CodecError, Context, Index, Nanos, REPLY_MAX, REQUEST_MAX, ReplyError, Saved, StateMachine, Time, decode, encode,
 };
 pub use member::{Member, Start};

@@ -9,7 +9,7 @@ use crate::{
 use iosdb_admin::{Cluster, doctor, new_disk};
 use iosdb_config::Replace;
 use iosdb_core::{
-    Configuration, ConfigurationSpec, Fault, OpenError, Reservation, Nanos, Time,
+    Configuration, ConfigurationSpec, Fault, Nanos, OpenError, Reservation, Time,
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
     message::{ReportedRole, Status},

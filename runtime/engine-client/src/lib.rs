@@ -21,7 +21,7 @@ pub use addresses::parse_addresses;
 pub use blocking::{block_on, park_once_for};
 pub use error::{CallError, Effect};
 pub use iosdb_core::{
-    Edit, EditError, NodeId, Membership,
+    Edit, EditError, Membership, NodeId,
     client::{ClientOptions, WhyNotDone},
     message::Rejection,
 };

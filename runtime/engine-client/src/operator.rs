@@ -5,11 +5,11 @@
 use crate::{
     Tls,
     addresses::parse_addresses,
-    driver::{RequestError, DirectConnection, FIRST_TIMEOUT, Race, Target, query_member, find_cluster},
+    driver::{DirectConnection, FIRST_TIMEOUT, Race, RequestError, Target, find_cluster, query_member},
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
-    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Membership, Nanos, Time,
+    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, Membership, Nanos, NodeId, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_net::clock::{Clock, until};
@@ -134,7 +134,9 @@ impl Operator {
         loop {
             let result = self.poll_membership();
             let may_be_slow = match &result {
-                Ok(membership) => membership.leader.is_some() && !is_from_leader(membership) && self.patience > FIRST_TIMEOUT,
+                Ok(membership) => {
+                    membership.leader.is_some() && !is_from_leader(membership) && self.patience > FIRST_TIMEOUT
+                }
                 Err(_) => self.has_met_silence(),
             };
             if !may_be_slow || !self.wait_before_retry() {
@@ -242,7 +244,9 @@ impl Operator {
             let before = initial.take().filter(|initial| initial.in_force.epoch == membership.in_force.epoch);
             let before = initial.insert(before.unwrap_or_else(|| membership.clone()));
             let retryable_error = match membership.edited(edit) {
-                _ if !is_from_leader(&membership) => ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone())),
+                _ if !is_from_leader(&membership) => {
+                    ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone()))
+                }
                 Ok(None) => return Ok(EditOutcome { before: membership.clone(), after: membership }),
                 Ok(Some(change)) => {
                     if checked_epoch.replace(change.epoch) != Some(change.epoch) {
@@ -352,7 +356,8 @@ fn membership_through(cluster: ClusterId, target: &Target, timeout: Nanos) -> Re
         other => Err(MemberError::from_response(other)),
     };
     let own = ask(Admin::Membership.into())?;
-    let relayed = own.leader.filter(|leader| *leader != own.node).and_then(|leader| ask(Admin::Membership.at(leader)).ok());
+    let relayed =
+        own.leader.filter(|leader| *leader != own.node).and_then(|leader| ask(Admin::Membership.at(leader)).ok());
     Ok(relayed.filter(|membership| membership.in_force.epoch >= own.in_force.epoch).unwrap_or(own))
 }
 

@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Nanos,
+    Nanos, Revision,
     client::{ClientOptions, ExecutionMode, Outcome, WatchEnd, WhyNotDone},
     message::ReadMode,
     service::Access,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Credentials, Index, NodeId, Revision, SessionId, Nanos,
+    ClusterId, Credentials, Index, Nanos, NodeId, Revision, SessionId,
     client::{ClientOptions, Outcome},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Rejection, RequestKey},
     service::Access,

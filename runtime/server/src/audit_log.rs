@@ -1,7 +1,7 @@
 //! Writes the node's part of the audit log: changes, refused requests, and operators' requests with their outcomes.
 
 use iosdb_core::{
-    Caller, ConnectionId, Index, NodeEvent, Output, Nanos, Time,
+    Caller, ConnectionId, Index, Nanos, NodeEvent, Output, Time,
     fair::Tenant,
     message::{Admin, ClientResponse, RequestKey},
 };
@@ -63,7 +63,10 @@ impl AuditLog {
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
         match output {
             Output::Event(
-                note @ (NodeEvent::Audit { .. } | NodeEvent::AuditedRead { .. } | NodeEvent::Admin { .. } | NodeEvent::Denied { .. }),
+                note @ (NodeEvent::Audit { .. }
+                | NodeEvent::AuditedRead { .. }
+                | NodeEvent::Admin { .. }
+                | NodeEvent::Denied { .. }),
             ) => self.log(now, note),
             Output::Reply { connection, response } if !self.pending.is_empty() => {
                 self.log_response(*connection, response)
@@ -95,7 +98,9 @@ impl AuditLog {
             NodeEvent::Audit { index, caller, what } if *index <= self.recovered => {
                 tracing::info!(target: "audit", %caller, %what, %index, "replayed");
             }
-            NodeEvent::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
+            NodeEvent::Audit { index, caller, what } => {
+                tracing::info!(target: "audit", %caller, %what, %index, "changed")
+            }
             NodeEvent::AuditedRead { caller, what } if !self.readers.contains(caller) => {
                 tracing::info!(target: "audit", %caller, %what, "read");
                 self.readers.push_front(caller.clone());
@@ -154,7 +159,9 @@ impl AuditLog {
 
     fn limiter_of(&mut self, tenant: Tenant) -> &mut LogLimiter {
         let has_own_limiter = self.limiters.len() < LIMITERS_MAX || self.limiters.contains_key(&Some(tenant));
-        self.limiters.entry(has_own_limiter.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REJECTIONS_BURST))
+        self.limiters
+            .entry(has_own_limiter.then_some(tenant))
+            .or_insert_with(|| LogLimiter::with_burst(REJECTIONS_BURST))
     }
 
     /// Whether a request continues a backup download that the audit log already shows. The block number alone does not

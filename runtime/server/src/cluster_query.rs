@@ -4,7 +4,7 @@
 //! that a client reaches therefore forwards the question to the other members. A survey needs no leader. This file has
 //! no clock and no socket.
 
-use iosdb_core::{Caller, ConnectionId, NodeId, Nanos, Time, fair::FairQueue, message::Topic};
+use iosdb_core::{Caller, ConnectionId, Nanos, NodeId, Time, fair::FairQueue, message::Topic};
 use std::collections::BTreeMap;
 
 /// How long a survey waits for the members, unless the node itself waits longer.
@@ -87,8 +87,12 @@ impl ClusterQueries {
     /// Queues the survey that collects the data for the console's overview. This member asks for itself, so the limits
     /// of the queue do not apply, and no connection gets the result.
     pub(crate) fn push_overview(&mut self) {
-        let request =
-            ClusterQueryRequest { connection: ConnectionId(0), tag: 0, topic: Topic::Overview, caller: Caller::member() };
+        let request = ClusterQueryRequest {
+            connection: ConnectionId(0),
+            tag: 0,
+            topic: Topic::Overview,
+            caller: Caller::member(),
+        };
         self.waiting.push_back(request.caller.borrowed().tenant(), COST_BYTES, request);
     }
 
@@ -98,7 +102,12 @@ impl ClusterQueries {
     }
 
     /// Starts the next survey of `members` if one is due, and returns it with its number.
-    pub(crate) fn start(&mut self, now: Time, members: &[NodeId], timeout: Nanos) -> Option<(u64, ClusterQueryRequest)> {
+    pub(crate) fn start(
+        &mut self,
+        now: Time,
+        members: &[NodeId],
+        timeout: Nanos,
+    ) -> Option<(u64, ClusterQueryRequest)> {
         let request = self.waiting.pop_front_if(|_| self.next_start <= now)?;
         (self.next_start, self.last_number) = (now + INTERVAL, self.last_number.wrapping_add(1));
         let parts = members.iter().map(|member| (*member, NO_RESPONSE)).collect();
@@ -117,8 +126,9 @@ impl ClusterQueries {
 
     /// Takes a survey that is complete or has timed out.
     pub(crate) fn take_finished(&mut self, now: Time) -> Option<(ClusterQueryRequest, Parts)> {
-        let is_finished =
-            |cluster_query: &Running| cluster_query.deadline <= now || cluster_query.parts.values().all(|part| *part != NO_RESPONSE);
+        let is_finished = |cluster_query: &Running| {
+            cluster_query.deadline <= now || cluster_query.parts.values().all(|part| *part != NO_RESPONSE)
+        };
         let number = *self.running.iter().find(|(_, cluster_query)| is_finished(cluster_query))?.0;
         self.running.remove(&number).map(|cluster_query| (cluster_query.request, cluster_query.parts))
     }
@@ -142,14 +152,20 @@ mod tests {
         let (first, _) = cluster_queries.start(Time::ZERO, &MEMBERS, TIMEOUT).unwrap();
         cluster_queries.record(first, NodeId(0), Ok(vec![1]));
         assert_eq!((cluster_queries.take_finished(Time(1)), cluster_queries.deadline()), (None, Some(later)));
-        assert_eq!(Vec::from_iter(cluster_queries.take_finished(later).unwrap().1.into_values()), [Ok(vec![1]), NO_RESPONSE]);
+        assert_eq!(
+            Vec::from_iter(cluster_queries.take_finished(later).unwrap().1.into_values()),
+            [Ok(vec![1]), NO_RESPONSE]
+        );
         assert!(cluster_queries.push(request("eve")));
         let (second, _) = cluster_queries.start(later, &MEMBERS, TIMEOUT).unwrap();
         cluster_queries.record(first, NodeId(1), Ok(vec![2]));
         cluster_queries.record(second, NodeId(0), Ok(vec![3]));
         assert_eq!(cluster_queries.take_finished(later), None);
         cluster_queries.record(second, NodeId(1), Ok(vec![4]));
-        assert_eq!((cluster_queries.take_finished(later).unwrap().0, cluster_queries.deadline()), (request("eve"), None));
+        assert_eq!(
+            (cluster_queries.take_finished(later).unwrap().0, cluster_queries.deadline()),
+            (request("eve"), None)
+        );
     }
 
     #[test]
@@ -157,7 +173,8 @@ mod tests {
         let mut cluster_queries = ClusterQueries::new(0);
         assert_eq!((0..1000).filter(|_| cluster_queries.push(request("eve"))).count(), WAITING_PER_TENANT_MAX);
         assert!(cluster_queries.push(request("root")));
-        let started = (0..200).filter_map(|ms| cluster_queries.start(Time::ZERO + Nanos::millis(ms), &MEMBERS, TIMEOUT));
+        let started =
+            (0..200).filter_map(|ms| cluster_queries.start(Time::ZERO + Nanos::millis(ms), &MEMBERS, TIMEOUT));
         let started: Vec<_> = started.map(|(_, request)| request).collect();
         assert!(started.len() == 4 && started.contains(&request("root")), "{started:?}");
     }

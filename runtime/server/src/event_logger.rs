@@ -1,7 +1,7 @@
 //! Counts and logs the trace events ([`NodeEvent`]) of a node. The more frequent a kind is, the lower its log level.
 
 use crate::metrics::{Counter, Registry};
-use iosdb_core::{NodeId, NodeEvent, Nanos, Time};
+use iosdb_core::{Nanos, NodeEvent, NodeId, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -178,7 +178,10 @@ fn log_if_verbose(note: &NodeEvent) -> bool {
         // [`crate::slow`] logs slow requests.
         NodeEvent::Slow { .. } => {}
         // [`crate::audit_log`] logs the following events.
-        NodeEvent::Audit { .. } | NodeEvent::AuditedRead { .. } | NodeEvent::Admin { .. } | NodeEvent::Denied { .. } => {}
+        NodeEvent::Audit { .. }
+        | NodeEvent::AuditedRead { .. }
+        | NodeEvent::Admin { .. }
+        | NodeEvent::Denied { .. } => {}
         NodeEvent::Proposed { .. }
         | NodeEvent::Accepted { .. }
         | NodeEvent::Chosen { .. }
@@ -224,7 +227,9 @@ fn log(note: &NodeEvent, is_voter: bool) {
         NodeEvent::BatchUnreadable { index } => {
             tracing::warn!(%index, "a record of the log is damaged; a snapshot will replace it. Check the disk");
         }
-        NodeEvent::Corrupted { file } => tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk"),
+        NodeEvent::Corrupted { file } => {
+            tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk")
+        }
         NodeEvent::SnapshotLost { index } => {
             tracing::warn!(%index, "the disk lost a snapshot; it is replaced from memory or by another member");
         }

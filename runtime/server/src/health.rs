@@ -15,8 +15,14 @@ pub fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
     // A learner has no vote. If it reported that it is ready, a rolling restart would go on to stop the next member,
     // and the cluster could lose its quorum.
-    let is_running =
-        !matches!(role, ReportedRole::Opening | ReportedRole::Bootstrapping | ReportedRole::Learner | ReportedRole::Stopping | ReportedRole::Quarantined);
+    let is_running = !matches!(
+        role,
+        ReportedRole::Opening
+            | ReportedRole::Bootstrapping
+            | ReportedRole::Learner
+            | ReportedRole::Stopping
+            | ReportedRole::Quarantined
+    );
     let causes = none_of(report, "running", &[conditions::QUARANTINED, conditions::REFUSED, conditions::BOOTSTRAPPING]);
     let cause = causes.failure.map(|cause| format!("; {cause}")).unwrap_or_default();
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));

@@ -8,7 +8,7 @@ use crate::{
     metrics::{Counter, Registry, seconds},
 };
 use iosdb_core::{
-    NodeId, NodeEvent, Output, Time, View,
+    NodeEvent, NodeId, Output, Time, View,
     message::{Host, ListenerReport, PeerMessage, Storage, Utilization},
 };
 use iosdb_net::{

@@ -53,6 +53,7 @@ pub mod testing;
 mod usage;
 
 pub use clients::{ClientLimits, THREADS_MAX};
+pub use cluster_query::Silence;
 pub use directory::{Directory, DirectoryError, Found, GuardedPath, MemberDirectory, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::End;
@@ -69,7 +70,6 @@ pub use seam::{Diagnostics, MemberStatus, NodeStatus};
 pub use server::{
     ClientPorts, ClientThread, Extension, NewGateway, Server, ServerConfig, ServerError, Stopper, clock_warning,
 };
-pub use cluster_query::Silence;
 pub use usage::{Summary, Vocabulary};
 
 /// The version of this build.

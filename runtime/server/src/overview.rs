@@ -5,7 +5,7 @@
 //! comparable.
 
 use crate::cluster_query::{Part, Parts, Silence};
-use iosdb_core::{Histogram, Latencies, NodeId, Nanos, Time, message::Report};
+use iosdb_core::{Histogram, Latencies, Nanos, NodeId, Time, message::Report};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -107,7 +107,8 @@ impl Collector {
         // `member_startup_options` holds the start-up settings of this member and its peers. Send only its own: the asking member
         // already knows those of the peers, and they would make up most of the report.
         report.member_startup_options.retain(|node, _| *node == report.status.node);
-        postcard::to_allocvec(&OverviewReply { report, load: self.load }).expect("serializing into a vector cannot fail")
+        postcard::to_allocvec(&OverviewReply { report, load: self.load })
+            .expect("serializing into a vector cannot fail")
     }
 
     pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {

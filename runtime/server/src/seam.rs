@@ -10,7 +10,7 @@
 
 use crate::overview::Overview;
 use iosdb_core::{
-    Caller, Input, Latencies, Output, Revision, SessionId, Nanos, Unavailability,
+    Caller, Input, Latencies, Nanos, Output, Revision, SessionId, Unavailability,
     message::{Certificate, Rejections, Report, Status, Storage, Usage, Utilization},
     permissions::AuthStatus,
     service::Activity,

@@ -5,6 +5,7 @@ use crate::{
     clients::{ClientLimits, ClientMetrics, Clients, Workers},
     directory::{Directory, DirectoryError},
     disk::{Disk, Persistence},
+    event_logger::NodeEventLogger,
     event_loop::{End, EventLoop, Resources, first_service::FirstService, gate::GateDriver, member_status},
     events::EventLog,
     gateway::{Gateway, NativeOnly, Scope},
@@ -14,7 +15,6 @@ use crate::{
     links::peers::Peers,
     local_reads::{LocalReads, QueuedReads},
     metrics::Registry,
-    event_logger::NodeEventLogger,
     observer::Observer,
     open_files,
     opening::{self, Opening},
@@ -252,7 +252,11 @@ impl Server {
                 End::Fenced(fault) => Some(fault.to_string()),
                 End::Poll(error) => Some(error.to_string()),
             });
-            tracing::info!(counters = event_loop.event_logger.summary(), dropped = event_loop.peers.dropped(), "stopped");
+            tracing::info!(
+                counters = event_loop.event_logger.summary(),
+                dropped = event_loop.peers.dropped(),
+                "stopped"
+            );
             // Release the data directory's lock only after all writers have stopped.
             drop(event_loop);
             drop(directory);
@@ -360,9 +364,11 @@ fn open<S: Service + Send>(
         .map_err(system_error("start a disk thread"))?;
     let workers = Workers::start(limits.threads, member_status(&node, &disk, clock.now()), &waker, new_clients);
     let workers = workers.map_err(system_error("start a worker thread"))?;
-    let event_log = EventLog::open(clock.now(), &directory, node.membership()).map_err(system_error("start a thread"))?;
+    let event_log =
+        EventLog::open(clock.now(), &directory, node.membership()).map_err(system_error("start a thread"))?;
     let vocabulary = config.extension.as_ref().map_or(Vocabulary::OPAQUE, |extension| extension.vocabulary());
-    let (event_logger, slow_log) = (NodeEventLogger::new(&metrics), SlowLog::new(config.options.slow_request, vocabulary));
+    let (event_logger, slow_log) =
+        (NodeEventLogger::new(&metrics), SlowLog::new(config.options.slow_request, vocabulary));
     let (stop, overview) = (stop.clone(), Collector::new(doctor));
     let gate = GateDriver::start(directory.directory_handle().clone(), metadata, Directory::is_joining(&config.data))
         .map_err(system_error("start a thread"))?;
@@ -625,7 +631,8 @@ fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Confi
     // The flags of etcd, and files without any role, say nothing about roles.
     let has_other_roles = !file.roles.is_empty() && !file.members.iter().all(has_role);
     let zone = config.options.addresses.get(&config.node).map(|own| &own.zone).filter(|zone| !zone.is_empty());
-    let has_other_zone = zone.zip(node.membership().voters.get(&config.node)).is_some_and(|(a, b)| *a != b.addresses.zone);
+    let has_other_zone =
+        zone.zip(node.membership().voters.get(&config.node)).is_some_and(|(a, b)| *a != b.addresses.zone);
     if has_other_zone || has_other_roles {
         tracing::warn!(
             "a role or a zone in [[member]] is not in force: the cluster has recorded another. See `ios member ls`, \

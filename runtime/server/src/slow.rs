@@ -13,7 +13,7 @@
 //! of its kind were suppressed before it.
 
 use crate::usage::{Sample, Vocabulary};
-use iosdb_core::{Index, NodeEvent, Nanos, Time};
+use iosdb_core::{Index, Nanos, NodeEvent, Time};
 use iosdb_net::{LogLimiter, clock::thread_cpu_time};
 use std::collections::BTreeMap;
 use tracing::{Level, field::display};
@@ -146,7 +146,11 @@ mod tests {
         log.log_step(Time::ZERO, now, None);
         for (queue, sync) in [(slow, Nanos::ZERO), (slow, Nanos::ZERO), (Nanos::ZERO, slow)] {
             let (index, first) = Default::default();
-            log.log_requests(now, now, &NodeEvent::Slow { index, requests: 1, first, queue, sync, consensus: Nanos::ZERO });
+            log.log_requests(
+                now,
+                now,
+                &NodeEvent::Slow { index, requests: 1, first, queue, sync, consensus: Nanos::ZERO },
+            );
         }
         assert_eq!(["queue", "sync"].map(|phase| log.request_limiters[phase].suppressed()), [1, 0]);
     }

@@ -2,7 +2,7 @@
 
 pub use crate::clients::fixture::{Fixture, POLLS_MAX, frame, is_closed, responses};
 
-use crate::{gateway::Scope, event_logger::NodeEventLogger, opening::serve_meanwhile, source::Source};
+use crate::{event_logger::NodeEventLogger, gateway::Scope, opening::serve_meanwhile, source::Source};
 use iosdb_core::NodeEvent;
 use iosdb_net::Listener;
 use mio::Waker;

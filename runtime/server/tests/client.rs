@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
-    Addresses, Configuration, ConfigurationSpec, NodeId, Options, Nanos,
+    Addresses, Configuration, ConfigurationSpec, Nanos, NodeId, Options,
     client::{ClientOptions, OperationId, Outcome},
     service::Access,
 };

@@ -170,7 +170,9 @@ fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> StoreC
     match (workload, random.next_u64() % 6) {
         (_, 0..2) => StoreCommand::Get { key },
         (Workload::Register, 2..4) => StoreCommand::Put { key, value: small_value(random) },
-        (Workload::Register, _) => StoreCommand::Cas { key, expected: Some(small_value(random)), value: small_value(random) },
+        (Workload::Register, _) => {
+            StoreCommand::Cas { key, expected: Some(small_value(random)), value: small_value(random) }
+        }
         (Workload::Store { .. }, 2..5) => StoreCommand::Put { key, value: Data::from(&*format!("v{number}")) },
         (Workload::Store { .. }, _) => StoreCommand::Delete { key },
     }
@@ -189,7 +191,10 @@ fn generate_histories() -> Vec<(String, History)> {
 fn measure_reported_order_replay() {
     let (history, order) = history(7, 1_000_000, 64, 0, Workload::Store { keys: 10_000 });
     let micros = median_micros(ROUNDS_LARGE, || {
-        assert!(matches!(check_with_linearization_order(&history, &order), Verdict::Ok { .. }), "the order must replay");
+        assert!(
+            matches!(check_with_linearization_order(&history, &order), Verdict::Ok { .. }),
+            "the order must replay"
+        );
     });
     println!("replay of {} operations in their order: {:.1} ms", order.len(), micros / 1000.0);
 }

@@ -208,10 +208,7 @@ fn a_foreign_page_cannot_use_the_server() {
 
     std::os::unix::fs::symlink("elsewhere", play.dir.path().join("scenario-1.ios")).unwrap();
     assert_eq!(post(&save, host, host), "200");
-    assert_eq!(
-        (fs::read_to_string(play.dir.path().join("scenario-2.ios")).unwrap().as_str(), files()),
-        ("seed 1", 2)
-    );
+    assert_eq!((fs::read_to_string(play.dir.path().join("scenario-2.ios")).unwrap().as_str(), files()), ("seed 1", 2));
 }
 
 #[test]

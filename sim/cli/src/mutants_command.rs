@@ -61,7 +61,9 @@ pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     if let Some(Spec { name, .. }) = specs.iter().find(|spec| !args.names.is_empty() && !is_sought(spec)) {
         return Err(match args.regressions {
             true => format!("{name} has no regression scenario: there is no scenarios/*/{name}.ios"),
-            false => format!("{name} has no `seeds`; check its regression scenario with: sim mutants --regressions {name}"),
+            false => {
+                format!("{name} has no `seeds`; check its regression scenario with: sim mutants --regressions {name}")
+            }
         });
     }
     specs.retain(is_sought);

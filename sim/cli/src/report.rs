@@ -380,8 +380,9 @@ pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
     let counters = counters.map(|counter| (counter.name().to_string(), counter.about()));
     let actions = action_names().map(|name| (format!("{ACTION_PREFIX}{name}"), "An action of the proved model."));
     let long_reports = || reports.iter().filter(|report| report.checked_percent(Oracle::Leak) > 0.0);
-    let never_ends =
-        |mark: &coverage::CoveragePoint| long_reports().all(|it| it.marks.get(mark.name()).is_none_or(|runs| *runs == 0));
+    let never_ends = |mark: &coverage::CoveragePoint| {
+        long_reports().all(|it| it.marks.get(mark.name()).is_none_or(|runs| *runs == 0))
+    };
     let lifetimes = coverage::LIFETIMES.into_iter().filter(never_ends);
     let lifetimes = lifetimes.map(|mark| (format!("long:{}", mark.name()), mark.about()));
     coverage::all()

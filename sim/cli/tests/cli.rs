@@ -93,12 +93,7 @@ fn unusable_input_is_rejected_with_exit_2() {
     }
     check(dir, &["replay", "absent.ios"], 2, "cannot read absent.ios");
     std::fs::write(dir.join("bad.ios"), "ios-scenario 1\nclutser nodes=3\n").unwrap();
-    check(
-        dir,
-        &["replay", "bad.ios"],
-        2,
-        "bad.ios: line 2: unknown directive \"clutser\"; did you mean \"cluster\"?",
-    );
+    check(dir, &["replay", "bad.ios"], 2, "bad.ios: line 2: unknown directive \"clutser\"; did you mean \"cluster\"?");
     std::fs::write(dir.join("bad.json"), "{}").unwrap();
     check(dir, &["merge", "bad.json"], 2, "bad.json is not a report of a sweep");
 }
@@ -125,8 +120,7 @@ fn mutant_that_cannot_be_applied_is_reported_with_its_file() {
     std::fs::write(dir.join("a.rs"), "one two two").unwrap();
     let write_spec = |find: &str| {
         let head = "about = \"a\"\nhistory = \"h\"\noracles = [\"commit\"]\nseeds = 9\n[[edit]]\nfile = \"a.rs\"\n";
-        std::fs::write(dir.join("sim/mutants/bug.toml"), format!("{head}find = \"{find}\"\nreplace = \"\"\n"))
-            .unwrap();
+        std::fs::write(dir.join("sim/mutants/bug.toml"), format!("{head}find = \"{find}\"\nreplace = \"\"\n")).unwrap();
     };
     write_spec("one");
     check(&["--check"], 0, "1 mutants can be applied");

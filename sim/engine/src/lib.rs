@@ -43,8 +43,8 @@ pub use outcome::{Counter, Outcome};
 pub use scenario::{ParseError, Scenario};
 pub use shrink::Shrunk;
 pub use simulation::Simulation;
-pub use system_under_test::{Applied, News, Random, Request};
 pub use sweep::FailedRun;
+pub use system_under_test::{Applied, News, Random, Request};
 
 /// Internals for the `sim` binary and for workloads in other crates. They are not part of the stable API.
 #[doc(hidden)]
@@ -54,7 +54,7 @@ pub mod internals {
     }
     pub mod coverage {
         pub use crate::coverage::{
-            LIFETIMES, CoveragePoint, all,
+            CoveragePoint, LIFETIMES, all,
             etcd_methods::ETCD_METHODS,
             features::{SENSELESS_PAIRS, pair_names},
             lowered::GATEWAY_PREFIX,
@@ -72,7 +72,7 @@ pub mod internals {
     }
     pub mod scenario {
         pub use crate::scenario::{
-            LockRequestKind, EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, MessageKind, Refinement,
+            EtcdWorkload, Expect, GATEWAY_REQUEST_TIMEOUT, GatewayLimits, LockRequestKind, MessageKind, Refinement,
             Retention, check, event, parse,
         };
     }
@@ -83,7 +83,7 @@ pub mod internals {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, failure};
     }
     pub mod describe {
-        pub use crate::describe::{summarize, cited};
+        pub use crate::describe::{cited, summarize};
     }
     pub mod workloads {
         pub use crate::workloads::{
@@ -92,9 +92,10 @@ pub mod internals {
         };
     }
     pub mod world {
-        pub use crate::world::{TriggerPoint, Phase, World, client, event_queue, network, trace_event, workload};
+        pub use crate::world::{Phase, TriggerPoint, World, client, event_queue, network, trace_event, workload};
     }
     pub use crate::{
+        explanation::narrate,
         failover::FailoverTimes,
         generator::{Profile, generate},
         guard::run_catching_panics,
@@ -102,6 +103,5 @@ pub mod internals {
         outcome::{CounterKind, MessageCounts, StepCounts, expectation_mismatch, first_ineffective_line},
         rate::limits_resources,
         shrink::{Runner, SHRINK_BUDGET_EVENTS, shrink},
-        explanation::narrate,
     };
 }

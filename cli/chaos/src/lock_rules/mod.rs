@@ -6,7 +6,7 @@
 
 use iosdb_checker::history::{LeftOut, store::change_count};
 use iosdb_client::Change;
-use iosdb_core::{Revision, Nanos, Time};
+use iosdb_core::{Nanos, Revision, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The key prefix of the lock's queue.

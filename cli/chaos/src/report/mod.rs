@@ -1,6 +1,6 @@
 //! The report of a run, as text and as JSON.
 
-use crate::{lock_rules::LockAndLeaseCounts, load::OutcomeCounts, outcome::FaultOutcome, plan::Fault, soak::Summary};
+use crate::{load::OutcomeCounts, lock_rules::LockAndLeaseCounts, outcome::FaultOutcome, plan::Fault, soak::Summary};
 use iosdb::{
     exit::CommandError,
     options::{Format, Global},
@@ -138,7 +138,8 @@ impl Report {
              longest time without an answer: {}{gap_cause}; longest recovery after a fault: {}\n\
              write-once keys whose put was acknowledged: {}\n\
              changes that every watch received: {}\n\
-             locks taken: {lock_holds}; writes under a released lock, all refused: {rejected_writes}; leases: {leases}\n\
+             locks taken: {lock_holds}; writes under a released lock, all refused: {rejected_writes}; \
+             leases: {leases}\n\
              history: {}\n",
             self.nodes,
             self.faults_tried(),

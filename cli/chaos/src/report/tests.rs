@@ -64,7 +64,11 @@ fn a_report_counts_effective_faults_and_lists_the_others() {
 fn a_lost_acknowledged_write_is_a_violation() {
     let mut history = History::new();
     let put = history.invoke(1, 0, vec![StoreCommand::Put { key: "k".into(), value: "v".into() }]);
-    history.end(2, put, Outcome::Done { revision: Some(1), answers: vec![CommandReply::Written { modified: Some(1) }] });
+    history.end(
+        2,
+        put,
+        Outcome::Done { revision: Some(1), answers: vec![CommandReply::Written { modified: Some(1) }] },
+    );
     assert_eq!(check_history(&history), Ok("1 operations are linearizable, by revision".to_owned()));
     let get = history.invoke(3, 1, vec![StoreCommand::Get { key: "k".into() }]);
     history.end(4, get, Outcome::Done { revision: Some(1), answers: vec![CommandReply::Missing] });

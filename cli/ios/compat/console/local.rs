@@ -3,7 +3,7 @@
 use super::users::require_password;
 use crate::fixture::{
     Cluster, Process, code_and_text, connect, eventually,
-    http::{send_request, exchange, split},
+    http::{exchange, send_request, split},
 };
 use chromium::Browser;
 use rustix::process::{Pid, Signal, kill_process};

@@ -214,8 +214,9 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     let address = cluster.client_address(cluster.leader());
     let (script, user_agent) = (format!("<script>hacked=1</script>{MARKUP}"), format!("User-Agent: {MARKUP}\r\n"));
     let key: String = MARKUP.bytes().map(|byte| format!("%{byte:02x}")).collect();
-    let put =
-        |key: &str, value: &[u8]| assert_eq!(send_request(address, &format!("PUT /keys/{key}"), &user_agent, value).0, 200);
+    let put = |key: &str, value: &[u8]| {
+        assert_eq!(send_request(address, &format!("PUT /keys/{key}"), &user_agent, value).0, 200)
+    };
     cluster.ios(&["role", "add", "any"]);
     cluster.ios(&["role", "grant", "any", "read", MARKUP]);
     let _clients = [&["lock", MARKUP, "--", "sleep", "600"][..], &["watch", MARKUP]]

@@ -21,7 +21,11 @@ pub fn require_password(cluster: &Cluster) -> u8 {
     let leader = cluster.leader();
     let body = br#"{"name": "root", "password": "right", "user": "root", "role": "root"}"#;
     for path in ["user/add", "user/grant", "enable"] {
-        assert_eq!(send_request(cluster.client_address(leader), &format!("POST /v3/auth/{path}"), "", body).0, 200, "{path}");
+        assert_eq!(
+            send_request(cluster.client_address(leader), &format!("POST /v3/auth/{path}"), "", body).0,
+            200,
+            "{path}"
+        );
     }
     leader
 }

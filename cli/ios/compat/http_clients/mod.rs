@@ -158,7 +158,11 @@ fn check_clients(has_client_ca: bool) {
     let large_file = cluster.root.path().join("long");
     fs::write(&large_file, vec![0; 9 << 20]).unwrap();
     for curl in clients.iter().filter(|client| client.program[0] == "curl") {
-        assert_eq!(curl.send_request("PUT", "/keys/long", &format!("@{}", large_file.display())).status, 413, "{curl:?}");
+        assert_eq!(
+            curl.send_request("PUT", "/keys/long", &format!("@{}", large_file.display())).status,
+            413,
+            "{curl:?}"
+        );
     }
     check_prometheus(&cluster, &certificate_files);
     cluster.kill(1);

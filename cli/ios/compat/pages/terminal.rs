@@ -223,7 +223,8 @@ fn allow_for_load(page: &str, printed: &str) -> String {
     if !LOAD_DIAGNOSTICS.iter().any(|diagnostic| printed.contains(diagnostic)) {
         return page.to_owned();
     }
-    let diagnostics = page.trim_end().rsplit_once('\n').map_or(String::new(), |(diagnostics, _)| format!("{diagnostics}\n"));
+    let diagnostics =
+        page.trim_end().rsplit_once('\n').map_or(String::new(), |(diagnostics, _)| format!("{diagnostics}\n"));
     format!("...\n{}...", diagnostics.replace("\nnote ", "\n...\nnote "))
 }
 

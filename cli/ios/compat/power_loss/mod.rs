@@ -14,7 +14,7 @@ use crate::fixture::{Cluster, TIMEOUT, eventually};
 use file_system::read_image;
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Configuration, ConfigurationSpec, DiskAction, NodeId, Options, RamCluster, ReadDisk, Nanos,
+    Configuration, ConfigurationSpec, DiskAction, Nanos, NodeId, Options, RamCluster, ReadDisk,
     client::{ClientOptions, Outcome},
     service::Access,
 };

@@ -13,12 +13,12 @@ use crate::{
     },
     bench::arguments::Bench,
     children::InternalCommand,
-    locking::arguments::LockingCommand,
     cluster::{Cluster, member::MemberCommand, quorum::Quorum},
     kv_commands::arguments::KvCommand,
+    locking::arguments::LockingCommand,
     monitoring::usage::UsageCommand,
     options::{
-        ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, node, duration, variables,
+        ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, duration, node, variables,
         with_global_options_once, without_empty_variable,
     },
     process::output,
@@ -28,7 +28,7 @@ use crate::{
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
 use clap_complete::Shell;
 use iosdb_config::closest_name;
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 use std::{ffi::OsString, path::PathBuf};
 
 /// The help is wrapped at this column, even on a wider terminal.
@@ -356,7 +356,7 @@ impl Command {
 
     /// Whether the command accepts `--output`.
     fn accepts_output_format(&self) -> bool {
-        use Command::{LockRequest, Completion, Dev, Init, Kv, Repl, Restore, Serve};
+        use Command::{Completion, Dev, Init, Kv, LockRequest, Repl, Restore, Serve};
         match self {
             LockRequest(command) => matches!(command, LockingCommand::Leader { .. } | LockingCommand::Locks { .. }),
             Command::Ui(_) => false,

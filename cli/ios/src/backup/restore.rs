@@ -73,7 +73,9 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         notice("this cluster began with a restore; `ios backup inspect` lists the earlier ones, for --timeline");
     }
     for other in others {
-        notice(format_args!("warning: the directory also holds another cluster. To restore that one: --timeline {other}"));
+        notice(format_args!(
+            "warning: the directory also holds another cluster. To restore that one: --timeline {other}"
+        ));
     }
     check_clock(origin, &head);
     if config.members.len() > 1 {

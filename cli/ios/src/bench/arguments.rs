@@ -1,6 +1,6 @@
 //! The commands of `ios bench` and their options.
 
-use crate::options::{seconds, size, duration_or_zero, whole_units};
+use crate::options::{duration_or_zero, seconds, size, whole_units};
 use clap::{Args, Subcommand};
 use iosdb_core::Nanos;
 use iosdb_server::Persistence;

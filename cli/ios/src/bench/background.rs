@@ -8,7 +8,7 @@ use crate::{
 use hdrhistogram::Histogram;
 use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};
 use iosdb_core::{
-    LeaseId, Revision, Nanos, Time,
+    LeaseId, Nanos, Revision, Time,
     client::{ClientOptions, ExecutionMode, OperationId, Outcome},
 };
 use iosdb_store::{Event, Keys, List, Operation, Put, PutLease, Watch, encode, encode_list};

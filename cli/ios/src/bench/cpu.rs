@@ -5,7 +5,7 @@
 //! time is reported as unknown.
 
 use crate::options::client_tls::{at, tls};
-use iosdb_client::driver::{Race, send_request, find_cluster};
+use iosdb_client::driver::{Race, find_cluster, send_request};
 use iosdb_core::{
     ClusterId, Nanos,
     message::{Body, ClientRequest, ClientResponse},

@@ -3,11 +3,11 @@
 use crate::{options::client_tls::at, process::output::notice};
 use iosdb_client::{
     MemberError, WrongPort,
-    driver::{RequestError, Race, send_request},
+    driver::{Race, RequestError, send_request},
 };
 use iosdb_config::ClusterFile;
 use iosdb_core::{
-    Addresses, Change, NodeId, Membership, Nanos,
+    Addresses, Change, Membership, Nanos, NodeId,
     message::{Body, ClientRequest, ClientResponse},
 };
 use iosdb_net::names::{Address, is_loopback};
@@ -114,7 +114,8 @@ pub fn check_change(membership: &Membership, change: &Change, timeout: Nanos) ->
 /// Whether addresses mean the same here as to the members. Behind a forwarded port or a balancer they do not. One
 /// answer among many is no proof, because a forwarded port may have the address of its member.
 fn is_in_network_of(membership: &Membership) -> bool {
-    let addresses: BTreeSet<String> = membership.voters.values().filter_map(|disk| disk.addresses.client.clone()).collect();
+    let addresses: BTreeSet<String> =
+        membership.voters.values().filter_map(|disk| disk.addresses.client.clone()).collect();
     let ours = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     let mut race = Race::new(addresses, move |address| {
         let answer = send_request(at(address), &ClientRequest::new(0, Body::Members), NEIGHBOUR_TIMEOUT);
@@ -164,7 +165,9 @@ fn check_port(membership: &Membership, id: NodeId, port: Port, address: &str, ti
             _ => Err(found.to_string()),
         },
         // A TLS failure is expected at a peer port, which accepts no clients.
-        Err(RequestError::NoResponse(error @ (MemberError::Tls(_) | MemberError::TlsRequired))) if port != Port::Peer => {
+        Err(RequestError::NoResponse(error @ (MemberError::Tls(_) | MemberError::TlsRequired)))
+            if port != Port::Peer =>
+        {
             Err(error.to_string())
         }
         Err(RequestError::NoResponse(_)) => Ok(()),

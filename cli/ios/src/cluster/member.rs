@@ -17,7 +17,8 @@ use iosdb_admin::{
     survival::{check_survival, shortfall},
 };
 use iosdb_core::{
-    Addresses, Change, Edit, Index, NodeId, NodeSet, Placement, QuorumSpec, Reservation, Membership, MembershipEntry, Setting, Nanos,
+    Addresses, Change, Edit, Index, Membership, MembershipEntry, Nanos, NodeId, NodeSet, Placement, QuorumSpec,
+    Reservation, Setting,
     message::{ReportedRole, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -180,7 +181,8 @@ impl Reserve {
             if is_wildcard(&peer) {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
             }
-            let (role, zone) = (self.placement.role(global, membership, *id)?, self.placement.zone.clone().unwrap_or_default());
+            let (role, zone) =
+                (self.placement.role(global, membership, *id)?, self.placement.zone.clone().unwrap_or_default());
             let addresses = Addresses { peer: Some(peer), zone, ..Addresses::default() };
             edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote, role });
         }
@@ -214,7 +216,8 @@ struct Row<'a> {
 
 fn list(global: &Global, membership: &Membership) -> Result<Exit, CommandError> {
     let members = query_all(&global.cluster())?;
-    let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != ReportedRole::Learner);
+    let voters =
+        members.iter().filter_map(|member| member.status()).filter(|status| status.role != ReportedRole::Learner);
     let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
     let rows = rows(membership, &commit_indexes);
     if global.output == Some(Format::Json) {
@@ -231,7 +234,10 @@ fn list(global: &Global, membership: &Membership) -> Result<Exit, CommandError> 
 
 /// One row per voter and learner, sorted by id. `commit_indexes` holds the commit indexes that the voters have
 /// reported.
-fn rows<'a>(membership: &'a Membership, commit_indexes: &BTreeMap<NodeId, Index>) -> impl Iterator<Item = Row<'a>> + use<'a> {
+fn rows<'a>(
+    membership: &'a Membership,
+    commit_indexes: &BTreeMap<NodeId, Index>,
+) -> impl Iterator<Item = Row<'a>> + use<'a> {
     let row = |id: &NodeId, disk: &'a MembershipEntry, role, commit_index: Option<Index>| Row {
         id: *id,
         disk: Some(disk),
@@ -240,9 +246,11 @@ fn rows<'a>(membership: &'a Membership, commit_indexes: &BTreeMap<NodeId, Index>
         placement: membership.placement(*id),
         lag: commit_index.map(|index| membership.commit_index.0.saturating_sub(index.0)),
     };
-    let role = |id: &NodeId| if membership.leader == Some(*id) { "leader" } else { membership.placement(*id).role.name() };
+    let role =
+        |id: &NodeId| if membership.leader == Some(*id) { "leader" } else { membership.placement(*id).role.name() };
     let voters = membership.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
-    let learners = membership.learners.iter().map(|(id, disk)| row(id, disk, ReportedRole::Learner.name(), disk.commit_index));
+    let learners =
+        membership.learners.iter().map(|(id, disk)| row(id, disk, ReportedRole::Learner.name(), disk.commit_index));
     let reserved = membership.reservations.iter().filter(|(id, _)| !membership.learners.contains_key(id));
     let reserved = reserved.map(|(id, it)| Row {
         id: *id,

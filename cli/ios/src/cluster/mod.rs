@@ -15,7 +15,7 @@ use crate::{
 use clap::Subcommand;
 use iosdb_admin::{
     ClusterError,
-    members::{query_all, leader},
+    members::{leader, query_all},
     survival::check_survival,
 };
 use iosdb_client::{ChangeError, EditOutcome};
@@ -82,14 +82,19 @@ fn disarm(global: &Global) -> Result<Exit, CommandError> {
 
 /// Changes the configuration, and waits until the new one is in force. Only with `force` may the cluster survive less.
 pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
-    Ok(global.cluster().operator()?.change_if(edit, force, |membership, change| check_survival(membership, change, force))?)
+    Ok(global
+        .cluster()
+        .operator()?
+        .change_if(edit, force, |membership, change| check_survival(membership, change, force))?)
 }
 
 impl From<ClusterError> for CommandError {
     fn from(error: ClusterError) -> Self {
         match error {
             ClusterError::Config(error) => error.into(),
-            ClusterError::NoResponse(ref why) => Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors()),
+            ClusterError::NoResponse(ref why) => {
+                Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors())
+            }
             ClusterError::Change(error) => error.into(),
         }
     }

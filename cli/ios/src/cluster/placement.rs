@@ -11,7 +11,7 @@ use crate::{
 };
 use clap::Args;
 use iosdb_client::driver::query_report;
-use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, ConfiguredRole, Membership, Setting};
+use iosdb_core::{Addresses, ConfiguredRole, Edit, Membership, NodeId, QuorumSpec, Setting};
 use std::collections::BTreeMap;
 
 /// The role and the zone of new members.

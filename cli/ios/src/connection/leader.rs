@@ -12,10 +12,10 @@ use crate::{
 };
 use iosdb_client::{
     MemberError, MemberErrors, Unreachable,
-    driver::{RequestError, DirectConnection, Race, find_cluster},
+    driver::{DirectConnection, Race, RequestError, find_cluster},
 };
 use iosdb_core::{
-    NodeId, Nanos,
+    Nanos, NodeId,
     message::{Admin, ClientRequest, ClientResponse, Rejection},
 };
 use iosdb_net::clock::Clock;

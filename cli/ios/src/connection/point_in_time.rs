@@ -72,7 +72,9 @@ impl PointInTime {
     pub fn first_change(self, store: &Store) -> Result<Revision, CommandError> {
         match self {
             PointInTime::Revision(revision) => Ok(revision),
-            PointInTime::Time(_) | PointInTime::Completed(_) | PointInTime::Age(_) => self.revision(store).map(Revision::next),
+            PointInTime::Time(_) | PointInTime::Completed(_) | PointInTime::Age(_) => {
+                self.revision(store).map(Revision::next)
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use iosdb_config::check_address;
-use iosdb_core::{LeaseId, Revision, Nanos};
+use iosdb_core::{LeaseId, Nanos, Revision};
 use iosdb_store::PutLease;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 

@@ -11,7 +11,7 @@ use crate::{
     process::output::{columns, data, line, notice},
 };
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
-use iosdb_core::{ClusterId, LeaseId, Revision, Nanos};
+use iosdb_core::{ClusterId, LeaseId, Nanos, Revision};
 use iosdb_store::{
     Codec, Compare, ExecutionError, Keys, Limits, Operation, OperationReply, Pair, Part, Target, Transaction,
     auth::AuthRequest,

@@ -6,7 +6,7 @@ use crate::{
     options::Global,
     process::{output::notice, signals},
 };
-use iosdb_core::{Revision, Nanos, Time};
+use iosdb_core::{Nanos, Revision, Time};
 use iosdb_net::clock::Clock;
 use std::{
     ffi::{OsStr, OsString},

@@ -26,7 +26,8 @@ pub fn list(
     if values_only && format != Format::Simple {
         return Err(CommandError::new(Exit::Usage, "--values-only needs --output simple"));
     }
-    let range = store.select(keys).at(point_in_time::resolve(at, store)?.unwrap_or_default()).limit(limit.unwrap_or(u32::MAX));
+    let range =
+        store.select(keys).at(point_in_time::resolve(at, store)?.unwrap_or_default()).limit(limit.unwrap_or(u32::MAX));
     let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
     let (mut is_truncated, mut revision) = (false, Revision(0));
     for page in range.pages(if keys_only { Part::Keys } else { Part::Entries }) {

@@ -31,9 +31,10 @@ use crate::{
 };
 use arguments::{Delete, Etcd, KvCommand, List, Selection};
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
-use iosdb_core::{LeaseId, Revision, Nanos};
+use iosdb_core::{LeaseId, Nanos, Revision};
 use iosdb_store::{
-    ReplySummary, Keys, Limits, Metadata, Operation, Part, Put, PutLease, Range, Transaction, files::export::insert_bytes,
+    Keys, Limits, Metadata, Operation, Part, Put, PutLease, Range, ReplySummary, Transaction,
+    files::export::insert_bytes,
 };
 use serde_json::{Map, Value, json};
 use std::{

@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use iosdb_client::{Change, Range, Store, StoreError, Watch, WhyNotDone};
-use iosdb_core::{Revision, Nanos, message::Rejection};
+use iosdb_core::{Nanos, Revision, message::Rejection};
 use iosdb_store::{Keys, Operation, Transaction, encode_list};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};

@@ -12,7 +12,7 @@ use crate::{
 use iosdb_client::Store;
 use iosdb_core::{Nanos, Time};
 use iosdb_net::clock::{Clock, until};
-use iosdb_store::recipes::{LockRequest, LockRequestOptions, End, Holding, Report, Target};
+use iosdb_store::recipes::{End, Holding, LockRequest, LockRequestOptions, Report, Target};
 use signal_hook::consts::SIGWINCH;
 use std::{
     ffi::{OsStr, OsString},
@@ -108,8 +108,11 @@ pub fn run(
 impl Holder<'_> {
     fn enqueue(&mut self) -> Result<(), CommandError> {
         (self.holding, self.predecessor) = (None, None);
-        let options =
-            LockRequestOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, acquire_deadline: Time::NEVER };
+        let options = LockRequestOptions {
+            target: Some(self.target.clone()),
+            ttl: self.arguments.ttl,
+            acquire_deadline: Time::NEVER,
+        };
         let sender = self.sender.clone();
         // The receiver is dropped only when this program exits, so every sender may ignore errors.
         let on_report = move |report| drop(sender.send(LockEvent::Report(report)));

@@ -14,7 +14,7 @@ use iosdb_admin::{
 };
 use iosdb_client::Tls;
 use iosdb_config::{ClusterFile, MemberConfig};
-use iosdb_core::{Addresses, NodeId, Membership};
+use iosdb_core::{Addresses, Membership, NodeId};
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {

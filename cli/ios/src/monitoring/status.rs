@@ -8,7 +8,7 @@ use crate::{
 use iosdb_admin::{
     diagnosis::{Diagnostic, diagnose, last_resorts_section, merge_shared},
     doctor::last_resorts_to_json,
-    members::{PolledMember, query_all, is_embedded, placement, statuses},
+    members::{PolledMember, is_embedded, placement, query_all, statuses},
 };
 use iosdb_core::{Index, Placement, message::Report};
 use serde_json::{Value, json};
@@ -233,7 +233,8 @@ mod tests {
             LAST RESORT, only if the steps above cannot help. This can lose data.
                      n2 at 127.0.0.1:8082: if its data is lost, let an empty directory take its place: start it with `join`
         "#]]
-            .assert_eq(&StatusReport { members: &members, diagnostics: &diagnose(&members) }.table(NARROW_COLUMN_COUNT));
+            .assert_eq(&StatusReport { members: &members, diagnostics: &diagnose(&members) }
+                .table(NARROW_COLUMN_COUNT));
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub use help::with_global_options_once;
 use clap::{Arg, Args, ValueEnum};
 use client_tls::{TlsOptions, endpoint};
 use iosdb_core::{
-    NodeId, Nanos,
+    Nanos, NodeId,
     message::{ReadMode, check_address},
     units,
 };

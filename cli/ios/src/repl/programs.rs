@@ -14,7 +14,7 @@ use crate::{
 use clap::{CommandFactory, error::ErrorKind};
 use iosdb_config::closest_name;
 use iosdb_net::child::Purpose;
-use iosdb_store::text::{self, InvalidCommand, COMMANDS};
+use iosdb_store::text::{self, COMMANDS, InvalidCommand};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
 use std::{

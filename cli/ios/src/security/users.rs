@@ -398,7 +398,8 @@ impl Session<'_> {
                 self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
             }
             RoleCommand::Show(Name { name }) => {
-                let ((lines, permissions), (limit_lines, limits)) = (self.describe_permissions(name)?, self.limits(Subject::Role, name)?);
+                let ((lines, permissions), (limit_lines, limits)) =
+                    (self.describe_permissions(name)?, self.limits(Subject::Role, name)?);
                 Ok(([lines, limit_lines].concat(), json!({ "rights": permissions, "limits": limits })))
             }
             RoleCommand::Limit(arguments) => self.set_limits(Subject::Role, arguments),
@@ -419,7 +420,9 @@ impl Session<'_> {
             AuthCommand::Status => self.is_enabled()?,
             AuthCommand::TokenTtl { ttl: Some(ttl) } => return self.change(AuthRequest::SetTokenTtl(*ttl)),
             AuthCommand::TokenTtl { ttl: None } => {
-                let AuthReply::TokenTtl(ttl) = self.send_request(AuthRequest::TokenTtl)? else { return Err(unexpected()) };
+                let AuthReply::TokenTtl(ttl) = self.send_request(AuthRequest::TokenTtl)? else {
+                    return Err(unexpected());
+                };
                 return Ok((vec![ttl.to_string()], json!({ "ttl_ms": ttl.0 / Nanos::millis(1).0 })));
             }
         };
@@ -434,7 +437,9 @@ impl Session<'_> {
             QuotaCommand::Set { prefix, size } => (prefix, Some(*size)),
             QuotaCommand::Delete { prefix } => (prefix, None),
             QuotaCommand::List => {
-                let AuthReply::Quotas(quotas) = self.send_request(AuthRequest::Quotas)? else { return Err(unexpected()) };
+                let AuthReply::Quotas(quotas) = self.send_request(AuthRequest::Quotas)? else {
+                    return Err(unexpected());
+                };
                 let print = |Quota { prefix, limit, used }: &Quota| {
                     let prefix = prefix.escape_ascii().to_string();
                     (

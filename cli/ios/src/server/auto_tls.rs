@@ -27,7 +27,9 @@ pub fn provide(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
     }
     let new = generate(hosts, years)?;
     let files = [(FILES[0], &new.certificate[..]), (FILES[1], &new.key[..])];
-    MemberDirectory::create(data).and_then(|it| it.write_beside(&DIRECTORY, &files)).map_err(|error| error.to_string())?;
+    MemberDirectory::create(data)
+        .and_then(|it| it.write_beside(&DIRECTORY, &files))
+        .map_err(|error| error.to_string())?;
     tracing::info!(certificate = %dir.join(FILES[0]).display(), "made a self-signed certificate for clients");
     Ok(new)
 }

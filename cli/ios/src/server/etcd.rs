@@ -12,9 +12,9 @@ use crate::{
 use iosdb_admin::{new_disk::hint, serve_command::describe_etcd};
 use iosdb_config::{ClusterFile, shell_commands::find_listener};
 use iosdb_core::{
-    Addresses, ClusterId, Fault, NodeId, Nanos,
+    Addresses, ClusterId, Fault, Nanos, NodeId,
     journal::Identity,
-    lifecycle::{Contents, Joiner, Metadata, JoinBlocker, StartRejection, WhenEmpty},
+    lifecycle::{Contents, JoinBlocker, Joiner, Metadata, StartRejection, WhenEmpty},
     service::Machine,
 };
 use iosdb_gateway::faults::Plan;

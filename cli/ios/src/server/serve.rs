@@ -19,7 +19,7 @@ use iosdb_config::{
     shell_commands::{absolute_text, find_listener, move_aside, own_command, program, quoted},
 };
 use iosdb_core::{
-    ClusterId, Fault, NodeId, OpenError, Nanos,
+    ClusterId, Fault, Nanos, NodeId, OpenError,
     journal::JournalError,
     lifecycle::{Contents, Intent, StartRejection, WhenEmpty},
     service::Machine,
@@ -200,9 +200,8 @@ fn check_replace_options(
     if let Some(clients) = file.tls.for_clients(command.id).filter(|clients| clients.mode == TlsMode::Require)
         && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
     {
-        let why = format!(
-            "with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_HINT}"
-        );
+        let why =
+            format!("with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_HINT}");
         return Err(CommandError::new(Exit::Usage, why));
     }
     if !serve.init {
@@ -350,8 +349,8 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let advice = new_disk::hint::for_start_error(&error, file, command, tls())
-        .or_else(|| ownership_hint(&error, command.data));
+    let advice =
+        new_disk::hint::for_start_error(&error, file, command, tls()).or_else(|| ownership_hint(&error, command.data));
     let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_hint(file, command)));
     let words = match &error {
         ServerError::Directory(Missing(_) | Blank(_)) => NO_DATA_HINT.to_owned(),

@@ -1,13 +1,13 @@
 //! `ios backup` and `ios restore` with real members and files.
 
 use crate::{
-    locking::RunningCommand,
     fixture::{
         Cluster, IOS, assert_success,
         backups::{blank, decompressed, delete_a_secret, has_no_secret, restored},
         clean, eventually,
         pages::{lines, transcript},
     },
+    locking::RunningCommand,
 };
 use rustix::{
     process::{Pid, Signal, kill_process},

@@ -182,7 +182,11 @@ fn a_second_process_on_one_directory_and_a_port_in_use_are_rejected() {
     cluster.leader();
     let data = cluster.data(0).display().to_string();
     let mut second = cluster.command(&["serve", "--data", &data]);
-    assert_command_rejected(&mut second, 2, &["in use by another process (pid ", "Stop the other process first: kill "]);
+    assert_command_rejected(
+        &mut second,
+        2,
+        &["in use by another process (pid ", "Stop the other process first: kill "],
+    );
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
 
     cluster.kill(0);

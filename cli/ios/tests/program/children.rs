@@ -4,8 +4,8 @@
 //! a process that this command starts, or the command itself.
 
 use crate::{
-    locking::{RunningCommand, command, one_member, outcome, wait_for_lines},
     fixture::{Cluster, IOS, assert_success, clean, eventually, setsid},
+    locking::{RunningCommand, command, one_member, outcome, wait_for_lines},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{

@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{Cluster, connect, eventually},
-    http::{send_request, get},
+    http::{get, send_request},
 };
 use iosdb_client::driver::query_status;
 use iosdb_core::Nanos;
@@ -47,7 +47,11 @@ fn assert_serves_all_protocols(address: SocketAddr) {
     assert_eq!(get(address, "/keys/a"), (200, "1".to_owned()));
     assert!(get(address, "/metrics").1.contains("\nios_has_leader 1\n"));
     for line in ["GET /keys/a", "POST /v3/kv/range"] {
-        assert_eq!(send_request(address, line, "Origin: http://evil.example\r\n", b"").0, 403, "{line} from another origin");
+        assert_eq!(
+            send_request(address, line, "Origin: http://evil.example\r\n", b"").0,
+            403,
+            "{line} from another origin"
+        );
     }
 }
 

@@ -4,14 +4,14 @@ use crate::{
     bad_input::assert_command_rejected,
     fixture::{
         Cluster,
-        doctor::{SLOW_ELECTIONS, doctor, diagnostics},
+        doctor::{SLOW_ELECTIONS, diagnostics, doctor},
         eventually,
         http::get,
     },
 };
 use iosdb_client::{Edit, Operator, driver::send_request};
 use iosdb_core::{
-    Addresses, Epoch, NodeId, Nanos,
+    Addresses, Epoch, Nanos, NodeId,
     message::{Admin, Body, ClientRequest, ClientResponse},
     wire::{FrameReader, SmallPayloads},
 };
@@ -54,8 +54,9 @@ fn session_ttl_and_history_limit_apply_at_all_members() {
     assert!(shown.contains("session_ttl=3600s history_bytes=1\n"), "{shown}");
     (0..3).for_each(|id| cluster.kill(id));
     (0..3).for_each(|id| cluster.start_member(id));
-    let register =
-        || send_request(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Nanos::secs(5));
+    let register = || {
+        send_request(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Nanos::secs(5))
+    };
     eventually(
         "a session has the new TTL",
         || matches!(register(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Nanos::secs(3600)),
@@ -166,7 +167,8 @@ fn to_survive_less_needs_force_and_is_reported() {
             answer["failures_survived"] == failures && page.contains(&metric)
         });
     };
-    let is_found = |cluster: &Cluster| diagnostics(cluster).iter().any(|(_, what)| what.contains("survives no failure"));
+    let is_found =
+        |cluster: &Cluster| diagnostics(cluster).iter().any(|(_, what)| what.contains("survives no failure"));
     survives(&cluster, 1);
     eventually("round trips are measured", || cluster.ios(&["quorum"]).matches(" ms at n").count() == 3);
     for quorum in ["quorum=all-in", "quorum=one-in"] {

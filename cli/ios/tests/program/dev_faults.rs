@@ -11,9 +11,11 @@ use crate::{
 };
 use client_examples::{jobs, lock_and_watch, lock_and_watch_tokio, tickets};
 use iosdb::EtcdClient;
-use iosdb_checker::history::{CommandReply, Data, History, LeftOut, Metadata, Outcome, StoreCommand, store::change_count};
+use iosdb_checker::history::{
+    CommandReply, Data, History, LeftOut, Metadata, Outcome, StoreCommand, store::change_count,
+};
 use iosdb_client::{ClientOptions, Credentials, Store, StoreError};
-use iosdb_core::{Revision, Nanos};
+use iosdb_core::{Nanos, Revision};
 use iosdb_gateway::{
     client::CallError,
     faults::Kind,
@@ -195,8 +197,11 @@ fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History
         let (key, value) = (format!("k{}", number % 5), format!("e{client}-{number}"));
         let (is_write, is_stale, now) = (number % 7 < 3, number % 7 > 4, clock.now().0);
         let (id, result) = if is_write {
-            let id =
-                history.invoke(now, client, vec![StoreCommand::Put { key: key.as_str().into(), value: value.as_str().into() }]);
+            let id = history.invoke(
+                now,
+                client,
+                vec![StoreCommand::Put { key: key.as_str().into(), value: value.as_str().into() }],
+            );
             (id, etcd.put(&key, &value).map(|it| written(Revision(it.header.unwrap().revision.cast_unsigned()))))
         } else {
             let invoke = if is_stale { History::invoke_stale } else { History::invoke };

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, IOS, clean,
-    doctor::{SLOW_ELECTIONS, send_request, diagnostics},
+    doctor::{SLOW_ELECTIONS, diagnostics, send_request},
     eventually,
     http::get,
 };
@@ -82,10 +82,14 @@ fn doctor_finds_misconfigured_members() {
     fs::write(cluster.config(), config).unwrap();
 
     let found = diagnostics(&cluster);
-    let has_diagnostic = |node: u64, words: &str| found.iter().any(|(id, what)| *id == Some(node) && what.contains(words));
+    let has_diagnostic =
+        |node: u64, words: &str| found.iter().any(|(id, what)| *id == Some(node) && what.contains(words));
     assert!(has_diagnostic(0, "it may open 1000 files, but "), "{found:?}");
     assert!(has_diagnostic(0, "a power loss destroys writes"), "{found:?}");
-    assert!(has_diagnostic(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");
+    assert!(
+        has_diagnostic(2, "configurations of other members: client = \"localhost:7200\" for member 0"),
+        "{found:?}"
+    );
     assert_eq!(found.len(), 3, "{found:?}");
 }
 

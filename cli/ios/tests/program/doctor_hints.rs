@@ -2,7 +2,7 @@
 //! without changing them, and waits until the cluster is healthy. These members are started from a shell;
 //! `deploy/debian/findings` has all findings, for the package.
 
-use crate::fixture::{hints::AdvisedCluster, eventually};
+use crate::fixture::{eventually, hints::AdvisedCluster};
 use rustix::process::Signal;
 use std::fs;
 

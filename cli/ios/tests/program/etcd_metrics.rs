@@ -3,7 +3,7 @@
 use crate::{
     fixture::{
         Cluster, connect, eventually,
-        http::{send_request, get},
+        http::{get, send_request},
     },
     metrics::parse_sample,
 };
@@ -20,7 +20,13 @@ fn value(cluster: &Cluster, id: u8, name: &str, labels: &str) -> f64 {
 
 /// Calls the JSON gateway, and returns the HTTP status.
 fn call(cluster: &Cluster, id: u8, path: &str, body: &str) -> u16 {
-    send_request(cluster.etcd_address(id), &format!("POST /v3/{path}"), "Grpc-Metadata-Hasleader: true\r\n", body.as_bytes()).0
+    send_request(
+        cluster.etcd_address(id),
+        &format!("POST /v3/{path}"),
+        "Grpc-Metadata-Hasleader: true\r\n",
+        body.as_bytes(),
+    )
+    .0
 }
 
 /// Starts a call without waiting for its end. Dropping the socket cancels the call.

@@ -84,8 +84,12 @@ fn a_stale_call_changes_neither_members_nor_leader_nor_alarms() {
     cluster.ios(&["health", "--wait"]);
     let leader = cluster.leader();
     let post = |id, path: &str, body: &str| {
-        let reply =
-            send_request(cluster.client_address(id), &format!("POST /v3/{path}"), "Ios-Read: stale\r\n", body.as_bytes());
+        let reply = send_request(
+            cluster.client_address(id),
+            &format!("POST /v3/{path}"),
+            "Ios-Read: stale\r\n",
+            body.as_bytes(),
+        );
         serde_json::from_slice::<serde_json::Value>(&reply.2).unwrap()
     };
     let other = &post((leader + 1) % 3, "maintenance/status", "{}")["header"]["member_id"];

@@ -17,7 +17,10 @@ fn authors_are_recorded_for_every_protocol_and_survive_compaction_and_restore() 
     let follower = cluster.client_address((cluster.leader() + 1) % 3);
     assert_success(&cluster.command(&["put", "k", "1"]).env("SUDO_USER", "ada").output().unwrap());
     assert_eq!(send_request(follower, "PUT /keys/k", "User-Agent: curl/8\r\n", b"2").0, 200);
-    assert_eq!(send_request(follower, "POST /v3/kv/put", "User-Agent: root\r\n", br#"{"key": "aw==", "value": "Mw=="}"#).0, 200);
+    assert_eq!(
+        send_request(follower, "POST /v3/kv/put", "User-Agent: root\r\n", br#"{"key": "aw==", "value": "Mw=="}"#).0,
+        200
+    );
     let changes = history(&cluster, &["k"]);
     let own_name = format!("ios ada@{}", rustix::system::uname().nodename().to_string_lossy());
     let names: Vec<&str> = changes.iter().map(|change| change["author"]["program"].as_str().unwrap()).collect();
@@ -89,8 +92,10 @@ fn http_pages_through_the_history_newest_first() {
     let address = cluster.client_address(cluster.leader());
     ["put k abc", "put k xyz", "delete k"].iter().for_each(|line| _ = cluster.ios(&["txn", line]));
     let post = |name: &str, body: Value| -> Value {
-        serde_json::from_slice(&send_request(address, &format!("POST /v3/ios/{name}"), "", body.to_string().as_bytes()).2)
-            .unwrap()
+        serde_json::from_slice(
+            &send_request(address, &format!("POST /v3/ios/{name}"), "", body.to_string().as_bytes()).2,
+        )
+        .unwrap()
     };
     let page = post("history", json!({"prefix": true, "limit": 2, "value_bytes": 1}));
     let [deletion, update] = &page["changes"].as_array().unwrap()[..] else { panic!("{page}") };

@@ -1,6 +1,6 @@
 //! The HTTP interface of real members: health, keys and values, and text commands.
 
-pub use crate::fixture::http::{send_request, get};
+pub use crate::fixture::http::{get, send_request};
 use crate::fixture::{
     Cluster, connect, eventually,
     http::{exchange, split},

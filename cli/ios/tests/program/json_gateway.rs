@@ -3,7 +3,7 @@
 use crate::{
     fixture::{
         Cluster,
-        http::{send_request, get},
+        http::{get, send_request},
     },
     http::expect,
 };

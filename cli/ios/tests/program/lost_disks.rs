@@ -90,7 +90,9 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     assert!(advice().starts_with("mv "));
     fs::remove_file(cluster.disk(lost).join("identity")).unwrap();
     let _replacement = shell(&advice());
-    eventually("the new disk votes", || cluster.status(lost).is_some_and(|status| status.role == ReportedRole::Follower));
+    eventually("the new disk votes", || {
+        cluster.status(lost).is_some_and(|status| status.role == ReportedRole::Follower)
+    });
 }
 
 #[test]

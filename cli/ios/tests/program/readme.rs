@@ -46,7 +46,9 @@ fn check_transcripts(page: &'static str) {
     let mut shell = Command::new("sh");
     clean(&mut shell);
     let ios_directory = Path::new(IOS).parent().unwrap().display().to_string();
-    shell.env("PATH", format!("{ios_directory}:{}", std::env::var("PATH").unwrap())).env("IOS_CONFIG", cluster.config());
+    shell
+        .env("PATH", format!("{ios_directory}:{}", std::env::var("PATH").unwrap()))
+        .env("IOS_CONFIG", cluster.config());
     let command = shell.env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
     let output = command.args(["-c", &format!("exec 2>&1\n{script}")]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);

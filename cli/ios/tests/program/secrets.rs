@@ -1,12 +1,12 @@
 //! No child process of `ios` inherits a secret that it does not need.
 
 use crate::{
-    locking::{command, one_member, wait_for_lines},
     fixture::{
         Cluster, Process, assert_success,
         dev::{Dev, dev, free_ports},
         eventually,
     },
+    locking::{command, one_member, wait_for_lines},
 };
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 

@@ -1,8 +1,8 @@
 //! Ephemeral keys: `ios register` and `ios put --ttl`.
 
 use crate::{
-    locking::{RunningCommand, one_member, outcome, wait_for_lines},
     fixture::{Cluster, IOS, eventually},
+    locking::{RunningCommand, one_member, outcome, wait_for_lines},
 };
 use rustix::process::Signal;
 use serde_json::Value;

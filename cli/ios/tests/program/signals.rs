@@ -2,8 +2,8 @@
 //! SIGUSR2) do not stop `ios`.
 
 use crate::{
-    locking::{RunningCommand, command, one_member, wait_for_lines},
     fixture::{Cluster, clean, eventually, ignores_signal, setsid},
+    locking::{RunningCommand, command, one_member, wait_for_lines},
 };
 use rustix::process::{Pid, Signal};
 use std::process::{Command, Stdio};

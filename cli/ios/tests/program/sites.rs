@@ -4,7 +4,7 @@ use crate::{
     copies::expect,
     fixture::{
         Cluster, IOS, clean, code_and_text, connect, eventually,
-        http::{send_request, get},
+        http::{get, send_request},
         members::{join, listed},
         pages::{claimed, read},
     },
@@ -60,7 +60,8 @@ fn await_leader(cluster: &Cluster, ids: &[u8]) {
 
 /// A call of etcd's API.
 fn call(cluster: &Cluster, id: u8, method: &str, body: &str) -> Value {
-    let (status, _, answer) = send_request(cluster.client_address(id), &format!("POST /v3/{method}"), "", body.as_bytes());
+    let (status, _, answer) =
+        send_request(cluster.client_address(id), &format!("POST /v3/{method}"), "", body.as_bytes());
     assert_eq!(status, 200, "{method} at n{id}: {}", String::from_utf8_lossy(&answer));
     serde_json::from_slice(&answer).unwrap()
 }

@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    http::{send_request, get},
+    http::{get, send_request},
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use crate::fixture::{
     unique_loopback_address,
 };
 use iosdb_client::driver::query_report;
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 use rustix::process::Signal;
 use std::{
     fs::{self, File},

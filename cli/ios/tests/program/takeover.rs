@@ -52,7 +52,8 @@ fn hint(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
         let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
         let diagnostics: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
         println!("{diagnostics:?}");
-        found = diagnostics.into_iter().find(|it| it["node"] == Value::from(id) && it["what"].to_string().contains(words));
+        found =
+            diagnostics.into_iter().find(|it| it["node"] == Value::from(id) && it["what"].to_string().contains(words));
         found.is_some()
     });
     serde_json::from_value::<Vec<String>>(found.unwrap()["last_resorts"][0]["commands"].take()).unwrap().join("\n")
@@ -60,7 +61,9 @@ fn hint(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
 
 fn await_value(cluster: &Cluster, id: u8, value: &str) {
     eventually(&format!("n{id} serves"), || {
-        cluster.status(id).is_some_and(|it| it.leader.is_some() && matches!(it.role, ReportedRole::Leader | ReportedRole::Follower))
+        cluster
+            .status(id)
+            .is_some_and(|it| it.leader.is_some() && matches!(it.role, ReportedRole::Leader | ReportedRole::Follower))
     });
     eventually(&format!("n{id} has {value}"), || get(cluster.http_address(id), "/keys/a") == (200, value.to_owned()));
 }

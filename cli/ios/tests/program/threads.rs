@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, connect, eventually,
-    http::{send_request, get},
+    http::{get, send_request},
 };
 use iosdb_client::Store;
 use rustix::process::Signal;

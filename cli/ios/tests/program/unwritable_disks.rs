@@ -29,7 +29,10 @@ fn members_that_all_lost_their_directories_answer_reads_and_reject_writes() {
         let printed = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && (size == 3 || printed.contains("disk is full, gone")), "{printed}");
         let diagnostics = doctor(&cluster);
-        assert!(diagnostics.contains("its data directory is gone") && diagnostics.contains("do not stop it"), "{diagnostics}");
+        assert!(
+            diagnostics.contains("its data directory is gone") && diagnostics.contains("do not stop it"),
+            "{diagnostics}"
+        );
         assert_eq!(read_kept(), "1\n");
     }
 }

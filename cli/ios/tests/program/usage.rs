@@ -34,7 +34,12 @@ fn top_covers_all_members_protocols_and_workers_and_reports_a_silent_member() {
     eventually("all clients are listed", || {
         (0..20).for_each(|number| _ = store.put(format!("flood/{number}"), "v").unwrap());
         send_request(cluster.http_address(1), "GET /keys/web/page", "User-Agent: browser\r\n", b"");
-        send_request(cluster.etcd_address(2), "POST /v3/kv/put", "User-Agent: etcd\r\n", br#"{"key": "aw==", "lease": 9}"#);
+        send_request(
+            cluster.etcd_address(2),
+            "POST /v3/kv/put",
+            "User-Agent: etcd\r\n",
+            br#"{"key": "aw==", "lease": 9}"#,
+        );
         let top = ios_json(&cluster, "top");
         (top["clients"][0]["key"] == "flood/19" && top["prefixes"][0]["prefix"] == "flood/")
             && has_row(&top["clients"], json!({"program": "browser", "members": ["n1"], "key": "web/page"}))

@@ -1,8 +1,8 @@
 //! `ios watch` and the watches of the Rust client, against real members.
 
 use crate::{
-    locking::{RunningCommand, one_member, wait_for_lines},
     fixture::{Cluster, eventually, pages::transcript},
+    locking::{RunningCommand, one_member, wait_for_lines},
 };
 use iosdb_client::Store;
 use std::{

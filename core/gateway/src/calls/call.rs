@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Revision, Nanos, Time,
+    Caller, Nanos, Revision, Time,
     work::{self, Work},
 };
 use prost::Message;

@@ -15,7 +15,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use iosdb_core::{
-    Caller, Credentials, Index, Principal, Nanos, Time,
+    Caller, Credentials, Index, Nanos, Principal, Time,
     client::ExecutionMode,
     fair::Tenant,
     message::ReadMode,
@@ -200,8 +200,10 @@ impl Call {
         let caller = self.caller_as(Some((&credentials.user, version)));
         // This read makes the login count against the user's rate limit. The write below does not count, because the
         // member sends it under its own identity.
-        let rate_check =
-            self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(ClusterPermission::User).to_bytes()).await;
+        let rate_check = self
+            .with_caller(caller.clone())
+            .execute(STALE, AuthRequest::Check(ClusterPermission::User).to_bytes())
+            .await;
         rate_check.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
         let token_ttl = self.limits().token_ttl;
         if let Some(ttl) = token_ttl.map(|ttl| ttl.duration().max(*VALID_TOKEN_TTLS.start()))

@@ -43,10 +43,10 @@ use crate::{
 use call::MESSAGE_WORK;
 use inbox::{Completion, Inbox};
 use iosdb_core::{
-    Caller, ConnectionId, Input, Revision, Nanos, Time, Unavailable,
+    Caller, ConnectionId, Input, Nanos, Revision, Time, Unavailable,
     client::{ExecutionMode, Outcome, WhyNotDone},
     fair::FairQueue,
-    message::{ClientResponse, ReadMode, Rejection, RequestKey, ReportedRole},
+    message::{ClientResponse, ReadMode, Rejection, ReportedRole, RequestKey},
     work::{self, Work},
 };
 use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};

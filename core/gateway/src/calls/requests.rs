@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Nanos, Time,
+    Nanos, Revision, Time,
     client::{ExecutionMode, Outcome, WhyNotDone},
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode},
 };

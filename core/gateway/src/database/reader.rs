@@ -7,7 +7,7 @@ use super::{
 use crate::messages::mvccpb::KeyValue;
 use bytes::Bytes;
 use iosdb_core::{
-    ConfigurationSpec, LeaseId, Revision, Nanos,
+    ConfigurationSpec, LeaseId, Nanos, Revision,
     service::{Machine, Restorer},
 };
 use iosdb_store::{

@@ -11,7 +11,7 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Reservation, Membership, Nanos, Time,
+    Addresses, Change, ChangeProgress, Edit, EditError, Membership, Nanos, NodeId, NodeSet, Reservation, Time,
     message::{Admin, ClientRequest, ClientResponse, Rejection, check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -33,8 +33,9 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
 
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let addresses = peer_addresses(add.peer_ur_ls)?;
-    let id_in =
-        |membership: &Membership| listed(membership).into_iter().find(|(_, it)| it.shares_peer_with(&addresses)).map(|it| it.0);
+    let id_in = |membership: &Membership| {
+        listed(membership).into_iter().find(|(_, it)| it.shares_peer_with(&addresses)).map(|it| it.0)
+    };
     let edit = |membership: &Membership| {
         check_not_for_clients(membership, &addresses)?;
         let id = match id_in(membership) {
@@ -42,8 +43,11 @@ pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse
             Some(id) if !add.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
             id => id.or(membership.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
         };
-        let reservation =
-            Reservation { addresses: addresses.clone(), promotes: !add.is_learner, role: iosdb_core::ConfiguredRole::Voter };
+        let reservation = Reservation {
+            addresses: addresses.clone(),
+            promotes: !add.is_learner,
+            role: iosdb_core::ConfiguredRole::Voter,
+        };
         Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
     };
     current_membership(call).await?;
@@ -60,7 +64,9 @@ pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<Membe
         return Err(error::NOT_LEARNER);
     }
     match change(call, |_| Ok(Edit { add: NodeSet::only(id), ..Edit::default() })).await {
-        Ok(membership) => Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &membership) }),
+        Ok(membership) => {
+            Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &membership) })
+        }
         Err(error) if error.code == Code::FailedPrecondition => {
             // Tools wait for a learner by repeating the call while it fails with etcd's text.
             let after = membership(call).await?;
@@ -135,7 +141,9 @@ async fn change(call: &Call, edit: impl Fn(&Membership) -> Result<Edit, Error>) 
                 // As in etcd, a cluster of one may get a second member, although both must then be up for a quorum.
                 let force = old_membership.has_one_voter();
                 match propose(call, &change, force).await? {
-                    ClientResponse::Rejected { rejection: rejection @ Rejection::NoChange(_), .. } => change_rejected(rejection),
+                    ClientResponse::Rejected { rejection: rejection @ Rejection::NoChange(_), .. } => {
+                        change_rejected(rejection)
+                    }
                     ClientResponse::Rejected { rejection, .. } if rejection.rules_out_execution() => {
                         Rejection::NotLeader { leader: None }.into()
                     }
@@ -164,7 +172,8 @@ async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) 
     loop {
         // If the caller is now denied permission to read the membership, the change may still take effect. So a denial is
         // reported as a timeout, which tells the client that the outcome is unknown.
-        let membership = membership(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
+        let membership =
+            membership(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
         match membership.progress_of(change) {
             ChangeProgress::Done => return Ok(membership),
             ChangeProgress::Lost => {

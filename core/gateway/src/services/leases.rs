@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Nanos, client::ExecutionMode, message::ReadMode};
+use iosdb_core::{LeaseId, Nanos, Revision, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{Keys, List, Operation, encode_list};
 use std::{
     collections::VecDeque,

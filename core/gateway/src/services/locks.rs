@@ -8,7 +8,7 @@ use crate::{
     messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Nanos, client::ExecutionMode};
+use iosdb_core::{LeaseId, Nanos, Revision, client::ExecutionMode};
 use iosdb_store::{
     Compare, Keys, Operation, Relation, Target, Transaction,
     recipes::{Contender, ContenderState, Fence},

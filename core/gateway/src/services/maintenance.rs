@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Index, NodeId, Revision, Nanos,
+    Index, Nanos, NodeId, Revision,
     client::ExecutionMode,
     journal::SnapshotMeta,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection},

@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Nanos,
+    Nanos, Revision,
     client::{ExecutionMode, OperationId, WatchId},
     message::Rejection,
 };

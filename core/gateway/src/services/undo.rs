@@ -7,7 +7,7 @@ use crate::{
     messages::iospb::{RevertRequest, UndoRequest, UndoResponse, UndoStep},
 };
 use bytes::Bytes;
-use iosdb_core::{Revision, Nanos, Time, service::Access};
+use iosdb_core::{Nanos, Revision, Time, service::Access};
 use iosdb_store::{
     Keys,
     undo::{Applier, BATCH_BYTES_MAX, Counts, Planner, Scope, Step},

@@ -25,7 +25,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Nanos, Time,
+    Nanos, Revision, Time,
     client::ExecutionMode,
     message::{ReadMode, Rejection},
 };
@@ -337,7 +337,9 @@ impl WatchStream<'_> {
                 self.call.count_rejection(Limit::Overload);
                 with_reason(error::TOO_MANY_REQUESTS.text.into_owned())
             }
-            Rejection::Denied(_) | Rejection::TooManyWatches { .. } => with_reason(cancel_reason(&rejection.clone().into())),
+            Rejection::Denied(_) | Rejection::TooManyWatches { .. } => {
+                with_reason(cancel_reason(&rejection.clone().into()))
+            }
             Rejection::Invalid(_) | Rejection::TooLarge { .. } => with_reason(rejection.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;

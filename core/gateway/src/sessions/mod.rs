@@ -290,7 +290,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{Revision, Nanos, message::Body};
+    use iosdb_core::{Nanos, Revision, message::Body};
 
     fn read(is_urgent: bool) -> StoreRequest {
         let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), Bytes::from_static(b"r"));

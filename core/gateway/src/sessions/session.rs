@@ -10,7 +10,7 @@
 use crate::ids::RequestId;
 use iosdb_core::{
     ClusterId, ConnectionId, Input, NodeId, Time,
-    client::{Client, ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
+    client::{Client, ClientEvent, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
     message::{Body, ClientRequest, ClientResponse, ClusterInfo},
 };
 use std::collections::{BTreeMap, VecDeque};

@@ -166,7 +166,8 @@ fn rejections_are_counted_by_their_limit() {
     let _stream = world.open("/etcdserverpb.Watch/Watch", &[]);
     world.run();
     assert!(world.call::<PutResponse>("/etcdserverpb.KV/Put", &put(1)).is_err());
-    let counts = Limit::ALL.map(Limit::name).into_iter().zip(world.gateway.rejections()).filter(|(_, count)| *count > 0);
+    let counts =
+        Limit::ALL.map(Limit::name).into_iter().zip(world.gateway.rejections()).filter(|(_, count)| *count > 0);
     assert_eq!(counts.collect::<Vec<_>>(), [("calls_max", 1), ("max_request_bytes", 2), ("max_txn_ops", 1)]);
 }
 

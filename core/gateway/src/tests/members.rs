@@ -9,7 +9,8 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Addresses, Change, ConfigurationSpec, DataDirectoryId, Epoch, Index, NodeId, Membership, MembershipEntry, Nanos, message::InForce,
+    Addresses, Change, ConfigurationSpec, DataDirectoryId, Epoch, Index, Membership, MembershipEntry, Nanos, NodeId,
+    message::InForce,
 };
 
 /// A membership (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.

@@ -28,12 +28,12 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Membership, SessionId, Nanos, Time, Unavailability,
+    ClusterId, ConnectionId, Incarnation, Index, Input, Membership, Nanos, NodeId, SessionId, Time, Unavailability,
     Unavailable, View,
     journal::SnapshotMeta,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection, RequestKey, ReportedRole, Status,
-        Storage,
+        Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Rejection, ReportedRole, RequestKey,
+        Status, Storage,
     },
     service::{Access, ApplyContext, Costs, EventCursor, Permissions, Service, Timed, Watchable},
 };
@@ -245,7 +245,10 @@ impl World {
                 }
             }
             ClientRequest { body: Body::Watch { from, .. }, .. } if from < self.store.oldest() => {
-                ClientResponse::Rejected { request: key, rejection: Rejection::Compacted { oldest: self.store.oldest() } }
+                ClientResponse::Rejected {
+                    request: key,
+                    rejection: Rejection::Compacted { oldest: self.store.oldest() },
+                }
             }
             ClientRequest { tag, body: Body::Watch { from, payload, .. }, .. } => {
                 self.watches.insert(tag, OpenWatch { connection, payload, next: from.into(), is_response_due: true });
@@ -300,7 +303,10 @@ impl World {
                 ClientResponse::Membership { tag, membership: Box::new(self.membership.clone()) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { .. }), .. } if self.rejects_changes => {
-                ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::NoChange("not yet".into()) }
+                ClientResponse::Rejected {
+                    request: RequestKey::Tag(tag),
+                    rejection: Rejection::NoChange("not yet".into()),
+                }
             }
             ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { change, .. }), .. } => {
                 if !std::mem::take(&mut self.loses_next_change) {

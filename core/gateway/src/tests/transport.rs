@@ -396,7 +396,10 @@ fn a_stream_beyond_the_limit_of_its_connection_is_rejected() {
         world.gateway.run_iteration(world.now, world.member());
         let output = world.gateway.take_output(CONNECTION);
         let rejections = [streams_max - 1, streams_max].map(|number| frame(3, 0, 2 * number + 1, &[0, 0, 0, 7]));
-        assert_eq!(rejections.map(|rejection| output.windows(rejection.len()).any(|it| it == rejection)), [false, true]);
+        assert_eq!(
+            rejections.map(|rejection| output.windows(rejection.len()).any(|it| it == rejection)),
+            [false, true]
+        );
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     services::health::HealthCheckRequest,
 };
 use iosdb_core::{
-    Caller, Principal, Nanos,
+    Caller, Nanos, Principal,
     message::{Body, ReadMode},
     permissions::ClusterPermission,
     service::{Access, Permissions, Watchable},

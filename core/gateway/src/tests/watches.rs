@@ -10,7 +10,7 @@ use crate::messages::{
     mvccpb::event::EventType,
 };
 use iosdb_core::{
-    Revision, Nanos,
+    Nanos, Revision,
     message::{ClientResponse, Rejection, ReportedRole},
 };
 use iosdb_store::{Store, WorkLimits};

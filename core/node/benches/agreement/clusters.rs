@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Command, Configuration, ConfigurationSpec, ConfigurationHistory, ConnectionId, DataDirectoryId, DiskResult,
-    EpochConfiguration, Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk, Replica,
-    Request, Sequence, SessionId, Nanos, StepObserver, Time, StepContext, Waiter,
+    Command, Configuration, ConfigurationHistory, ConfigurationSpec, ConnectionId, DataDirectoryId, DiskResult,
+    EpochConfiguration, Index, Input, Nanos, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk,
+    Replica, Request, Sequence, SessionId, StepContext, StepObserver, Time, Waiter,
     journal::{self, Journal},
-    message::{Body, ClientRequest, PeerMessage, RequestKey, ReportedRole},
+    message::{Body, ClientRequest, PeerMessage, ReportedRole, RequestKey},
 };
 use iosdb_store::Store;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -113,7 +113,8 @@ impl ReplicaCluster {
             member.run_iteration(Time::ZERO, Replica::start);
             for peer in 0..NODES {
                 if NodeId(peer) != member.replica.member.id() {
-                    member.run_iteration(Time::ZERO, |replica, context| replica.link(context, NodeId(peer), true, true));
+                    member
+                        .run_iteration(Time::ZERO, |replica, context| replica.link(context, NodeId(peer), true, true));
                 }
             }
         }
@@ -155,7 +156,8 @@ impl ReplicaCluster {
 
     fn deliver(&mut self, from: usize, to: NodeId, message: PeerMessage) {
         let from = NodeId(from as u8);
-        self.members[usize::from(to.0)].run_iteration(self.now, |replica, context| replica.receive(context, from, message));
+        self.members[usize::from(to.0)]
+            .run_iteration(self.now, |replica, context| replica.receive(context, from, message));
     }
 
     /// Commits `commits` batches of `batch_size` requests each.

@@ -94,7 +94,7 @@ mod tests;
 
 pub use cluster::ClusterChoice;
 pub use interface::{
-    ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, ExecutionMode, IgnoredResponse, OperationId,
+    ClientEvent, ClientInput, ClientOptions, ClientOutput, EndpointId, ExecutionMode, IgnoredResponse, OperationId,
     Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
 };
 

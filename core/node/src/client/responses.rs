@@ -67,7 +67,12 @@ impl Client {
         }
     }
 
-    pub(super) fn handle_response(&mut self, context: &mut StepContext, endpoint: EndpointId, response: ClientResponse) {
+    pub(super) fn handle_response(
+        &mut self,
+        context: &mut StepContext,
+        endpoint: EndpointId,
+        response: ClientResponse,
+    ) {
         let connection = match self.links.state(endpoint) {
             LinkState::Up { connection } => connection,
             LinkState::Handshaking { connection } => {
@@ -96,7 +101,12 @@ impl Client {
             }
             ClientResponse::Read { tag, revision, payload } => match self.pending_operation(RequestKey::Tag(tag)) {
                 Some(tag) if self.session_request_of(tag).is_none() => {
-                    self.handle_success(context, (endpoint, connection), tag, Outcome::Done { revision, reply: payload });
+                    self.handle_success(
+                        context,
+                        (endpoint, connection),
+                        tag,
+                        Outcome::Done { revision, reply: payload },
+                    );
                 }
                 _ => context.ignore(IgnoredResponse::Unsolicited),
             },
@@ -133,7 +143,12 @@ impl Client {
         }
     }
 
-    fn handle_greeting(&mut self, context: &mut StepContext, (endpoint, connection): ResponseSource, response: ClientResponse) {
+    fn handle_greeting(
+        &mut self,
+        context: &mut StepContext,
+        (endpoint, connection): ResponseSource,
+        response: ClientResponse,
+    ) {
         match response {
             ClientResponse::Members { tag, node, cluster, members, offer } if Tag(tag) == connection => {
                 self.handle_members(context, (endpoint, connection), node, cluster, members);
@@ -298,7 +313,14 @@ impl Client {
         }
     }
 
-    fn handle_registered(&mut self, context: &mut StepContext, source: ResponseSource, tag: Tag, id: SessionId, ttl: Nanos) {
+    fn handle_registered(
+        &mut self,
+        context: &mut StepContext,
+        source: ResponseSource,
+        tag: Tag,
+        id: SessionId,
+        ttl: Nanos,
+    ) {
         if self.pending_operation(RequestKey::Tag(tag.0)).is_none()
             || !matches!(self.session_request_of(tag), Some(SessionRequest::Register | SessionRequest::RequestOffer))
         {
@@ -325,7 +347,9 @@ impl Client {
                 self.end_session_request();
                 self.session = None;
             }
-            Some(SessionRequest::Register | SessionRequest::RequestOffer) | None => context.ignore(IgnoredResponse::Unsolicited),
+            Some(SessionRequest::Register | SessionRequest::RequestOffer) | None => {
+                context.ignore(IgnoredResponse::Unsolicited)
+            }
         }
     }
 
@@ -407,7 +431,13 @@ impl Client {
         }
     }
 
-    fn retry_rejected_operation(&mut self, context: &mut StepContext, endpoint: EndpointId, tag: Tag, rejection: Rejection) {
+    fn retry_rejected_operation(
+        &mut self,
+        context: &mut StepContext,
+        endpoint: EndpointId,
+        tag: Tag,
+        rejection: Rejection,
+    ) {
         let operation = self.operations.get_mut(tag);
         if !rejection.rules_out_execution() {
             operation.lose_attempt();
@@ -416,7 +446,10 @@ impl Client {
             Rejection::NotLeader { leader } | Rejection::Deposed { leader } => {
                 operation.not_leader_rejections += 1;
                 let rejections = operation.not_leader_rejections;
-                (rejections.min(NO_LEADER_DOUBLINGS).max(rejections.saturating_sub(NO_LEADER_PLATEAU_REJECTIONS)), leader)
+                (
+                    rejections.min(NO_LEADER_DOUBLINGS).max(rejections.saturating_sub(NO_LEADER_PLATEAU_REJECTIONS)),
+                    leader,
+                )
             }
             _ => (operation.failed_attempts(), None),
         };

@@ -126,7 +126,8 @@ impl Client {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
         // The values of `until` and `inquiry` are placeholders, which `extended` replaces.
-        let attempt = Attempt { endpoint, connection, sent_at: context.now, until: context.now, inquiry: Inquiry::Sent };
+        let attempt =
+            Attempt { endpoint, connection, sent_at: context.now, until: context.now, inquiry: Inquiry::Sent };
         let attempt = attempt.extended(context.now, self.links.timeout(endpoint));
         let is_session_usable = self.session.as_ref().is_some_and(|session| !session.may_have_expired(context.now));
         let mut last_visited = Tag(0);

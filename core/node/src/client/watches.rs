@@ -13,8 +13,8 @@
 //! `try_timeout`.
 
 use super::{
-    Client, ClientOutput, CloseStage, EndpointId, IgnoredResponse, StepContext, WatchEnd, WatchId, responses::ResponseSource,
-    operations::Tag,
+    Client, ClientOutput, CloseStage, EndpointId, IgnoredResponse, StepContext, WatchEnd, WatchId, operations::Tag,
+    responses::ResponseSource,
 };
 use crate::{
     ids::Revision,
@@ -284,12 +284,14 @@ impl Client {
         let length = watch.partial_revision.len() + fragment.len();
         if length > REVISION_BYTES_MAX {
             self.unwatch(context, id);
-            let why = WatchEnd::Rejected(Rejection::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
+            let why =
+                WatchEnd::Rejected(Rejection::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
             return context.out.push(ClientOutput::WatchEnded { watch: id, why });
         }
         watch.partial_revision.extend_from_slice(fragment);
         let (endpoint, credit) = (self.watches.opened[&tag].endpoint, fragment.len() as u32);
-        context.out
+        context
+            .out
             .push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::WatchCredit { credit }) });
         self.links.record_request(endpoint, context.now);
     }

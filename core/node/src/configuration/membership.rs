@@ -7,9 +7,9 @@
 
 use crate::{
     configuration::{
-        Change, Configuration, ConfigurationSpec, ConfigurationError, Lease, Reservation,
+        Change, Configuration, ConfigurationError, ConfigurationSpec, Lease, Reservation,
         binary::Versions,
-        role::{Placement, ConfiguredRole},
+        role::{ConfiguredRole, Placement},
     },
     ids::{ClusterId, DataDirectoryId, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
@@ -340,9 +340,10 @@ impl Membership {
         }
         // No two members may share an address. This check skips the addresses for etcd clients, as all client addresses
         // of a named member are: they might be local addresses, which are the same on every machine.
-        let addresses_of = |MembershipEntry { addresses: Addresses { peer, client, name, .. }, .. }: &MembershipEntry| {
-            [peer.clone(), client.clone().filter(|_| name.is_none())].into_iter().flatten()
-        };
+        let addresses_of =
+            |MembershipEntry { addresses: Addresses { peer, client, name, .. }, .. }: &MembershipEntry| {
+                [peer.clone(), client.clone().filter(|_| name.is_none())].into_iter().flatten()
+            };
         let has_new_addresses =
             |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
         let mut owners = BTreeMap::new();
@@ -419,7 +420,9 @@ mod tests {
     fn a_role_comes_from_the_edit_or_the_reservation_and_leaves_with_its_member() {
         let mut membership = membership("grid:1x3");
         let addresses = Addresses { peer: Some("host4:2".into()), ..Addresses::default() };
-        membership.reservations.insert(NodeId(4), Reservation { addresses, promotes: true, role: ConfiguredRole::Reader });
+        membership
+            .reservations
+            .insert(NodeId(4), Reservation { addresses, promotes: true, role: ConfiguredRole::Reader });
         membership.in_force.draft.set_roles([(NodeId(0), ConfiguredRole::Preferred)]);
         let roles = |edit| membership.edited(&edit).map(|change| change.map(|it| Vec::from_iter(it.draft.roles)));
         let (n0, n4) = ((NodeId(0), ConfiguredRole::Preferred), (NodeId(4), ConfiguredRole::Reader));

@@ -193,7 +193,11 @@ impl ConfigurationSpec {
 
     /// The members that count in quorums: all but the readers.
     pub fn voters(&self) -> NodeSet {
-        self.members.iter().copied().filter(|id| id.0 < NodeId::LIMIT && self.role(*id) != ConfiguredRole::Reader).collect()
+        self.members
+            .iter()
+            .copied()
+            .filter(|id| id.0 < NodeId::LIMIT && self.role(*id) != ConfiguredRole::Reader)
+            .collect()
     }
 
     /// Gives these members these roles. Voters get no entry, so that drafts with the same meaning are equal.
@@ -409,7 +413,10 @@ mod tests {
         assert_invalid(|draft| draft.members[1] = NodeId(64), "0 to 63");
         assert_invalid(|draft| draft.members.clear(), "1 to 16 members");
         assert_invalid(|draft| draft.quorum = QuorumSpec::Fixed(4), "impossible");
-        assert_invalid(|draft| draft.set_roles([(NodeId(3), ConfiguredRole::Reader)]), "n3 has a role, but is not a member");
+        assert_invalid(
+            |draft| draft.set_roles([(NodeId(3), ConfiguredRole::Reader)]),
+            "n3 has a role, but is not a member",
+        );
         assert_invalid(
             |draft| draft.set_roles((0..3).map(|id| (NodeId(id), ConfiguredRole::Reader))),
             "every member is a reader",

@@ -20,7 +20,8 @@ pub enum ConfiguredRole {
 }
 
 impl ConfiguredRole {
-    pub const ALL: [ConfiguredRole; 4] = [ConfiguredRole::Preferred, ConfiguredRole::Voter, ConfiguredRole::Tiebreaker, ConfiguredRole::Reader];
+    pub const ALL: [ConfiguredRole; 4] =
+        [ConfiguredRole::Preferred, ConfiguredRole::Voter, ConfiguredRole::Tiebreaker, ConfiguredRole::Reader];
 
     pub fn name(self) -> &'static str {
         match self {

@@ -830,7 +830,10 @@ impl Journal {
     /// Whether slots or commit index records are waiting, with no round in progress to write them.
     fn has_deferred_writes(&self) -> bool {
         let has_waiting_data = !(self.unsealed.is_empty() && self.staged.is_empty());
-        has_waiting_data && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_feature_level_change()
+        has_waiting_data
+            && self.stage == WriterStage::Running
+            && self.round.is_none()
+            && !self.awaits_feature_level_change()
     }
 
     /// The file of an operation in progress.

@@ -292,7 +292,10 @@ impl Journal {
     pub(super) fn wants_round(&self) -> bool {
         let must_seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
         let has_urgent_work = self.last_urgent > self.submitted || must_seal_now;
-        has_urgent_work && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_feature_level_change()
+        has_urgent_work
+            && self.stage == WriterStage::Running
+            && self.round.is_none()
+            && !self.awaits_feature_level_change()
     }
 
     /// Starts a round with as many records as fit into the segment, or switches to the next segment if no record fits.

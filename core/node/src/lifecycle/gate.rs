@@ -10,7 +10,7 @@ use crate::{
     configuration::address::Addresses,
     ids::{DataDirectoryId, NodeId},
     interface::Input,
-    message::{Ancestry, Hello, Handshake, MemberState, Quarantine, Relation, Report, ReportedRole},
+    message::{Ancestry, Handshake, Hello, MemberState, Quarantine, Relation, Report, ReportedRole},
     node::Node,
     service::Service,
     time::{Nanos, unix_time::UnixTime},
@@ -60,13 +60,18 @@ impl Gate {
         self.exchange_handshake(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses))
     }
 
-    fn exchange_handshake<S: Service>(&self, node: &Node<S>, is_receiver: &dyn Fn(NodeId, &Addresses) -> bool) -> Handshake {
+    fn exchange_handshake<S: Service>(
+        &self,
+        node: &Node<S>,
+        is_receiver: &dyn Fn(NodeId, &Addresses) -> bool,
+    ) -> Handshake {
         let (Report { status, forks, .. }, mut voters) = (node.report(), node.membership().voters);
         let own = voters.remove(&status.node).filter(|_| node.votes()).map(|disk| disk.addresses);
         let has_begun = node.is_bootstrap_complete();
         let voters = voters.into_iter().map(|(id, disk)| (id, disk.nonce, disk.addresses));
         // An empty member must not serve at the address of one that a takeover has left behind either.
-        let former = self.metadata.former_members.iter().map(|(id, addresses)| (*id, DataDirectoryId(0), addresses.clone()));
+        let former =
+            self.metadata.former_members.iter().map(|(id, addresses)| (*id, DataDirectoryId(0), addresses.clone()));
         let expected = voters.chain(former).find(|(id, _, addresses)| has_begun && is_receiver(*id, addresses));
         Handshake {
             node: status.node,
@@ -133,7 +138,9 @@ impl Gate {
         }
         if dialed.is_some_and(|address| self.is_successor(node, other, address)) {
             self.metadata.quarantine = Some(Quarantine::TakenOver(Box::new(other.clone())));
-        } else if certifies(other.address()) && self.metadata.conflicts_with_existing_cluster(other, node.identity(), now) {
+        } else if certifies(other.address())
+            && self.metadata.conflicts_with_existing_cluster(other, node.identity(), now)
+        {
             self.metadata.quarantine = Some(Quarantine::ClusterConflict(Box::new(other.clone())));
         }
         let wants_link = matches!(other.state, MemberState::Bootstrapping | MemberState::Voter | MemberState::Learner);
@@ -145,7 +152,8 @@ impl Gate {
     /// Whether the voter at `address` has taken this cluster over. A copy of its disk elsewhere proves nothing.
     fn is_successor<S: Service>(&self, node: &Node<S>, other: &Handshake, address: &str) -> bool {
         let Some(cluster) = node.status().cluster else { return false };
-        let mut there = node.membership().voters.into_values().filter(|it| it.addresses.peer.as_deref() == Some(address));
+        let mut there =
+            node.membership().voters.into_values().filter(|it| it.addresses.peer.as_deref() == Some(address));
         ![None, self.metadata.dismissed].contains(&other.cluster)
             && there.any(|voter| other.ancestry.ancestors.contains(&(cluster, voter.nonce)))
     }

@@ -110,7 +110,12 @@ impl Metadata {
         })
     }
 
-    pub(super) fn conflicts_with_existing_cluster(&self, other: &Handshake, identity: &Identity, now: UnixTime) -> bool {
+    pub(super) fn conflicts_with_existing_cluster(
+        &self,
+        other: &Handshake,
+        identity: &Identity,
+        now: UnixTime,
+    ) -> bool {
         let (Some((_, disk, expected)), Some(own)) = (&other.expected, self.addresses.get(&identity.node)) else {
             return false;
         };

@@ -16,5 +16,5 @@ mod takeover;
 
 pub use gate::{Gate, Route};
 pub use metadata::Metadata;
-pub use startup::{Contents, Intent, Joiner, JoinBlocker, StartRejection, Startup, Step, WhenEmpty};
+pub use startup::{Contents, Intent, JoinBlocker, Joiner, StartRejection, Startup, Step, WhenEmpty};
 pub use takeover::{Survivor, TakeoverRejection, role_after_takeover};

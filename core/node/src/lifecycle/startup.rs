@@ -129,7 +129,12 @@ impl Startup {
         }
     }
 
-    fn restart(&mut self, identity: Option<&Identity>, stored: &Metadata, now: UnixTime) -> Result<Step, StartRejection> {
+    fn restart(
+        &mut self,
+        identity: Option<&Identity>,
+        stored: &Metadata,
+        now: UnixTime,
+    ) -> Result<Step, StartRejection> {
         let Intent { when_empty, is_first_start, forces_new_cluster, .. } = self.intent;
         // A member promises a view before it serves.
         let has_served = identity.is_none_or(|identity| identity.promised > View::ZERO);
@@ -201,7 +206,8 @@ impl Joiner {
     /// An outdated membership does no harm: the new disk is a learner, and only a change in the log gives it a vote.
     pub fn find_join_target<'r>(&self, memberships: &'r [Membership]) -> Result<(NodeId, &'r Membership), JoinBlocker> {
         let running = memberships.iter().filter(|membership| membership.bootstrapped.is_some());
-        let membership = running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(JoinBlocker::NoCluster)?;
+        let membership =
+            running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(JoinBlocker::NoCluster)?;
         match self {
             Self::Id { id, is_linked } if *is_linked || membership.learners.contains_key(id) => {
                 Err(JoinBlocker::StillRuns(*id))

@@ -4,7 +4,7 @@ use super::{AlarmKind, Report, SnapshotMeta, Status, Topic};
 use crate::{
     caller::{
         Caller, Credentials,
-        permissions::{Denial, Need, ClusterPermission},
+        permissions::{ClusterPermission, Denial, Need},
     },
     configuration::{Change, Configuration, membership::Membership},
     ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
@@ -177,7 +177,9 @@ impl Body {
 impl Admin {
     pub fn required_permission(&self) -> ClusterPermission {
         match self {
-            Admin::Status | Admin::Membership | Admin::ClusterQuery(Topic::Top | Topic::Clients | Topic::Overview) => ClusterPermission::User,
+            Admin::Status | Admin::Membership | Admin::ClusterQuery(Topic::Top | Topic::Clients | Topic::Overview) => {
+                ClusterPermission::User
+            }
             Admin::Report | Admin::ClusterQuery(Topic::Events) => ClusterPermission::Monitor,
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } => ClusterPermission::Backup,
             Admin::Transfer { .. } | Admin::ChangeMembers { .. } => ClusterPermission::Operate,

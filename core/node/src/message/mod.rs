@@ -24,14 +24,14 @@ pub use client::{
     ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Rejection,
     SessionOffer,
 };
+pub use cluster_query::{ClusterQueryMessage, Topic};
 pub use handshake::{Ancestry, Handshake, MemberState, Quarantine, Relation};
 pub use peer::{
     AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRejection, PeerMessage,
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown, VoteRequest,
 };
 pub use report::{
-    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, StartupOptions, ListenerKind, ListenerReport, Rejections,
-    Report, ReportedRole, ScrubStatus, Status, Storage, Usage, Utilization,
+    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, ListenerKind, ListenerReport, Rejections, Report,
+    ReportedRole, ScrubStatus, StartupOptions, Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};
-pub use cluster_query::{ClusterQueryMessage, Topic};

@@ -3,10 +3,10 @@
 use crate::{
     batch::Batch,
     caller::Caller,
-    configuration::{Change, capacity::Capacity, feature_level, binary::BinaryInfo, membership::Addresses},
-    ids::{ClusterId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, View},
+    configuration::{Change, binary::BinaryInfo, capacity::Capacity, feature_level, membership::Addresses},
+    ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, View},
     message::{
-        StartupOptions, SnapshotMeta,
+        SnapshotMeta, StartupOptions,
         lineage::{Lineage, RecoveredVotes, Sighting, Start},
     },
     time::{Nanos, Time},
@@ -416,8 +416,9 @@ impl ForwardOutcome {
 impl PeerMessage {
     /// The highest [feature_level] of the batches in this message.
     pub fn feature_level(&self) -> u32 {
-        let highest =
-            |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::feature_level).max().unwrap_or(feature_level::FIRST_FEATURE_LEVEL);
+        let highest = |batches: &mut dyn Iterator<Item = &Batch>| {
+            batches.map(Batch::feature_level).max().unwrap_or(feature_level::FIRST_FEATURE_LEVEL)
+        };
         match self {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => batch.feature_level(),
             PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {

@@ -159,7 +159,8 @@ pub struct Report {
 }
 
 tagged!(Report {
-    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 member_startup_options, 9 host, 10 quotas,
+    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 member_startup_options,
+    9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
     40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program, 46 is_catching_up,
 });
@@ -526,7 +527,11 @@ mod tests {
 
     #[test]
     fn the_texts_of_startup_options_share_one_limit() {
-        let startup_options = |length: usize| StartupOptions { machine: "m".into(), start: "s".repeat(length), ..StartupOptions::default() };
+        let startup_options = |length: usize| StartupOptions {
+            machine: "m".into(),
+            start: "s".repeat(length),
+            ..StartupOptions::default()
+        };
         assert!(startup_options(StartupOptions::BYTES_MAX - 1).is_printable());
         assert!(!startup_options(StartupOptions::BYTES_MAX).is_printable());
     }

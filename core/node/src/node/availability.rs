@@ -158,7 +158,9 @@ impl<S: Service> Node<S> {
         let reason = self.availability.reason_to_reject_writes();
         if reason.is_some() && reason != previous_reason {
             let keeps_urgent = reason == Some(Unavailable::Lagging);
-            self.with_context(out, |replica, context| replica.forwards.redirect_clients(context, &replica.member, keeps_urgent));
+            self.with_context(out, |replica, context| {
+                replica.forwards.redirect_clients(context, &replica.member, keeps_urgent)
+            });
         }
     }
 

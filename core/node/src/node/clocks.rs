@@ -85,7 +85,8 @@ impl Clocks {
     pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, interval: Nanos, out: &mut Vec<Output>) {
         let mut pause = RETRY_INTERVAL;
         if let Some(sent) = reading.echo.filter(|sent| *sent <= now && now.since(*sent) <= ROUND_TRIP_MAX) {
-            let (unix_ns, asked_at, responded_at) = (i128::from(reading.unix_ns), i128::from(sent.0), i128::from(now.0));
+            let (unix_ns, asked_at, responded_at) =
+                (i128::from(reading.unix_ns), i128::from(sent.0), i128::from(now.0));
             let read_at = responded_at - (responded_at - asked_at) / 2;
             let clock = |offset| Clock { offset, steady_since: read_at - i128::from(reading.steady_for.0), asked_at };
             let known = self.peers.get(&from).unwrap_or(&self.own);

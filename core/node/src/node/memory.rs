@@ -104,7 +104,7 @@ fn has_corrupt_batch(message: &PeerMessage) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Input, NodeId, NodeSet, RamCluster, Nanos, batch::Batch};
+    use crate::{Input, Nanos, NodeId, NodeSet, RamCluster, batch::Batch};
     use alloc::vec;
 
     #[test]

@@ -252,10 +252,11 @@ impl<S: Service> Node<S> {
         let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, recorded, .. } = replay;
         // The node then goes on as if it had found the damage while it ran, and writes a new snapshot.
         recovered.snapshot = recovered.snapshot.or(rebuilt);
-        let corruption = Vec::from_iter(rebuilt.map(|meta| Output::Event(NodeEvent::SnapshotLost { index: meta.index })));
+        let corruption =
+            Vec::from_iter(rebuilt.map(|meta| Output::Event(NodeEvent::SnapshotLost { index: meta.index })));
         let opening_events = [recovery_notes(&recovered), corruption, trace.unwrap_or_default()].concat();
-        let epoch_config =
-            voting_configuration(&config.configuration, &recovered, journal.feature_level()).ok_or(OpenError::Configuration)?;
+        let epoch_config = voting_configuration(&config.configuration, &recovered, journal.feature_level())
+            .ok_or(OpenError::Configuration)?;
         let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
         let mut replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
@@ -342,7 +343,9 @@ impl<S: Service> Node<S> {
             }
             Input::Quarantine(reason) => self.set_quarantine(out, reason),
             Input::Newcomer(hello) if self.participates() => {
-                self.with_context(out, |replica, context| replica.peer_evidence.newcomer(context, &replica.member, &hello));
+                self.with_context(out, |replica, context| {
+                    replica.peer_evidence.newcomer(context, &replica.member, &hello)
+                });
             }
             Input::Transferring { .. } | Input::Newcomer(_) => {
                 out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)))

@@ -51,7 +51,9 @@ mod tests {
     fn rate_limit_allows_a_burst_and_then_throttles() {
         let (mut limits, limit) = (RateLimits::default(), NonZeroU32::new(10).unwrap());
         let mut admitted = |millis, tenant| {
-            (0..).take_while(|_| limits.admit(Time::ZERO + Nanos::millis(millis), Tenant(tenant), limit).is_ok()).count()
+            (0..)
+                .take_while(|_| limits.admit(Time::ZERO + Nanos::millis(millis), Tenant(tenant), limit).is_ok())
+                .count()
         };
         assert_eq!(
             [(0, 1), (99, 1), (99, 2), (300, 1), (9000, 1)].map(|(at, user)| admitted(at, user)),

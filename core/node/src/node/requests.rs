@@ -5,13 +5,14 @@ use crate::{
     batch::Command,
     caller::{
         Caller, CallerRef,
-        permissions::{Action, Denial, Need, ClusterPermission, USE_OF_SESSION},
+        permissions::{Action, ClusterPermission, Denial, Need, USE_OF_SESSION},
     },
     ids::{ConnectionId, NodeId},
     interface::{NodeEvent, Output},
     limits::Limit,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, RequestKey, ReportedRole, Status, Topic,
+        Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, ReportedRole, RequestKey, Status,
+        Topic,
     },
     node::histogram::Latencies,
     replica::{
@@ -53,19 +54,24 @@ impl<S: Service> Node<S> {
             return send_denial(out, (connection, key), &caller, denial, &ClientRequest::new(tag, body).to_string());
         }
         if let Err(rejection) = self.check_limits(&caller, &body) {
-            return out.push(Output::Reply { connection, response: ClientResponse::Rejected { request: key, rejection } });
+            return out
+                .push(Output::Reply { connection, response: ClientResponse::Rejected { request: key, rejection } });
         }
         let result = match body {
-            Body::Login(_) => Err(Rejection::Invalid("a login must be the first request of its connection".to_string())),
+            Body::Login(_) => {
+                Err(Rejection::Invalid("a login must be the first request of its connection".to_string()))
+            }
             Body::Write { session, sequence, acked, timeout, payload } => {
                 let is_urgent = payload.len() <= URGENT_BYTES_MAX && self.machine.service().is_urgent(&payload);
                 let command = Command::Request { session, sequence, acked, payload };
                 self.submit(out, Request { waiter, caller, command, deadline: self.now + timeout, is_urgent })
             }
-            Body::RequestOffer => match self.machine.service().identify(caller.borrowed()).ok().and(self.offer_session()) {
-                Some(offer) => Ok(Some(ClientResponse::Registered { tag, session: offer.session, ttl: offer.ttl })),
-                None => self.submit(out, session_request(waiter, caller, Command::Register)),
-            },
+            Body::RequestOffer => {
+                match self.machine.service().identify(caller.borrowed()).ok().and(self.offer_session()) {
+                    Some(offer) => Ok(Some(ClientResponse::Registered { tag, session: offer.session, ttl: offer.ttl })),
+                    None => self.submit(out, session_request(waiter, caller, Command::Register)),
+                }
+            }
             Body::Register => self.submit(out, session_request(waiter, caller, Command::Register)),
             Body::KeepAlive { session } => {
                 self.submit(out, session_request(waiter, caller, Command::KeepAlive { session }))
@@ -263,13 +269,15 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn admit_queued(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, machine, .. } = self;
-        replica.check_queued(&mut StepContext { now: *now, rng, journal, out }, |request, binaries| match &request.command {
-            Command::Request { session, sequence, payload, .. }
-                if !payload.is_empty() && !machine.has_executed(*session, *sequence) =>
-            {
-                machine.service().admit(payload, binaries).map_err(Rejection::Invalid)
+        replica.check_queued(&mut StepContext { now: *now, rng, journal, out }, |request, binaries| {
+            match &request.command {
+                Command::Request { session, sequence, payload, .. }
+                    if !payload.is_empty() && !machine.has_executed(*session, *sequence) =>
+                {
+                    machine.service().admit(payload, binaries).map_err(Rejection::Invalid)
+                }
+                _ => Ok(()),
             }
-            _ => Ok(()),
         });
     }
 
@@ -328,10 +336,11 @@ impl<S: Service> Node<S> {
             self.count_forwarded(out, read.connection);
         }
         match mode {
-            ReadMode::Leader => self.with_context(out, |replica, context| replica.reads.read(context, &replica.member, read)),
-            ReadMode::Participant => {
-                self.with_context(out, |replica, context| replica.reads.participant_read(context, &replica.member, read))
+            ReadMode::Leader => {
+                self.with_context(out, |replica, context| replica.reads.read(context, &replica.member, read))
             }
+            ReadMode::Participant => self
+                .with_context(out, |replica, context| replica.reads.participant_read(context, &replica.member, read)),
             ReadMode::Stale => self.queue_read(out, read),
         }
         Ok(None)
@@ -346,7 +355,11 @@ impl<S: Service> Node<S> {
     ) -> RequestOutcome {
         if let Admin::Transfer { .. } | Admin::ChangeMembers { .. } | Admin::SnapshotBlock { .. } = request {
             let client = Some((connection, tag));
-            out.push(Output::Event(NodeEvent::Admin { caller: caller.clone(), request: Box::new(request.clone()), client }));
+            out.push(Output::Event(NodeEvent::Admin {
+                caller: caller.clone(),
+                request: Box::new(request.clone()),
+                client,
+            }));
         }
         // A node that cannot finish opening may hold the last copy of the data.
         let is_rescue = matches!(request, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. })

@@ -299,7 +299,11 @@ impl<S: Service> Node<S> {
     pub(super) fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
         let snapshot = newest.map(Box::new);
         let in_memory = self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::encoded_bytes);
-        ClientResponse::Snapshot { tag, snapshot, written: self.journal.partial_snapshot().map_or(in_memory, |meta| meta.length) }
+        ClientResponse::Snapshot {
+            tag,
+            snapshot,
+            written: self.journal.partial_snapshot().map_or(in_memory, |meta| meta.length),
+        }
     }
 
     /// Passes each block that was read from disk to the client or peer that waits for it.

@@ -300,7 +300,11 @@ impl Options {
                 "must be from 64 bytes to 512 KiB",
             ),
             ("scrub_pause", self.scrub_pause <= Nanos::secs(3600), "must be at most an hour"),
-            ("level", (feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&self.level), "must be a known level"),
+            (
+                "level",
+                (feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(&self.level),
+                "must be a known level",
+            ),
             ("limits", self.limits.are_valid(), "each limit must be from 1 to its default value"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),

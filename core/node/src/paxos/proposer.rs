@@ -6,7 +6,7 @@
 
 use super::{
     Diverged, Paxos, Proposal, Recorder,
-    choice::{PromiseReply, Decision, RequiredReports, pick, rules_out_later_entries},
+    choice::{Decision, PromiseReply, RequiredReports, pick, rules_out_later_entries},
     durable::AfterSync,
 };
 use crate::{
@@ -172,7 +172,11 @@ impl Paxos {
             return Err(Ignored::Unsolicited);
         };
         let first = candidacy.campaign.from;
-        candidacy.replies.entry(from).or_insert_with(|| PromiseReply { covered: first, ..PromiseReply::default() }).add(promise)
+        candidacy
+            .replies
+            .entry(from)
+            .or_insert_with(|| PromiseReply { covered: first, ..PromiseReply::default() })
+            .add(promise)
     }
 
     /// Records that `peer` has no snapshot to send. Returns whether that concerns a candidacy.

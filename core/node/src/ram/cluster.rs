@@ -133,7 +133,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             outputs: Vec::new(),
         };
         for id in cluster.configuration.members().to_vec() {
-            cluster.replace_disk(id, journal::format(id, DataDirectoryId(u128::from(id.0) + 1), &cluster.configuration));
+            cluster
+                .replace_disk(id, journal::format(id, DataDirectoryId(u128::from(id.0) + 1), &cluster.configuration));
         }
         cluster
     }

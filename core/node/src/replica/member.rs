@@ -13,7 +13,7 @@ use crate::{
     configuration::role,
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     log::Log,
-    message::{self, StartupOptions, Rejection},
+    message::{self, Rejection, StartupOptions},
     options::Options,
     paxos::Paxos,
     quorum::QuorumSystem,
@@ -110,7 +110,10 @@ impl Member {
     /// The start-up settings of the members, as far as this node knows them.
     pub fn member_startup_options(&self) -> BTreeMap<NodeId, StartupOptions> {
         let own_launch = self.options.startup_options.iter().map(|startup_options| (self.id, &**startup_options));
-        own_launch.chain(self.links.member_startup_options()).map(|(id, startup_options)| (id, startup_options.clone())).collect()
+        own_launch
+            .chain(self.links.member_startup_options())
+            .map(|(id, startup_options)| (id, startup_options.clone()))
+            .collect()
     }
 
     /// The leader to which clients are referred, as far as it is known.

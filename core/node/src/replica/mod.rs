@@ -160,7 +160,9 @@ impl Replica {
                 return self.link_rejection_received(context, from, nonce, incarnation, why);
             }
             PeerMessage::Challenge(start) => return challenge_received(context, &self.member, from, start),
-            PeerMessage::ChallengeAck(start) => return self.peer_evidence.challenge_acked(context, &self.member, from, start),
+            PeerMessage::ChallengeAck(start) => {
+                return self.peer_evidence.challenge_acked(context, &self.member, from, start);
+            }
             _ => {}
         }
         if let Some(why) = reason_to_ignore(&self.member, from, &message) {
@@ -281,8 +283,12 @@ impl Replica {
                 self.forwards.forward_outcome_received(context, &self.member, from, nonce, outcome)
             }
             PeerMessage::ForwardChange(request) => self.change_forwarded(context, from, *request),
-            PeerMessage::ChangeReply { nonce, rejection } => self.forwards.on_change_reply(context, from, nonce, rejection),
-            PeerMessage::ClusterQuery(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => context.ignore(Ignored::Unsolicited),
+            PeerMessage::ChangeReply { nonce, rejection } => {
+                self.forwards.on_change_reply(context, from, nonce, rejection)
+            }
+            PeerMessage::ClusterQuery(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => {
+                context.ignore(Ignored::Unsolicited)
+            }
             PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(context, &self.member, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
                 self.high_water_received(context, from, nonce, HighWaterReply { high, commit_index, view });
@@ -478,7 +484,8 @@ impl Replica {
         if !matches!(self.member.role, Role::Follower) {
             self.become_follower(context, StepDown::HigherView);
         }
-        self.election.observe(context, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
+        self.election
+            .observe(context, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
     }
 
     /// Ends what belonged to the previous view. Called after each promise.

@@ -1,6 +1,6 @@
 //! A small service for tests.
 
-use super::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Permissions, Service, Timed, Watchable};
+use super::{Access, ApplyContext, Captured, Costs, Integrity, Permissions, RequestError, Service, Timed, Watchable};
 use crate::ids::Revision;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;

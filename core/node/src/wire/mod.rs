@@ -44,7 +44,7 @@ mod tests;
 
 pub use encoder::{Encoded, Encoder};
 pub use frame::{FrameError, FrameReader, Kind, SmallPayloads, checksum, decode_frame};
-pub use link::{LinkReader, Outbox, Chunk, ChunkAck, Received};
+pub use link::{Chunk, ChunkAck, LinkReader, Outbox, Received};
 pub use payload::Framed;
 
 /// First byte of every frame. No UTF-8 text starts with it.

@@ -280,8 +280,12 @@ impl<P> ClientResponse<P> {
             ClientResponse::SnapshotBlock { tag, ref payload } => {
                 ClientResponse::SnapshotBlock { tag, payload: convert(payload)? }
             }
-            ClientResponse::ClusterQuery { tag, ref payload } => ClientResponse::ClusterQuery { tag, payload: convert(payload)? },
-            ClientResponse::Membership { tag, ref membership } => ClientResponse::Membership { tag, membership: membership.clone() },
+            ClientResponse::ClusterQuery { tag, ref payload } => {
+                ClientResponse::ClusterQuery { tag, payload: convert(payload)? }
+            }
+            ClientResponse::Membership { tag, ref membership } => {
+                ClientResponse::Membership { tag, membership: membership.clone() }
+            }
         })
     }
 }

@@ -7,7 +7,7 @@ use crate::{
         Change, ConfigurationSpec,
         membership::{Addresses, Membership, MembershipEntry},
     },
-    ids::{ClusterId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
+    ids::{ClusterId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotMeta,
     message::*,
     time::{Nanos, Time},
@@ -26,7 +26,12 @@ pub(super) fn batch(payload_len: usize) -> Batch {
 }
 
 fn startup_options() -> StartupOptions {
-    StartupOptions { machine: "db1".into(), start: "ios serve".into(), data: "/var/lib/ios".into(), ..StartupOptions::default() }
+    StartupOptions {
+        machine: "db1".into(),
+        start: "ios serve".into(),
+        data: "/var/lib/ios".into(),
+        ..StartupOptions::default()
+    }
 }
 
 fn promise() -> Promise {
@@ -193,7 +198,9 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::ProbeAck(probe),
         PeerMessage::ForwardChange(Box::new(forwarded_change)),
         PeerMessage::ChangeReply { nonce: request_id, rejection: Some("n2 does not answer".into()) },
-        PeerMessage::ClusterQuery(ClusterQueryMessage::Query { number: 7, topic: Topic::Top, caller: Caller::member() }.into()),
+        PeerMessage::ClusterQuery(
+            ClusterQueryMessage::Query { number: 7, topic: Topic::Top, caller: Caller::member() }.into(),
+        ),
         PeerMessage::ClusterQuery(ClusterQueryMessage::QueryReply { number: 7, part: Some(vec![1, 2]) }.into()),
         PeerMessage::ClusterQuery(
             ClusterQueryMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),

@@ -1,7 +1,7 @@
 //! What a member can put into a backup, and the syncs that this costs.
 
 use iosdb_core::{
-    Capacity, Configuration, ConfigurationSpec, FileId, NodeId, NodeStep, Options, Output, RamCluster, Revision, Nanos,
+    Capacity, Configuration, ConfigurationSpec, FileId, Nanos, NodeId, NodeStep, Options, Output, RamCluster, Revision,
     StepObserver,
     message::{Admin, ClientRequest, ClientResponse},
 };

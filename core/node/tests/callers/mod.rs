@@ -3,12 +3,13 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, CallerRef, Configuration, ConfigurationSpec, ConnectionId, Input, NodeId, Options, Participant,
-    RamCluster, Revision, Sequence, Nanos,
+    Caller, CallerRef, Configuration, ConfigurationSpec, ConnectionId, Input, Nanos, NodeId, Options, Participant,
+    RamCluster, Revision, Sequence,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
     permissions::{Action, Denial},
     service::{
-        Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Permissions, Service, Timed, Watchable,
+        Access, ApplyContext, Captured, Costs, Integrity, KeyRange, Permissions, RequestError, Service, Timed,
+        Watchable,
     },
     wire::{Encoder, decode_frame},
 };

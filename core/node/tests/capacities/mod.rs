@@ -1,8 +1,8 @@
 //! The quota and the history follow the smallest voter. See `core/node/src/configuration/capacity.rs`.
 
 use iosdb_core::{
-    Capacity, Configuration, ConfigurationSpec, Edit, Fault, NodeId, NodeSet, NodeStep, NodeEvent, Options, Output,
-    RamCluster, Nanos, StepObserver, journal,
+    Capacity, Configuration, ConfigurationSpec, Edit, Fault, Nanos, NodeEvent, NodeId, NodeSet, NodeStep, Options,
+    Output, RamCluster, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse},
     service::Costs,
 };

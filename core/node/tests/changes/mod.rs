@@ -7,8 +7,8 @@ mod reservations;
 
 use crate::fixture::*;
 use iosdb_core::{
-    ChangeProgress, ConfigurationSpec, ConnectionId, Edit, Epoch, Input, NEWEST_FEATURE_LEVEL, NodeId, NodeSet, QuorumSpec,
-    SYNTHETIC_FEATURE_LEVEL, Setting,
+    ChangeProgress, ConfigurationSpec, ConnectionId, Edit, Epoch, Input, NEWEST_FEATURE_LEVEL, NodeId, NodeSet,
+    QuorumSpec, SYNTHETIC_FEATURE_LEVEL, Setting,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_store::Operation;

@@ -3,7 +3,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Input, NodeId, Revision, Nanos, UnixTime,
+    Input, Nanos, NodeId, Revision, UnixTime,
     message::ReportedRole,
     service::{Costs, Service},
 };

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Configuration, ConfigurationSpec, Fault, Index, LeaseId, NodeId, Options, QuorumSpec, Revision, Nanos, Time,
+    Configuration, ConfigurationSpec, Fault, Index, LeaseId, Nanos, NodeId, Options, QuorumSpec, Revision, Time,
     message::{Body, PeerMessage},
     service::{ApplyContext, Service},
 };

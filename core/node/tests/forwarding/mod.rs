@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationSpec, ConnectionId, Envelope, Input, NodeId, NodeStep, NodeEvent, Options, Output,
-    Participant, RamCluster, Sequence, Nanos, StepObserver,
+    Configuration, ConfigurationSpec, ConnectionId, Envelope, Input, Nanos, NodeEvent, NodeId, NodeStep, Options,
+    Output, Participant, RamCluster, Sequence, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Rejection},
-    service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Permissions, Service, Timed, Watchable},
+    service::{Access, ApplyContext, Captured, Costs, Integrity, Permissions, RequestError, Service, Timed, Watchable},
 };
 
 /// Answers the request `long` with a reply that uses up the size limit for all replies of one batch.
@@ -54,8 +54,12 @@ impl StepObserver for Rejections {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
-                Output::Event(NodeEvent::Executed { sequence: Sequence(2), .. }) => panic!("a refused write was executed"),
-                Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => self.0.push(rejection.clone()),
+                Output::Event(NodeEvent::Executed { sequence: Sequence(2), .. }) => {
+                    panic!("a refused write was executed")
+                }
+                Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => {
+                    self.0.push(rejection.clone())
+                }
                 _ => {}
             }
         }

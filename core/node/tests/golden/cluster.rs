@@ -3,9 +3,9 @@
 use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationSpec, ConnectionId, DiskError, DataDirectoryId, DiskResult, Envelope, Input, JournalOptions,
-    Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Nanos,
-    StepObserver, journal,
+    Configuration, ConfigurationSpec, ConnectionId, DataDirectoryId, DiskError, DiskResult, Envelope, Input,
+    JournalOptions, Nanos, Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal,
+    SessionId, StepObserver, journal,
     message::{Admin, Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
 use iosdb_store::Store;

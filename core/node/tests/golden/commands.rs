@@ -62,8 +62,8 @@
 
 use super::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
-    Addresses, DiskError, DataDirectoryId, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
-    RamMember, MembershipEntry, Sequence, Setting, Nanos,
+    Addresses, DataDirectoryId, DiskError, DiskResult, Edit, EditError, Envelope, Index, Input, MembershipEntry, Nanos,
+    NodeId, NodeSet, OpId, RamMember, Sequence, Setting,
     message::{Admin, Body, ClientRequest, ReadMode},
     service::Access,
 };
@@ -236,7 +236,8 @@ fn replace_directory(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<()
     }
     if name != "put-back" {
         let others = cluster.ids().iter().filter_map(|id| cluster.node(id).ok());
-        let bootstrapped = others.filter_map(|node| node.membership().bootstrapped).next().filter(|_| name == "replace");
+        let bootstrapped =
+            others.filter_map(|node| node.membership().bootstrapped).next().filter(|_| name == "replace");
         cluster.format(id, u128::from(id.0) + 101, bootstrapped);
         return Ok(());
     }
@@ -540,7 +541,8 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
         Some(0) => {}
         Some(lag) => line += &format!(" lag={lag}"),
     }
-    let member_startup_options: Vec<String> = node.report().member_startup_options.into_values().map(|startup_options| startup_options.machine).collect();
+    let member_startup_options: Vec<String> =
+        node.report().member_startup_options.into_values().map(|startup_options| startup_options.machine).collect();
     if !member_startup_options.is_empty() {
         line += &format!(" launched={}", member_startup_options.join(","));
     }

@@ -1,7 +1,7 @@
 //! Forged messages, like those that could come from a non-member, a faulty member or a damaged link.
 
 use iosdb_core::{
-    Addresses, Batch, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, Time, View,
+    Addresses, Batch, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, Time, View,
     message::{ForwardOptions, LinkRejection, PeerMessage, PeerStatus, Probe, Promise, SnapshotMeta},
 };
 

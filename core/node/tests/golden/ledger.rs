@@ -1,6 +1,6 @@
 //! Readable names for batches, and the invariants that no script may violate.
 
-use iosdb_core::{Batch, ClusterId, Command, Digest, Index, NodeId, NodeEvent, Output, View, message::PeerMessage};
+use iosdb_core::{Batch, ClusterId, Command, Digest, Index, NodeEvent, NodeId, Output, View, message::PeerMessage};
 use std::collections::BTreeMap;
 
 /// All batches that appear in a script, on any node and in any incarnation.

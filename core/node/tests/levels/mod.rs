@@ -1,8 +1,8 @@
 //! A rolling upgrade from this program to a synthetic next release. See `core/node/src/configuration/feature_level.rs`.
 
 use iosdb_core::{
-    Batch, Change, DiskAction, FileId, Input, NEWEST_FEATURE_LEVEL as OLD, NodeId, NodeStep, OpenError, Options, Output,
-    RamCluster, SYNTHETIC_FEATURE_LEVEL as NEW, Nanos, StepObserver, journal,
+    Batch, Change, DiskAction, FileId, Input, NEWEST_FEATURE_LEVEL as OLD, Nanos, NodeId, NodeStep, OpenError, Options,
+    Output, RamCluster, SYNTHETIC_FEATURE_LEVEL as NEW, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse, PeerMessage, ReportedRole},
 };
 use iosdb_store::Store;

@@ -1,7 +1,7 @@
 //! What a member believes of other clusters. Each case changes one fact of a caller that would be believed.
 
 use iosdb_core::{
-    Addresses, ClusterId, DataDirectoryId, NodeId, RamCluster, Nanos, UnixTime,
+    Addresses, ClusterId, DataDirectoryId, Nanos, NodeId, RamCluster, UnixTime,
     lifecycle::{Gate, Metadata},
     message::{Ancestry, Handshake, MemberState},
 };

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    Input, NodeId, OpenError, Options, Nanos,
+    Input, Nanos, NodeId, OpenError, Options,
     message::Body,
     recover::{Recovery, RecoveryError, SurvivingDisk},
 };

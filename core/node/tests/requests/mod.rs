@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    ConnectionId, Delegate, Input, NodeId, Options, Participant, Sequence, Nanos,
+    ConnectionId, Delegate, Input, Nanos, NodeId, Options, Participant, Sequence,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Rejection, ReportedRole},
 };
 use iosdb_store::Operation;
@@ -24,7 +24,8 @@ fn clusters() -> impl Iterator<Item = Cluster> {
     cases.into_iter().map(|case @ (size, participant, delegate, explicit_commit)| {
         println!("{case:?}");
         let startup_options = Some(Box::default());
-        let options = Options { participant, delegate, explicit_commit, participant_read: true, startup_options, ..options() };
+        let options =
+            Options { participant, delegate, explicit_commit, participant_read: true, startup_options, ..options() };
         let mut cluster = started(size, options);
         write(&mut cluster, Operation::put(b"key", b"value"));
         assert!(cluster.nodes().all(|node| node.report().member_startup_options.len() == usize::from(size)));

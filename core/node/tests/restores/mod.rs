@@ -7,7 +7,7 @@ use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Rejection},
     permissions::Action,
-    service::{Machine, Restorer, Permissions, TimestampFilter, Watchable},
+    service::{Machine, Permissions, Restorer, TimestampFilter, Watchable},
 };
 use iosdb_store::{
     BackupFilter, ExecutionError, Keys, Operation, Range, Reply, Store, Watch,
@@ -95,7 +95,13 @@ fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     let read = next_write(new, Operation::Range(Range { at: status.revision, ..Range::new(Keys::ALL) }));
     let ClientResponse::Written { payload, .. } = send_request(new, read) else { panic!("a read is refused") };
     assert!(matches!(Reply::decode(&payload), Ok(Reply::Rejected(ExecutionError::Compacted(_)))));
-    assert!(matches!(send_request(new, Body::KeepAlive { session }), ClientResponse::Rejected { rejection: Rejection::Expired, .. }));
+    assert!(matches!(
+        send_request(new, Body::KeepAlive { session }),
+        ClientResponse::Rejected { rejection: Rejection::Expired, .. }
+    ));
     let watch = Body::Watch { from: status.revision.next(), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() };
-    assert!(matches!(send_request(new, watch), ClientResponse::Rejected { rejection: Rejection::Compacted { .. }, .. }));
+    assert!(matches!(
+        send_request(new, watch),
+        ClientResponse::Rejected { rejection: Rejection::Compacted { .. }, .. }
+    ));
 }

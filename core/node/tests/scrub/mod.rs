@@ -3,7 +3,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    DiskAction, Fault, FileId, Index, Input, LeaseId, NodeId, Options, RamDisk, ReadDisk, Seal, Nanos,
+    DiskAction, Fault, FileId, Index, Input, LeaseId, Nanos, NodeId, Options, RamDisk, ReadDisk, Seal,
     journal::Journal,
     message::{Admin, ClientRequest},
 };

@@ -6,8 +6,8 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    ConnectionId, DiskAction, DiskError, DiskResult, FileId, Input, InstantDisk, NodeId, Options, RamDisk, ReadDisk,
-    Seal, Nanos,
+    ConnectionId, DiskAction, DiskError, DiskResult, FileId, Input, InstantDisk, Nanos, NodeId, Options, RamDisk,
+    ReadDisk, Seal,
     message::{ClientRequest, ClientResponse, Rejection},
     service::{Machine, Restorer},
 };

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Configuration, ConfigurationSpec, ConnectionId, Index, Input, LeaseId, NodeId, NodeStep, NodeEvent, Options,
-    Output, Participant, RamCluster, Revision, Sequence, SessionId, Nanos, StepObserver, journal,
+    Caller, Configuration, ConfigurationSpec, ConnectionId, Index, Input, LeaseId, Nanos, NodeEvent, NodeId, NodeStep,
+    Options, Output, Participant, RamCluster, Revision, Sequence, SessionId, StepObserver, journal,
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Rejection, ReportedRole},
     permissions::{Denial, UserLimits},
     service::{Integrity, Permissions},
@@ -77,18 +77,28 @@ impl World {
     fn send_request(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Rejection> {
         let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
         match self.cluster.request(id, request).expect("the member answers") {
-            ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. } => Err(Rejection::Denied(denial.kind())),
+            ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. } => {
+                Err(Rejection::Denied(denial.kind()))
+            }
             ClientResponse::Rejected { rejection, .. } => Err(rejection),
             response => Ok(response),
         }
     }
 
     fn register(&mut self, id: NodeId, user: &str) -> SessionId {
-        let Ok(ClientResponse::Registered { session, .. }) = self.send_request(id, user, Body::Register) else { panic!() };
+        let Ok(ClientResponse::Registered { session, .. }) = self.send_request(id, user, Body::Register) else {
+            panic!()
+        };
         session
     }
 
-    fn write(&mut self, id: NodeId, user: &str, session: SessionId, payload: Bytes) -> Result<ClientResponse, Rejection> {
+    fn write(
+        &mut self,
+        id: NodeId,
+        user: &str,
+        session: SessionId,
+        payload: Bytes,
+    ) -> Result<ClientResponse, Rejection> {
         self.sequence += 1;
         let (sequence, acked) = (Sequence(self.sequence), Sequence(self.sequence - 1));
         self.send_request(id, user, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
@@ -139,7 +149,8 @@ fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
     for is_proposed in [false, true] {
         let mut world = World::new();
         let (session, payload) = (world.register(N0, "root"), encode(&[Operation::get(b"secret")]).unwrap());
-        let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
+        let write =
+            Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
         let request = ClientRequest::new(1, write.clone()).by(Caller::ANONYMOUS.with_user("root").unwrap());
         world.cluster.defers_end_of_iteration = !is_proposed;
         world.cluster.step(N0, Input::Client { connection: ConnectionId(2), request });
@@ -217,7 +228,10 @@ fn partitioned_member_honours_stale_permissions_for_a_minute() {
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
     for (wait, rejection) in [(50, None), (20, Some(Rejection::NotReady))] {
         world.cluster.run_for(Nanos::secs(wait));
-        assert_eq!(["ada", "root"].map(|user| world.send_request(follower, user, read.clone()).err()), [rejection, None]);
+        assert_eq!(
+            ["ada", "root"].map(|user| world.send_request(follower, user, read.clone()).err()),
+            [rejection, None]
+        );
     }
 }
 
@@ -241,9 +255,9 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
     ];
     for rejection in [Rejection::NotReady, Rejection::Denied(Denial::Forbidden)] {
         world.cluster.run_for(Nanos::secs(3));
-        requests
-            .iter()
-            .for_each(|body| assert_eq!(world.send_request(new, "eve", body.clone()), Err(rejection.clone()), "{body:?}"));
+        requests.iter().for_each(|body| {
+            assert_eq!(world.send_request(new, "eve", body.clone()), Err(rejection.clone()), "{body:?}")
+        });
         world.cluster.cuts.clear();
     }
 }
@@ -296,10 +310,14 @@ fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() 
     while let node = cluster.node(new).unwrap()
         && node.status().role != ReportedRole::Leader
     {
-        has_lagged |= node.status().role == ReportedRole::Recovering && node.service().identify(bob.borrowed()).is_err();
+        has_lagged |=
+            node.status().role == ReportedRole::Recovering && node.service().identify(bob.borrowed()).is_err();
         let request = ClientRequest::new(1, Body::Register).by(bob.clone());
         cluster.step(new, Input::Client { connection: ConnectionId(2), request });
-        assert!(!matches!(cluster.last_response, Some(ClientResponse::Rejected { rejection: Rejection::Denied(_), .. })));
+        assert!(!matches!(
+            cluster.last_response,
+            Some(ClientResponse::Rejected { rejection: Rejection::Denied(_), .. })
+        ));
         match cluster.network.pop_front() {
             Some(envelope) => cluster.deliver(envelope),
             None => assert!(cluster.wake(new)),

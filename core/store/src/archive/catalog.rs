@@ -6,7 +6,7 @@ use super::Point;
 use crate::{Calendar, reply::doubtful_time};
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use core::fmt;
-use iosdb_core::{ClusterId, Revision, Nanos, UnixTime};
+use iosdb_core::{ClusterId, Nanos, Revision, UnixTime};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// A file of an archive: a full backup (a base), or the changes of a period (a segment).

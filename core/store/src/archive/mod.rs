@@ -21,6 +21,6 @@ mod verifier;
 
 pub use crate::stream::{BackupRequest, Page, Point};
 pub use catalog::{Catalog, Object, Period, Plan, Uncovered, Until};
-pub use writer::{Done, FollowError, FollowOptions, ArchiveWriter, Task};
 pub use replay::{CorruptedSegment, Replay};
 pub use verifier::Verdict;
+pub use writer::{ArchiveWriter, Done, FollowError, FollowOptions, Task};

@@ -5,7 +5,7 @@ use super::*;
 use crate::{Codec, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
 use alloc::vec::Vec;
 use iosdb_core::{
-    CallerRef, ClusterId, Index, LeaseId, Revision, Nanos, Time, UnixTime,
+    CallerRef, ClusterId, Index, LeaseId, Nanos, Revision, Time, UnixTime,
     service::{ApplyContext, Service, Timed, Watchable},
 };
 
@@ -132,7 +132,8 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
             store.set_time_of_day(UnixTime(if change < 8 { 1000 } else { time }), None);
             store.apply(&at, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
         }
-        let mut follower = ArchiveWriter::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
+        let mut follower =
+            ArchiveWriter::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
         [Time::ZERO, Time::ZERO + Nanos::secs(1)].map(|now| {
             let (task, mut reply) = (follower.poll(now).remove(0), Vec::new());
             let Task::Read(read @ BackupRequest::Read { position, .. }) = task else { panic!("not a read") };
@@ -155,7 +156,8 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
         for operation in [Operation::Backup(BackupRequest::Follow)].iter().chain(changes) {
             store.apply(&at, &encode_list(&[*operation]), &mut Vec::new());
         }
-        let mut follower = ArchiveWriter::new(FollowOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
+        let mut follower =
+            ArchiveWriter::new(FollowOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
         let mut tasks = follower.poll(Time::ZERO);
         let Task::Read(read) = tasks[0] else { panic!("not a read") };
         store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);

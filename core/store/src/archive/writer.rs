@@ -307,7 +307,9 @@ impl ArchiveWriter {
         let (Some(reply), Some(open_segment)) = (reply, &mut self.open_segment) else { return Ok(()) };
         let end = self.unverified_base.unwrap_or(open_segment.end);
         match decode_page(reply) {
-            Ok(Some(_)) | Err(FollowError::Rejected(ExecutionError::Compacted(_))) if self.unverified_base.is_some() => {
+            Ok(Some(_)) | Err(FollowError::Rejected(ExecutionError::Compacted(_)))
+                if self.unverified_base.is_some() =>
+            {
                 (self.unverified_base, self.timers.read) = (None, now);
                 Ok(())
             }

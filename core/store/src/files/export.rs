@@ -15,7 +15,7 @@ use alloc::{
     format,
     string::{String, ToString},
 };
-use iosdb_core::{ClusterId, LeaseId, Revision, Nanos};
+use iosdb_core::{ClusterId, LeaseId, Nanos, Revision};
 use serde_json::{Map, Value, json};
 
 /// The name of this format, in the first line.

@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_key_with_a_long_suffix_is_no_lock_request() {
-        let is_lock_request = |digits: usize| lock_request_of(alloc::format!("a/{:0digits$}", 7).as_bytes(), LeaseId(7)).is_some();
+        let is_lock_request =
+            |digits: usize| lock_request_of(alloc::format!("a/{:0digits$}", 7).as_bytes(), LeaseId(7)).is_some();
         assert_eq!([SUFFIX_BYTES_MAX - 1, SUFFIX_BYTES_MAX].map(is_lock_request), [true, false]);
     }
 }

@@ -27,7 +27,7 @@ use crate::{Compare, Keys, Operation, Relation, Transaction, codec::encode_list}
 use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Nanos, Time,
+    LeaseId, Nanos, Revision, Time,
     client::{ExecutionMode, OperationId, Outcome, WhyNotDone},
 };
 

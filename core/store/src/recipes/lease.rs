@@ -154,8 +154,10 @@ impl LeaseKeeper {
     ) -> Result<(), String> {
         let Some((sent_at, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         match (self.stage, answer) {
-            (LeaseStage::Revoke(_), RecipeReply::Done(_, crate::OperationReply::Granted { .. }) | RecipeReply::Failed { .. }) => {
-            }
+            (
+                LeaseStage::Revoke(_),
+                RecipeReply::Done(_, crate::OperationReply::Granted { .. }) | RecipeReply::Failed { .. },
+            ) => {}
             // The lease is revoked, has already expired, or cannot be revoked and will expire.
             (LeaseStage::Revoke(_) | LeaseStage::Finished, _) => self.stage = LeaseStage::Finished,
             (LeaseStage::Grant, RecipeReply::Done(_, crate::OperationReply::Granted { ttl, .. })) => {
@@ -167,14 +169,15 @@ impl LeaseKeeper {
                     self.stage = LeaseStage::Refresh;
                 }
             }
-            (LeaseStage::Refresh, RecipeReply::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next()
-            {
-                Some(ttl) if ttl > Nanos::ZERO => {
-                    self.latency = context.now.since(sent_at);
-                    self.confirm(sent_at, ttl)
+            (LeaseStage::Refresh, RecipeReply::Done(_, crate::OperationReply::Refreshed(ttls))) => {
+                match ttls.items().next() {
+                    Some(ttl) if ttl > Nanos::ZERO => {
+                        self.latency = context.now.since(sent_at);
+                        self.confirm(sent_at, ttl)
+                    }
+                    _ => self.replace(),
                 }
-                _ => self.replace(),
-            },
+            }
             (LeaseStage::Refresh, RecipeReply::Failed { .. }) => {}
             (_, RecipeReply::Rejected(error)) => return Err(error.to_string()),
             (_, RecipeReply::Fatal(why)) => return Err(why),

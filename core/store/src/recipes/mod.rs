@@ -28,8 +28,8 @@ mod observer;
 mod waiter;
 mod requests;
 
-pub use lock_request::{LockRequest, LockRequestOptions, End, Holding};
 pub use contender::{Contender, ContenderState};
+pub use lock_request::{End, Holding, LockRequest, LockRequestOptions};
 pub use observer::{Leader, Observer};
 pub use waiter::{Fence, PERMITS_MAX, Target};
 

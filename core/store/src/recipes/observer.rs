@@ -5,7 +5,7 @@
 
 use super::{
     End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
-    requests::{RecipeReply, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_response},
+    requests::{LINEARIZABLE_READ, RecipeReply, Requests, StepContext, Watcher, unexpected_response},
     waiter::name_in_use,
 };
 use crate::{Keys, Operation, Order, Pair, Range, SortBy, Watch, codec::encode_list};
@@ -14,7 +14,7 @@ use alloc::{
     vec::Vec,
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Nanos, Time};
+use iosdb_core::{LeaseId, Nanos, Revision, Time};
 
 /// The holder of a lock or the leader of an election.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! Helpers for recipes: sending a sequence of requests, keeping one watch open, and classifying outcomes.
 
 use super::{RecipeOutput, Report};
-use crate::{ReplySummary, ExecutionError, Reply, Watch};
+use crate::{ExecutionError, Reply, ReplySummary, Watch};
 use alloc::{
     collections::BTreeMap,
     string::{String, ToString},
@@ -9,7 +9,7 @@ use alloc::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Nanos, Time,
+    Nanos, Revision, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
     message::{ReadMode, Rejection},
 };
@@ -176,7 +176,9 @@ impl<'a> RecipeReply<'a> {
     pub fn of(outcome: &'a Outcome) -> Self {
         match outcome {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
-                Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => RecipeReply::Done(*revision, outcomes.remove(0)),
+                Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => {
+                    RecipeReply::Done(*revision, outcomes.remove(0))
+                }
                 Ok(Reply::Rejected(error)) => RecipeReply::Rejected(error),
                 // A brief reply omits the results. A retry will see the effects of this request, if it had any.
                 Ok(Reply::Summary(brief)) => {
@@ -186,7 +188,9 @@ impl<'a> RecipeReply<'a> {
             },
             // The denied key is random, so a right to that key alone would not help.
             Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(denial)) } if denial.reason().is_some() => {
-                RecipeReply::Fatal(alloc::format!("{denial}; a lock or election needs its rights on the whole prefix NAME/"))
+                RecipeReply::Fatal(alloc::format!(
+                    "{denial}; a lock or election needs its rights on the whole prefix NAME/"
+                ))
             }
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
                 RecipeReply::Fatal(why.to_string())

@@ -16,7 +16,7 @@
 
 use super::{
     Report,
-    requests::{RecipeReply, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_response},
+    requests::{LINEARIZABLE_READ, RecipeReply, Requests, StepContext, Watcher, unexpected_response},
 };
 use crate::{
     Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, PutLease, Range, Relation,
@@ -30,7 +30,7 @@ use alloc::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Nanos, Time,
+    LeaseId, Nanos, Revision, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
     message::Rejection,
 };

@@ -42,7 +42,7 @@ use super::{
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{
-    LeaseId, Revision, Nanos, UnixTime,
+    LeaseId, Nanos, Revision, UnixTime,
     work::{self, Meter, Work},
 };
 use leases::LeasePage;

@@ -40,7 +40,7 @@ use crate::{
     stream::BackupRequest,
 };
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Revision, Nanos, UnixTime, message::Alarm};
+use iosdb_core::{LeaseId, Nanos, Revision, UnixTime, message::Alarm};
 
 /// An operation of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

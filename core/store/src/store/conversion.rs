@@ -11,7 +11,7 @@ use crate::{
     auth::{AuthError, AuthRequest, Permission},
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
-use iosdb_core::{LeaseId, Revision, Nanos, permissions::AuthStatus, service::SNAPSHOT_COUNTER_MAX};
+use iosdb_core::{LeaseId, Nanos, Revision, permissions::AuthStatus, service::SNAPSHOT_COUNTER_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What only Ios knows of an entry: the position, time and author of its last change. Zeros mean unknown.

@@ -10,13 +10,13 @@ use super::{
     read::Pagination,
 };
 use crate::{
-    Author, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, ChangeTimestamp, reply::Writer,
+    Author, ChangeTimestamp, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, reply::Writer,
     request::RAISED_REVISION_MAX, stream::StreamChange, watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
 use core::mem;
 use iosdb_core::{
-    LeaseId, Revision, Nanos,
+    LeaseId, Nanos, Revision,
     message::Alarm,
     service::ApplyContext,
     work::{self, Meter},

@@ -44,14 +44,14 @@ use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    CallerRef, Capacity, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Nanos, Time, UnixTime,
+    CallerRef, Capacity, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Nanos, Revision, Time, UnixTime,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
     permissions::{Action, AuthStatus, Denial, UserLimits},
     service::{
-        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError,
-        Permissions, Scrubbed, Service, Timed, Watchable, hash_words,
+        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, Permissions,
+        RequestError, Scrubbed, Service, Timed, Watchable, hash_words,
     },
     work::{self, Meter, Work},
 };

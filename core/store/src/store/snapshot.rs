@@ -20,8 +20,8 @@ use super::{
     history::{Change, History, Position},
     key::Key,
     leases::{Expiry, TTL_MAX},
-    timestamps::{CLOCK, GRANT, Timestamps},
     stream,
+    timestamps::{CLOCK, GRANT, Timestamps},
 };
 use crate::{
     Metadata,
@@ -30,7 +30,7 @@ use crate::{
 use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::{
-    LeaseId, Revision, Nanos, Time,
+    LeaseId, Nanos, Revision, Time,
     message::Alarm,
     service::{Capture, Captured, SNAPSHOT_COUNTER_MAX},
 };

@@ -22,7 +22,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use iosdb_core::{
-    CallerRef, ClusterId, Index, LeaseId, Revision, Nanos, UnixTime,
+    CallerRef, ClusterId, Index, LeaseId, Nanos, Revision, UnixTime,
     audit::{self, AuditResult},
     message::LastBackup,
     service::{ApplyContext, Captured, SNAPSHOT_COUNTER_MAX, hash_words},

@@ -18,7 +18,7 @@ use crate::{
 use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::{
-    CallerRef, LeaseId, Revision, Nanos, UnixTime,
+    CallerRef, LeaseId, Nanos, Revision, UnixTime,
     audit::{self, AuditResult},
     service::{Captured, hash_words},
 };
@@ -103,7 +103,8 @@ impl Timestamps {
     #[inline]
     pub fn begin(&mut self, caller: CallerRef<'_>) {
         if self.now().is_known() {
-            self.current = PackedTimestamp::new(self.now(), self.authors.intern(caller.author_bytes(), self.authors_max));
+            self.current =
+                PackedTimestamp::new(self.now(), self.authors.intern(caller.author_bytes(), self.authors_max));
         }
     }
 
@@ -125,7 +126,10 @@ impl Timestamps {
     /// Unpacks a stamp and looks up its author. The stamp must not come from a compacted change, because the id of that
     /// change's author may have been reused.
     pub fn unpack(&self, timestamp: PackedTimestamp) -> ChangeTimestamp<'_> {
-        ChangeTimestamp { time: self.calendar.time_of_day(timestamp.time()), author: self.authors.get(timestamp.author()) }
+        ChangeTimestamp {
+            time: self.calendar.time_of_day(timestamp.time()),
+            author: self.authors.get(timestamp.author()),
+        }
     }
 
     /// Sets or removes the stamp of a lease. Returns the previous one.

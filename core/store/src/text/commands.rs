@@ -11,7 +11,7 @@ use alloc::{
     vec::Vec,
 };
 use core::str::FromStr;
-use iosdb_core::{LeaseId, Revision, Nanos, units::duration_or_seconds};
+use iosdb_core::{LeaseId, Nanos, Revision, units::duration_or_seconds};
 
 /// A text command, for help and completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +59,11 @@ pub const COMMANDS: &[CommandInfo] = &[
     },
     CommandInfo { name: "lease refresh", arguments: "[id]", description: "to reset the time to live of a lease" },
     CommandInfo { name: "lease revoke", arguments: "[id]", description: "to end a lease and delete its keys" },
-    CommandInfo { name: "lease show", arguments: "[id]", description: "to return the remaining time and the keys of a lease" },
+    CommandInfo {
+        name: "lease show",
+        arguments: "[id]",
+        description: "to return the remaining time and the keys of a lease",
+    },
     CommandInfo { name: "lease ls", arguments: "", description: "to return the ids of all leases" },
     CommandInfo { name: "compact", arguments: "[revision]", description: "to discard the history before a revision" },
 ];

@@ -43,7 +43,7 @@
 mod commands;
 mod parser;
 
-use crate::{ReplySummary, List, Operation, OperationReply, Part, Reply, paging, request};
+use crate::{List, Operation, OperationReply, Part, Reply, ReplySummary, paging, request};
 use alloc::{
     borrow::Cow,
     format,
@@ -81,7 +81,8 @@ pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
 /// Parses one command into a request, and also returns whether the request is read-only. The words may contain any
 /// bytes, and none is treated as an option.
 pub fn parse_arguments(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
-    let words: Vec<Token<'_>> = words.iter().map(|word| Token { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
+    let words: Vec<Token<'_>> =
+        words.iter().map(|word| Token { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
     let mut request = Vec::new();
     commands::push_command(&mut request, &words)?;
     finish(request)

@@ -1,7 +1,7 @@
 //! The grammar of command lines: words, quotes, semicolons, and `if ... then ... else ...`.
 
 use super::{
-    InvalidCommand, COMMANDS,
+    COMMANDS, InvalidCommand,
     commands::{Token, lease, number, push_command},
 };
 use crate::{
@@ -330,7 +330,8 @@ fn unquoted_token(rest: &str, bracketed: usize) -> Result<(Option<Cow<'_, str>>,
     let whole = &rest[..rest[bracketed..].find(' ').map_or(rest.len(), |space| bracketed + space)];
     let word = whole.strip_suffix(';').unwrap_or(whole);
     check_visible(&word[bracketed..])?;
-    let begins_command = |(_, after): (&str, &str)| COMMANDS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
+    let begins_command =
+        |(_, after): (&str, &str)| COMMANDS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
     if word.ends_with(';') || word.rsplit_once(';').is_some_and(begins_command) {
         return Err(InvalidCommand(format!(
             "commands are separated by one semicolon and a space; write \"{whole}\" with quotes if that is one word"

@@ -7,8 +7,8 @@
 
 use super::{Action, Content, Step};
 use crate::{
-    ReplySummary, Codec, Compare, Cursor, ExecutionError, Keys, List, Operation, OperationReply, Relation, Reply,
-    ReplyError, Target, Transaction,
+    Codec, Compare, Cursor, ExecutionError, Keys, List, Operation, OperationReply, Relation, Reply, ReplyError,
+    ReplySummary, Target, Transaction,
 };
 use alloc::{collections::VecDeque, vec, vec::Vec};
 use bytes::Bytes;

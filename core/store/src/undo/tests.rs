@@ -6,7 +6,7 @@ use crate::{ExecutionError, Keys, Limits, List, Operation, ReplyError, Store, Wo
 use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
-    Index, LeaseId, Revision, Nanos, Time, UnixTime,
+    Index, LeaseId, Nanos, Revision, Time, UnixTime,
     service::{Access, ApplyContext, RequestError, Service, Timed, Watchable},
 };
 

@@ -13,7 +13,7 @@ use crate::{
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
-    ClusterId, Revision, Nanos,
+    ClusterId, Nanos, Revision,
     message::{ReportedRole, Status},
     service::{SnapshotError, backup_file::Head},
 };
@@ -128,8 +128,9 @@ fn sources(access: &Cluster, cluster: ClusterId, revision: Revision, tries_all: 
     let mut sources: Vec<Source> = members.into_iter().filter_map(source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
     sources.retain(|source| tries_all || !source.is_relayed);
-    sources
-        .sort_by_key(|source| (source.is_relayed, source.status.role == ReportedRole::Leader, Reverse(source.status.applied)));
+    sources.sort_by_key(|source| {
+        (source.is_relayed, source.status.role == ReportedRole::Leader, Reverse(source.status.applied))
+    });
     Ok(sources)
 }
 

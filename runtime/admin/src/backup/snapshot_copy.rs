@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Index, NodeId, Nanos,
+    ClusterId, Index, Nanos, NodeId,
     journal::checksum,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Rejection},
 };

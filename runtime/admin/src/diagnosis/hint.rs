@@ -89,7 +89,11 @@ pub fn restart(member: &PolledMember) -> Hint {
 /// Advice to run `ios` with these arguments. The host of a package and the pod of a chart have an operator's
 /// certificate, so the command runs there.
 pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Hint {
-    match member.start.as_ref().map(|start| (start.manager(), &*start.startup_options.config, pod_of(&start.startup_options.client))) {
+    match member
+        .start
+        .as_ref()
+        .map(|start| (start.manager(), &*start.startup_options.config, pod_of(&start.startup_options.client)))
+    {
         Some((Manager::Systemd, package::CONFIG, _)) => Hint::at(member, text, [format!("ios {arguments}")]),
         Some((Manager::StatefulSet, _, Some((kubectl, pod)))) => {
             Hint::at(member, text, [format!("{kubectl} exec {pod} -- ios {arguments}")])
@@ -195,8 +199,10 @@ fn replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
 /// Like [`replace`], for a member that still runs, and whose directory may have files.
 pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
     let mut last_resort = replace(member, all);
-    if let Some(StartInfo { startup_options, .. }) = member.start.as_ref().filter(|_| !last_resort.commands.is_empty()) {
-        let empty = format!("[ ! -e {}/member ] || {}", quoted(&startup_options.data), move_aside(&startup_options.data));
+    if let Some(StartInfo { startup_options, .. }) = member.start.as_ref().filter(|_| !last_resort.commands.is_empty())
+    {
+        let empty =
+            format!("[ ! -e {}/member ] || {}", quoted(&startup_options.data), move_aside(&startup_options.data));
         last_resort.commands.splice(0..0, [startup_options.stop.clone(), empty]);
     }
     last_resort

@@ -22,7 +22,7 @@ use Check::{CrossMember, Local};
 use hint::{Hint, is_bootstrap_incomplete, is_new_cluster, or_without_data, restart, start, stop_and_replace};
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
-    NodeId, Nanos,
+    Nanos, NodeId,
     message::{Rejection, Report, ReportedRole, Status, Storage},
 };
 use iosdb_engine_client::MemberError;
@@ -367,7 +367,9 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         .filter(|_| other.client_addresses.get(&subject.status.node) == Some(&subject.member.endpoint));
     match (expected_launch, &subject.member.start) {
         // A restart would bring the same data back.
-        (Some(expected), Some(own)) if expected.start == own.startup_options.start || own.startup_options.stop.is_empty() => {
+        (Some(expected), Some(own))
+            if expected.start == own.startup_options.start || own.startup_options.stop.is_empty() =>
+        {
             let file = subject.config_file();
             let text = format!("make {file} equal to that of {}, and put its own directory back", other.status.node);
             problem(description, Hint::from(text).with_last_resort(stop_and_replace(subject.member, subject.members)))
@@ -471,7 +473,8 @@ fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     offsets.sort_unstable();
     let offset = subject.member.clock_offset_ns.saturating_sub(offsets[(offsets.len() - 1) / 2]);
     let skew = Nanos(offset.unsigned_abs());
-    let description = || format!("its clock is {} {}", format_duration(skew), if offset > 0 { "ahead" } else { "behind" });
+    let description =
+        || format!("its clock is {} {}", format_duration(skew), if offset > 0 { "ahead" } else { "behind" });
     let next_step = "set up NTP on its machine: a wrong clock makes logs hard to compare, and a restored cluster \
         derives its first revision from the clock";
     (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next_step.into()))

@@ -85,7 +85,11 @@ fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
             return format!("run `{reserve}`, and start it with an empty volume").into();
         }
     };
-    LastResort::at(member, "let it join", [reserve, start.startup_options.stop.clone(), move_aside(&start.startup_options.data), restart])
+    LastResort::at(
+        member,
+        "let it join",
+        [reserve, start.startup_options.stop.clone(), move_aside(&start.startup_options.data), restart],
+    )
 }
 
 /// The member that the cluster of `other` has at this address. One that a takeover has left behind has no disk.
@@ -164,7 +168,8 @@ pub(super) fn refused(subject: &Subject<'_>) -> Hint {
 }
 
 pub(super) fn foreign_member(subject: &Subject<'_>) -> Hint {
-    let is_related = subject.report.foreign_members.iter().any(|(it, _)| matches!(it, Relation::Ancestor | Relation::Rival));
+    let is_related =
+        subject.report.foreign_members.iter().any(|(it, _)| matches!(it, Relation::Ancestor | Relation::Rival));
     let text = match is_related {
         true => {
             "keep clients away from it, and stop it: its writes never reach this cluster. Its log says how to \

@@ -149,7 +149,8 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Hint {
     let has_failing_disk = |report: &Report| report.host.storage != Storage::Writable;
     let reports = || subject.others().chain([subject.report]);
     // Voters report no link to a member that runs with a new disk, although it is neither stopped nor partitioned.
-    let has_new_disk = |node| reports().any(|report| report.status.node == node && report.status.role == ReportedRole::Learner);
+    let has_new_disk =
+        |node| reports().any(|report| report.status.node == node && report.status.role == ReportedRole::Learner);
     let are_all_linked = reports().flat_map(|report| unreachable_peers(&report.status)).all(has_new_disk);
     // A member that hangs keeps its links.
     let advice = if !are_all_linked || subject.members.iter().any(|member| member.response.is_err()) {
@@ -192,7 +193,8 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Hint {
     // Indexing cannot fail: this condition is raised only if the report has both the configured and the recorded
     // address.
     let node = subject.status.node;
-    let (configured, recorded) = (&subject.report.member_startup_options[&node].client, &subject.report.client_addresses[&node]);
+    let (configured, recorded) =
+        (&subject.report.member_startup_options[&node].client, &subject.report.client_addresses[&node]);
     let text = format!(
         "if that is a mistake, write {recorded} into {}, and restart the member; if it has moved, tell the cluster \
          (with --peer, if that address has changed too)",

@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, DataDirectoryId, Epoch, Index, NodeId, UnixTime, View,
-    message::{Handshake, LastBackup, StartupOptions, LinkRejection, Quarantine, Utilization},
+    message::{Handshake, LastBackup, LinkRejection, Quarantine, StartupOptions, Utilization},
 };
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
@@ -140,7 +140,9 @@ fn troubled_reports() -> Vec<Report> {
         add(&|report| report.quarantine = Some(Quarantine::ClusterConflict(other.clone())));
         add(&|report| report.quarantine = Some(Quarantine::TakenOver(other.clone())));
     }
-    for why in [LinkRejection::Version, LinkRejection::Outdated(2), LinkRejection::Genesis, LinkRejection::Taken(Epoch(1))] {
+    for why in
+        [LinkRejection::Version, LinkRejection::Outdated(2), LinkRejection::Genesis, LinkRejection::Taken(Epoch(1))]
+    {
         add(&|report| report.rejection = Some((NodeId(0), why)));
     }
     add(&|report| report.quarantine = Some(Quarantine::Forked));
@@ -308,7 +310,8 @@ fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
 #[test]
 fn learner_is_not_reported_as_a_partition() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
-    let diagnostics = diagnostics_for(&[member(0, alone), member(1, |report| report.status.role = ReportedRole::Learner)]);
+    let diagnostics =
+        diagnostics_for(&[member(0, alone), member(1, |report| report.status.role = ReportedRole::Learner)]);
     assert!(matches!(&diagnostics[..], [(true, text)] if text.contains("has no vote yet")), "{diagnostics:?}");
 }
 
@@ -426,7 +429,10 @@ fn hint_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands() 
     assert!(diagnostics_for(&members)[0].1.ends_with("--replace"), "the same command would bring the same data back");
     members[1].start.as_mut().unwrap().startup_options.start = "ios serve --data /other".to_owned();
     let diagnostics = diagnostics_for(&members);
-    assert!(diagnostics[0].1.ends_with("kill 999 && ios serve --id 1 --config /c/ios.toml --data /d/n1"), "{diagnostics:?}");
+    assert!(
+        diagnostics[0].1.ends_with("kill 999 && ios serve --id 1 --config /c/ios.toml --data /d/n1"),
+        "{diagnostics:?}"
+    );
 }
 
 #[test]

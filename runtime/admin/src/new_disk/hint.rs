@@ -6,7 +6,7 @@ use iosdb_config::{
     ClusterFile, Replace,
     shell_commands::{absolute_text, move_aside, program, quoted},
 };
-use iosdb_core::{Fault, OpenError, Nanos, journal::JournalError};
+use iosdb_core::{Fault, Nanos, OpenError, journal::JournalError};
 use iosdb_engine_client::{
     Tls,
     driver::{Target, query_status},

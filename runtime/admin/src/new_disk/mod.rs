@@ -5,10 +5,10 @@ pub mod hint;
 
 use crate::{
     Cluster,
-    members::{PolledMember, query_all, leader},
+    members::{PolledMember, leader, query_all},
 };
 use iosdb_config::ConfigError;
-use iosdb_core::{NodeId, Nanos, lifecycle::Joiner};
+use iosdb_core::{Nanos, NodeId, lifecycle::Joiner};
 use iosdb_engine_client::{Operator, driver::query_status};
 use iosdb_server::lifecycle::JoinTarget;
 
@@ -44,5 +44,8 @@ pub fn find_join_target(cluster: &mut Cluster, id: NodeId, advice: &str) -> Resu
         Ok(membership) => [membership],
         Err(why) => return Ok(Err(why.to_string())),
     };
-    Ok(joiner.find_join_target(&memberships).map(|(id, membership)| (id, membership.clone())).map_err(|why| why.to_string()))
+    Ok(joiner
+        .find_join_target(&memberships)
+        .map(|(id, membership)| (id, membership.clone()))
+        .map_err(|why| why.to_string()))
 }

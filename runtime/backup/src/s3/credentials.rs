@@ -107,7 +107,8 @@ impl Current {
     fn renew(&mut self, network: &Network) -> Result<(), NoKey> {
         let source = self.key.source;
         self.files = ReadFiles::default();
-        let answer = source.send_request(network, &self.files).and_then(|found| found.ok_or("it has no key now".to_owned()));
+        let answer =
+            source.send_request(network, &self.files).and_then(|found| found.ok_or("it has no key now".to_owned()));
         self.renew_at = Timestamp::now().as_second() + RETRY_SECONDS;
         *self = Self::new(answer.map_err(|why| NoKey::Failed(source, why))?, source, self.files.clone());
         Ok(())

@@ -10,14 +10,15 @@ use crate::{
     transaction::Compare,
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Nanos, Time, client::WhyNotDone};
+use iosdb_core::{LeaseId, Nanos, Revision, Time, client::WhyNotDone};
 use iosdb_engine_client::{
     monitor::{Monitor, Publisher, monitor},
     worker::TaskId,
 };
 use iosdb_net::clock::Clock;
 use iosdb_store::recipes::{
-    LockRequest, LockRequestOptions, End, Fence, Holding, Leader, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput, Report, Target,
+    End, Fence, Holding, Leader, LockRequest, LockRequestOptions, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput,
+    Report, Target,
 };
 use std::{ops::Deref, sync::Arc, time::Duration};
 

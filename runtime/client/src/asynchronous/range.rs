@@ -2,10 +2,10 @@
 
 use super::{Store, Watch, store::deleted_count};
 use crate::{
-    reply::EncodedReply,
     entry::{Entry, Page, entries},
     error::StoreError,
     history::{HistoryPage, PastChange},
+    reply::EncodedReply,
 };
 use bytes::Bytes;
 use iosdb_core::Revision;
@@ -227,8 +227,9 @@ mod tests {
     #[test]
     fn brief_reply_to_a_delete_keeps_the_count_and_whether_keys_remain() {
         let mut store = store::Store::default();
-        let deleted =
-            |reply: &[u8]| deleted_in(&EncodedReply { revision: Revision(0), reply: reply.to_vec().into() }, 1000).unwrap();
+        let deleted = |reply: &[u8]| {
+            deleted_in(&EncodedReply { revision: Revision(0), reply: reply.to_vec().into() }, 1000).unwrap()
+        };
         let mut execute = |operation: Operation<'_>| {
             let (mut reply, mut brief) = (Vec::new(), Vec::new());
             let context =

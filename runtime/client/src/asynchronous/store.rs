@@ -5,16 +5,16 @@
 use super::{Election, HistoryPages, Lease, Lock, Range, Watch};
 use crate::{
     Tls,
-    reply::EncodedReply,
     entry::{LeaseInfo, Value},
     error::StoreError,
     history::{PastChange, unix_time},
     recipes::{Worker, run_recipe},
+    reply::EncodedReply,
     transaction::{self, Committed, Compare, Executed, OperationResult, Transaction},
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Nanos,
+    LeaseId, Nanos, Revision,
     client::{ClientOptions, ExecutionMode},
     message::ReadMode,
     service::{Access, Service, Watchable},

@@ -4,12 +4,11 @@
 
 use super::{Election, HistoryPages, Lease, Lock, Range, Watch, block_on};
 use crate::{
-    Tls,
-    reply::EncodedReply,
-    asynchronous,
+    Tls, asynchronous,
     entry::{LeaseInfo, Value},
     error::StoreError,
     history::PastChange,
+    reply::EncodedReply,
     transaction::{self, Committed, Executed, Transaction},
 };
 use bytes::Bytes;

@@ -58,7 +58,8 @@ fn a_follower_with_tls_proposes_reads_backs_up_and_removes_the_leader() {
 
     let leaders = follower.leaders();
     let successor = thread::spawn(move || leaders.flatten().find(|id| *id != leader));
-    let membership = follower.change_members(&Edit { remove: [leader].into_iter().collect(), ..Edit::default() }).unwrap();
+    let membership =
+        follower.change_members(&Edit { remove: [leader].into_iter().collect(), ..Edit::default() }).unwrap();
     assert!(membership.voters.len() == 2 && membership.voters.contains_key(&successor.join().unwrap().unwrap()));
     old.wait().unwrap();
     assert_eq!(old.leaders().collect::<Vec<_>>(), [None]);

@@ -5,7 +5,7 @@ use crate::{
     page::{MEMBER_VARIABLE, Process},
 };
 use iosdb_core::service::Service;
-use iosdb_embed::{Client, Config, Context, Effect, Member, NodeId, Nanos, Start, StateMachine, Time};
+use iosdb_embed::{Client, Config, Context, Effect, Member, Nanos, NodeId, Start, StateMachine, Time};
 use iosdb_sim::{Random, Request, Simulation};
 use iosdb_typed::Typed;
 use queue::{Queue, Reply};

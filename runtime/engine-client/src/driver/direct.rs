@@ -10,7 +10,7 @@ use crate::{
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
-    Caller, ClusterId, NodeId, Nanos, Time,
+    Caller, ClusterId, Nanos, NodeId, Time,
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
     permissions::Need,
@@ -64,7 +64,11 @@ pub fn query_report(target: impl Into<Target>, timeout: Nanos) -> Result<Report,
 }
 
 /// Sends a request that needs no session, and returns the node's first response.
-pub fn send_request(target: impl Into<Target>, request: &ClientRequest, timeout: Nanos) -> Result<ClientResponse, RequestError> {
+pub fn send_request(
+    target: impl Into<Target>,
+    request: &ClientRequest,
+    timeout: Nanos,
+) -> Result<ClientResponse, RequestError> {
     let target = target.into();
     let is_query = |admin: &Admin| matches!(admin, Admin::Status | Admin::Report | Admin::Membership);
     let may_repeat = match &request.body {
@@ -109,7 +113,9 @@ pub fn query_member(
     request: &ClientRequest,
     timeout: Nanos,
 ) -> Result<ClientResponse, RequestError> {
-    DirectConnection::to_member(cluster, &target.into(), timeout).map_err(RequestError::NotDelivered)?.send_request(request)
+    DirectConnection::to_member(cluster, &target.into(), timeout)
+        .map_err(RequestError::NotDelivered)?
+        .send_request(request)
 }
 
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. Waits for
@@ -146,7 +152,11 @@ fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Nanos) -> 
     let (mut choice, mut errors, mut awaits_bootstrap) =
         (ClusterChoice::new(addresses), MemberErrors::default(), false);
     let identify = move |address: &str| {
-        send_request(Target { address: address.into(), tls: tls.clone() }, &ClientRequest::new(0, Body::Members), timeout)
+        send_request(
+            Target { address: address.into(), tls: tls.clone() },
+            &ClientRequest::new(0, Body::Members),
+            timeout,
+        )
     };
     for (ref address, answer) in Race::new(addresses.to_vec(), identify) {
         match answer {
@@ -240,7 +250,11 @@ impl DirectConnection {
         self.exchange(None, request)
     }
 
-    fn exchange(&mut self, login: Option<ClientRequest>, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
+    fn exchange(
+        &mut self,
+        login: Option<ClientRequest>,
+        request: &ClientRequest,
+    ) -> Result<ClientResponse, RequestError> {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
         let frames = login.iter().chain([&request]).map(|request| encoder.encode(request).map(|frame| frame.concat()));

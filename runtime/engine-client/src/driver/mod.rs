@@ -31,7 +31,10 @@ mod routes;
 mod shared_connection;
 
 pub(crate) use direct::FIRST_TIMEOUT;
-pub use direct::{RequestError, DirectConnection, Target, send_request, query_member, query_report, query_status, connect, find_cluster};
+pub use direct::{
+    DirectConnection, RequestError, Target, connect, find_cluster, query_member, query_report, query_status,
+    send_request,
+};
 pub use login::{allow_plaintext_passwords, set_default_credentials};
 pub use race::Race;
 
@@ -42,9 +45,9 @@ use crate::{
 use bytes::Bytes;
 use inputs::Inputs;
 use iosdb_core::{
-    ClusterId, Revision, Nanos, Time,
+    ClusterId, Nanos, Revision, Time,
     client::{
-        Client, ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
+        Client, ClientEvent, ClientInput, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
         WatchEnd, WatchId,
     },
     message::{ClientResponse, Rejection},

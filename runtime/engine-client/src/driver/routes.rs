@@ -86,7 +86,7 @@ impl Routes {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use iosdb_core::{Index, Revision, Sequence, Nanos};
+    use iosdb_core::{Index, Nanos, Revision, Sequence};
 
     fn session(index: u64) -> SessionId {
         SessionId { index: Index(index), position: 0 }

@@ -18,7 +18,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Nanos, Time,
+    Nanos, Revision, Time,
     client::{ClientOptions, ExecutionMode, Outcome},
 };
 use iosdb_net::clock::Clock;

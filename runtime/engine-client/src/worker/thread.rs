@@ -52,7 +52,8 @@ impl<T: Tasks> EventLoop<T> {
                 self.deliver();
                 return Ok(());
             }
-            self.driver.run_iteration([close_deadline, queue_deadline, self.tasks.deadline()].into_iter().flatten().min())?;
+            self.driver
+                .run_iteration([close_deadline, queue_deadline, self.tasks.deadline()].into_iter().flatten().min())?;
             self.shared.seems_replaced.store(self.driver.seems_replaced(), Ordering::Relaxed);
             self.deliver();
             // Watches and tasks have no deadline, so they keep trying.

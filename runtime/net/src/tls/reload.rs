@@ -253,7 +253,8 @@ impl Reloader {
     /// Shares the TLS configuration and the status of the files in use with the event loop.
     fn publish(&self, unix_seconds: u64) {
         let (defects, first_to_expire) = (self.defects(&self.loaded, unix_seconds), self.loaded.first_to_expire());
-        let defect = [Defect::Name, Defect::NoAuthority, Defect::Rejected].iter().find_map(|defect| defects.get(defect));
+        let defect =
+            [Defect::Name, Defect::NoAuthority, Defect::Rejected].iter().find_map(|defect| defects.get(defect));
         let Shared { loaded, status } = &mut *lock(&self.shared);
         *loaded = self.loaded.clone();
         (status.valid_from, status.expires) = (first_to_expire.not_before, first_to_expire.not_after);

@@ -7,7 +7,7 @@ use super::*;
 use crate::seam::{Diagnostics, MemberStatus};
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Nanos, View,
+    ClusterId, Incarnation, Index, Latencies, Nanos, NodeId, Revision, View,
     message::{Body, ClientRequest, Host, Report, ReportedRole, Status, Storage, Utilization},
     wire::{FrameReader, Framed, SmallPayloads},
 };

@@ -52,8 +52,8 @@ use iosdb_net::{
 use mio::{Events, Poll, event::Event};
 use prometheus_client::metrics::counter::ConstCounter;
 use std::{collections::VecDeque, io, time::Duration};
-use unauthenticated::UnauthenticatedClients;
 use table::Table;
+use unauthenticated::UnauthenticatedClients;
 
 /// Number of failed handshakes that are logged before rate limiting begins. The number is above one, because the
 /// failures might come from different clients.
@@ -208,7 +208,8 @@ impl Clients {
     /// The time at which the next loop iteration is due, even without an event. Requests that wait for the node's
     /// diagnostics are not considered, so check [`Clients::needs_diagnostics`] as well.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let has_work = !self.readable.is_empty() || !self.unauthenticated.readable.is_empty() || self.gateway.is_active();
+        let has_work =
+            !self.readable.is_empty() || !self.unauthenticated.readable.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
         // Ignore the gateway's timers until the node is open: a gateway turn needs the node's status.
         let gateway = self.gateway.deadline().filter(|_| self.is_open);

@@ -5,8 +5,8 @@ use super::{
     connection::{Accepted, Connection, Protocol},
     mark_readable, mark_unsent,
     native::{Admission, announce_version},
-    unauthenticated,
     table::tenant_of,
+    unauthenticated,
 };
 use crate::{
     gateway::{Gateway, Scope},
@@ -110,7 +110,9 @@ impl Clients {
         // A connection that has more data returns to the end of its tenant's queue.
         while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
             let before = budget;
-            if let Some(connection) = self.table.get(id).filter(|it| self.unauthenticated.include(id, it, &*self.gateway)) {
+            if let Some(connection) =
+                self.table.get(id).filter(|it| self.unauthenticated.include(id, it, &*self.gateway))
+            {
                 self.unauthenticated.readable.push_back(tenant_of(connection.address), unauthenticated::READ_BYTES, id);
             } else if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);

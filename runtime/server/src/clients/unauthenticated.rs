@@ -72,7 +72,8 @@ impl UnauthenticatedClients {
     pub(super) fn charge(&mut self, id: ConnectionId, connection: &Connection, gateway: &dyn Gateway) {
         self.release(id);
         if self.include(id, connection, gateway)
-            && let bytes @ 1.. = connection.memory() + connection.handshake_bytes + gateway.memory_of_unauthenticated(id)
+            && let bytes @ 1.. =
+                connection.memory() + connection.handshake_bytes + gateway.memory_of_unauthenticated(id)
         {
             self.held.insert(id, bytes);
             self.by_size.insert((bytes, id));

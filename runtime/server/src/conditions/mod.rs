@@ -10,9 +10,9 @@ mod monitor;
 pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
-    NodeId, Nanos,
+    Nanos, NodeId,
     message::{
-        Certificate, Expiry, Host, Handshake, MemberState, Relation, Report, ReportedRole, Status, Storage, Utilization,
+        Certificate, Expiry, Handshake, Host, MemberState, Relation, Report, ReportedRole, Status, Storage, Utilization,
     },
 };
 
@@ -218,7 +218,8 @@ fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<Strin
 }
 
 fn refused(report: &Report) -> Option<String> {
-    let (by, why) = report.rejection.filter(|_| report.status.leader.is_none() || report.status.role == ReportedRole::Learner)?;
+    let (by, why) =
+        report.rejection.filter(|_| report.status.leader.is_none() || report.status.role == ReportedRole::Learner)?;
     Some(format!("{by} refuses it: {why}"))
 }
 
@@ -312,7 +313,8 @@ fn many_elections(report: &Report) -> Option<String> {
 /// Clients are sent to the address that the cluster has recorded, but the member's configuration file has a different
 /// address.
 fn address_changed(report: &Report) -> Option<String> {
-    let configured = Some(&report.member_startup_options.get(&report.status.node)?.client).filter(|client| !client.is_empty())?;
+    let configured =
+        Some(&report.member_startup_options.get(&report.status.node)?.client).filter(|client| !client.is_empty())?;
     let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != configured)?;
     Some(format!("the cluster knows it as {recorded}, but its configuration says {configured}"))
 }

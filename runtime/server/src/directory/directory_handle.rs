@@ -110,7 +110,8 @@ impl DirectoryHandle {
 
     /// The entries of the directory `name`, sorted. There are none if it does not exist.
     pub(super) fn names_in(&self, name: &str) -> Result<Vec<String>, DirectoryError> {
-        self.child(name)?.map_or(Ok(Vec::new()), |directory_handle| directory_handle.attempt("read", ".", |place| place.list()))
+        self.child(name)?
+            .map_or(Ok(Vec::new()), |directory_handle| directory_handle.attempt("read", ".", |place| place.list()))
     }
 
     pub(super) fn has(&self, name: &str) -> Result<bool, DirectoryError> {

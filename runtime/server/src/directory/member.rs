@@ -2,8 +2,8 @@
 //! `docs/internals/lifecycle.md` has the layout, and says why a crash at any point does no harm.
 
 use super::{
-    DirectoryError, DirectoryHandle, GuardedPath, IDENTITY, LOCK, LOG, SNAPSHOTS, lock_file, parse_file_name, retry_on_shortage,
-    unusable,
+    DirectoryError, DirectoryHandle, GuardedPath, IDENTITY, LOCK, LOG, SNAPSHOTS, lock_file, parse_file_name,
+    retry_on_shortage, unusable,
 };
 use iosdb_core::{journal::identity_of, lifecycle::Metadata};
 use rustix::fs::{FlockOperation, Mode, OFlags};
@@ -77,16 +77,19 @@ impl MemberDirectory {
                 created.map_err(unusable(directory, "make"))?;
             }
             // An earlier attempt may have ended before this sync. A parent without read permission cannot be synced.
-            retry_on_shortage(|| DirectoryHandle::open(&Path::new(".").join(parent))).map_or(Ok(()), |parent| parent.sync())?;
+            retry_on_shortage(|| DirectoryHandle::open(&Path::new(".").join(parent)))
+                .map_or(Ok(()), |parent| parent.sync())?;
         }
-        let directory_handle = retry_on_shortage(|| DirectoryHandle::open(data)).map_err(unusable(data, "open"))?.create_child(MEMBER)?;
+        let directory_handle =
+            retry_on_shortage(|| DirectoryHandle::open(data)).map_err(unusable(data, "open"))?.create_child(MEMBER)?;
         Self { data: data.to_owned(), directory_handle, lock: None }.lock(super::LOCK_TIMEOUT)
     }
 
     /// Writes files into the directory at `path` in the data directory, beside `member/`. Each is replaced atomically.
     pub fn write_beside(&self, path: &[&str], files: &[(&str, &str)]) -> Result<(), DirectoryError> {
         let top = retry_on_shortage(|| DirectoryHandle::open(&self.data)).map_err(unusable(&self.data, "open"))?;
-        let directory_handle = path.iter().try_fold(top, |directory_handle, name| directory_handle.create_child(name))?;
+        let directory_handle =
+            path.iter().try_fold(top, |directory_handle, name| directory_handle.create_child(name))?;
         files.iter().try_for_each(|(name, content)| directory_handle.replace(name, content.as_bytes()))
     }
 
@@ -117,7 +120,8 @@ impl MemberDirectory {
 
     fn has_etcd_database(&self) -> Result<bool, DirectoryError> {
         let is_of_etcd = |name: &String| {
-            name.ends_with(".snap") || name == ETCD_DATABASE && !self.directory_handle.path.join(ETCD_SNAP).join(name).is_dir()
+            name.ends_with(".snap")
+                || name == ETCD_DATABASE && !self.directory_handle.path.join(ETCD_SNAP).join(name).is_dir()
         };
         Ok(self.directory_handle.names_in(ETCD_SNAP)?.iter().any(is_of_etcd))
     }
@@ -128,11 +132,12 @@ impl MemberDirectory {
 
     /// Takes the lock, and finishes an installation that was interrupted after its commit.
     pub(super) fn lock(mut self, timeout: Duration) -> Result<Self, DirectoryError> {
-        let lock = self.directory_handle.attempt("open", LOCK, |place| match place.open(OFlags::RDWR | OFlags::CREATE) {
-            // On a read-only file system a member can still start, and waits until it can write.
-            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => place.open(OFlags::RDONLY),
-            result => result,
-        })?;
+        let lock =
+            self.directory_handle.attempt("open", LOCK, |place| match place.open(OFlags::RDWR | OFlags::CREATE) {
+                // On a read-only file system a member can still start, and waits until it can write.
+                Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => place.open(OFlags::RDONLY),
+                result => result,
+            })?;
         lock_file(&self.data, &lock, FlockOperation::NonBlockingLockExclusive, timeout)?;
         // The pid is purely informational. The file is emptied first, so that a failed write leaves no stale pid.
         if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
@@ -150,7 +155,8 @@ impl MemberDirectory {
     /// Keeps writers out, and changes nothing. Every writer creates the lock file first.
     pub(super) fn lock_to_read(mut self) -> Result<Self, DirectoryError> {
         if self.directory_handle.has(LOCK)? {
-            let lock = self.lock.insert(self.directory_handle.attempt("open", LOCK, |place| place.open(OFlags::RDONLY))?);
+            let lock =
+                self.lock.insert(self.directory_handle.attempt("open", LOCK, |place| place.open(OFlags::RDONLY))?);
             lock_file(&self.data, lock, FlockOperation::NonBlockingLockShared, super::LOCK_TIMEOUT)?;
         }
         Ok(self)
@@ -202,6 +208,7 @@ impl MemberDirectory {
 }
 
 fn has_journal(directory_handle: &DirectoryHandle) -> Result<bool, DirectoryError> {
-    let has_files = |name| Ok(directory_handle.names_in(name)?.iter().any(|file| parse_file_name(name, file).is_some()));
+    let has_files =
+        |name| Ok(directory_handle.names_in(name)?.iter().any(|file| parse_file_name(name, file).is_some()));
     Ok(has_files(LOG)? || has_files(SNAPSHOTS)?)
 }

@@ -163,7 +163,11 @@ impl Directory {
         let directory = Self::of(data, with_disk(data)?.lock(LOCK_TIMEOUT)?, Access::READ_OK | Access::WRITE_OK)?;
         // A copy may lack empty directories. This also syncs what a process has renamed just before it was killed.
         directory.member.keep_etcd_out()?;
-        directory.directory_handle.create_child(LOG).and(directory.directory_handle.create_child(SNAPSHOTS)).and(Ok(directory))
+        directory
+            .directory_handle
+            .create_child(LOG)
+            .and(directory.directory_handle.create_child(SNAPSHOTS))
+            .and(Ok(directory))
     }
 
     /// Opens a disk without changing it, even on a read-only file system. Its member cannot run meanwhile.
@@ -234,7 +238,8 @@ impl Directory {
     /// The damaged files beside the journal. The next start rewrites them, as it does missing ones.
     pub fn corrupted_files(&self, identity: &Identity) -> Vec<&'static str> {
         let has_genesis = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
-        let copies = metadata::COPIES.into_iter().zip(self.directory_handle.metadata_copies().map(|copy| copy.is_some()));
+        let copies =
+            metadata::COPIES.into_iter().zip(self.directory_handle.metadata_copies().map(|copy| copy.is_some()));
         let corrupted = copies
             .chain([(GENESIS, has_genesis)])
             .filter(|(name, is_intact)| !is_intact && self.path().join(name).exists());
@@ -389,7 +394,8 @@ impl ReadDisk for Directory {
                 names => names.map_err(|error| disk_error(&error))?,
             };
             for file in names.iter().filter_map(|name| parse_file_name(directory, name)) {
-                let stat = retry_on_shortage(|| self.directory_handle.stat(file)).map_err(|error| disk_error(&error))?;
+                let stat =
+                    retry_on_shortage(|| self.directory_handle.stat(file)).map_err(|error| disk_error(&error))?;
                 files.push((file, stat.st_size as u64));
             }
         }

@@ -46,7 +46,9 @@ fn only_empty_directories_are_formatted_and_only_formatted_ones_opened() {
 
     let mut lock_holder = Directory::open(root.path()).unwrap();
     assert_eq!(lock_holder.files().unwrap().len(), 1);
-    assert!(rejection(Directory::lock_for_removal(root.path())).contains(&format!("first: kill {}", std::process::id())));
+    assert!(
+        rejection(Directory::lock_for_removal(root.path())).contains(&format!("first: kill {}", std::process::id()))
+    );
 }
 
 #[test]
@@ -132,7 +134,8 @@ fn opening_to_read_changes_nothing_and_locks_out_writers() {
     crate::format(root.path(), N0, &configuration()).unwrap();
     fs::remove_dir(root.path().join("member/ios/snap")).unwrap();
     fs::remove_file(root.path().join("member/LOCK")).unwrap();
-    let names = || ["member", "member/ios"].map(|name| DirectoryHandle::open(root.path()).unwrap().names_in(name).unwrap());
+    let names =
+        || ["member", "member/ios"].map(|name| DirectoryHandle::open(root.path()).unwrap().names_in(name).unwrap());
     let before = (names(), fs::metadata(root.path()).unwrap().modified().unwrap());
     let mut reader = Directory::open_to_read(root.path()).unwrap();
     assert_eq!(reader.files().unwrap().len(), 1);

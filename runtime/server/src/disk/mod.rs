@@ -33,7 +33,7 @@ use crate::{
     metrics::{Gauge, Histogram, Registry, duration_histogram, seconds},
 };
 use health::DiskHealth;
-use iosdb_core::{DiskAction, DiskResult, FileId, OpId, ReadDisk, Nanos, Time, message::Storage};
+use iosdb_core::{DiskAction, DiskResult, FileId, Nanos, OpId, ReadDisk, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use mio::Waker;
 use std::{

@@ -3,14 +3,16 @@
 
 use super::EventLoop;
 use crate::{
+    cluster_query::{ClusterQueryRequest, Parts, Silence},
     events,
     seam::ConnectionStatus,
-    cluster_query::{Parts, Silence, ClusterQueryRequest},
     usage::{self, Viewer},
 };
 use iosdb_core::{
     Caller, Input, NodeId, NodeSet, Output, Time,
-    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, ClusterQueryMessage, Topic},
+    message::{
+        Admin, Body, ClientRequest, ClientResponse, ClusterQueryMessage, PeerMessage, Rejection, RequestKey, Topic,
+    },
     permissions::{Action, ClusterPermission},
     service::Service,
 };
@@ -59,7 +61,8 @@ impl<S: Service> EventLoop<S> {
         let now = self.clock.tick();
         match input {
             Input::Client { connection, request } if self.host_info.is_for_tests && changes_disks(&request.body) => {
-                let rejection = Rejection::NoChange("this cluster was created for tests, so it keeps its members".into());
+                let rejection =
+                    Rejection::NoChange("this cluster was created for tests, so it keeps its members".into());
                 let response = ClientResponse::Rejected { request: request.key(), rejection };
                 self.state.out.push(Output::Reply { connection, response });
             }
@@ -93,7 +96,8 @@ impl<S: Service> EventLoop<S> {
     /// client gets its real answer when the survey ends.
     #[cold]
     fn admit_cluster_query(&mut self, now: Time, cluster_query: ClusterQueryRequest) {
-        let (ClusterQueryRequest { connection, tag, topic, caller }, out) = (cluster_query.clone(), &mut self.state.out);
+        let (ClusterQueryRequest { connection, tag, topic, caller }, out) =
+            (cluster_query.clone(), &mut self.state.out);
         let (request, first_new) = (ClientRequest::new(tag, Admin::ClusterQuery(topic)).by(caller), out.len());
         self.node.step(now, Input::Client { connection, request }, out);
         let is_admission =
@@ -121,7 +125,10 @@ impl<S: Service> EventLoop<S> {
         {
             for member in members {
                 if member == me || self.node.is_linked(member) {
-                    self.send_cluster_query(member, ClusterQueryMessage::Query { number, topic, caller: caller.clone() });
+                    self.send_cluster_query(
+                        member,
+                        ClusterQueryMessage::Query { number, topic, caller: caller.clone() },
+                    );
                 } else {
                     self.cluster_queries.record(number, member, Err(Silence::NoLink));
                 }
@@ -156,7 +163,9 @@ impl<S: Service> EventLoop<S> {
         if to == self.node.id() {
             self.receive_cluster_query(to, message);
         } else {
-            self.state.out.push(Output::Send { to: NodeSet::only(to), message: PeerMessage::ClusterQuery(message.into()) });
+            self.state
+                .out
+                .push(Output::Send { to: NodeSet::only(to), message: PeerMessage::ClusterQuery(message.into()) });
         }
     }
 
@@ -178,8 +187,12 @@ impl<S: Service> EventLoop<S> {
                 self.pending_queries.push_back(PendingQuery { from, number, topic, caller, connections, lists });
             }
             ClusterQueryMessage::Ping(sent) => self.send_cluster_query(from, ClusterQueryMessage::Pong(sent)),
-            ClusterQueryMessage::Pong(sent) => self.round_trips.entry(from).or_default().record(self.clock.now().since(sent)),
-            ClusterQueryMessage::Request { number, caller, request } => self.serve_relayed(from, number, caller, request),
+            ClusterQueryMessage::Pong(sent) => {
+                self.round_trips.entry(from).or_default().record(self.clock.now().since(sent))
+            }
+            ClusterQueryMessage::Request { number, caller, request } => {
+                self.serve_relayed(from, number, caller, request)
+            }
             ClusterQueryMessage::Response { number, response } => {
                 self.state.out.extend(self.relays.finish(from, number, &response))
             }
@@ -204,7 +217,12 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    fn finish_cluster_query(&mut self, now: Time, ClusterQueryRequest { connection, tag, topic, .. }: ClusterQueryRequest, parts: Parts) {
+    fn finish_cluster_query(
+        &mut self,
+        now: Time,
+        ClusterQueryRequest { connection, tag, topic, .. }: ClusterQueryRequest,
+        parts: Parts,
+    ) {
         let payload = match topic {
             Topic::Top => usage::top::merge(parts).into(),
             Topic::Clients => usage::connections::merge(parts).into(),

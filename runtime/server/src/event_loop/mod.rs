@@ -22,24 +22,24 @@ mod cluster_queries;
 use crate::{
     audit_log::AuditLog,
     clients::{Clients, EVENTS_PER_POLL, Workers},
+    cluster_query::ClusterQueries,
     conditions::{self, Monitor},
     disk::Disk,
+    event_logger::{NodeEventLogger, log_shortened_heartbeat},
     events::EventLog,
     host_info::HostInfo,
     leaders::LeaderPublisher,
     links::peers::Peers,
     local_reads::QueuedReads,
-    event_logger::{NodeEventLogger, log_shortened_heartbeat},
     observer::Observations,
     overview::Collector,
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus, WatchCounts},
     slow::{SlowLog, timed_step},
     source::{Source, poll},
-    cluster_query::ClusterQueries,
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Node, NodeEvent, OpId, Output, Membership, Nanos, Time,
+    DiskAction, Epoch, Fault, Input, Membership, Nanos, Node, NodeEvent, OpId, Output, Time,
     message::{ClientResponse, Host, PeerMessage, Rejection, Report},
     service::Service,
     wire::Encoder,
@@ -190,8 +190,19 @@ impl<S: Service> EventLoop<S> {
             shutdown_due: None,
             is_disk_blocked: false,
         };
-        let Resources { mut clock, poll, timer, disk, stop, event_logger, event_log, slow_log, host_info, overview, gate } =
-            resources;
+        let Resources {
+            mut clock,
+            poll,
+            timer,
+            disk,
+            stop,
+            event_logger,
+            event_log,
+            slow_log,
+            host_info,
+            overview,
+            gate,
+        } = resources;
         let audit_log = AuditLog::new(node.status().last);
         let meter = Meter::new(clock.now(), unix_ns(), slow_log.vocabulary);
         Self {

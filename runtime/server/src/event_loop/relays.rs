@@ -5,9 +5,9 @@
 
 use super::EventLoop;
 use iosdb_core::{
-    Caller, ConnectionId, Input, NodeId, NodeSet, Output, Nanos, Time,
+    Caller, ConnectionId, Input, Nanos, NodeId, NodeSet, Output, Time,
     fair::Tenant,
-    message::{Admin, ClientRequest, ClientResponse, PeerMessage, Rejection, RequestKey, ClusterQueryMessage},
+    message::{Admin, ClientRequest, ClientResponse, ClusterQueryMessage, PeerMessage, Rejection, RequestKey},
     permissions::Action,
     service::Service,
 };
@@ -91,15 +91,18 @@ pub(super) fn address_to_peer(output: &mut Output) {
     {
         let to = NodeSet::only(NodeId((connection.0 - FIRST_CONNECTION) as u8));
         let response = postcard::to_allocvec(response).expect("serializing into a vector cannot fail");
-        *output =
-            Output::Send { to, message: PeerMessage::ClusterQuery(ClusterQueryMessage::Response { number, response }.into()) };
+        *output = Output::Send {
+            to,
+            message: PeerMessage::ClusterQuery(ClusterQueryMessage::Response { number, response }.into()),
+        };
     }
 }
 
 impl<S: Service> EventLoop<S> {
     /// If this is false, the node answers or refuses the request.
     pub(super) fn may_relay(&self, to: NodeId, caller: &Caller, request: &Admin) -> bool {
-        let is_allowed = self.node.service().authorize(caller.borrowed(), Action::Use(request.required_permission())).is_ok();
+        let is_allowed =
+            self.node.service().authorize(caller.borrowed(), Action::Use(request.required_permission())).is_ok();
         is_allowed && request.can_be_relayed() && self.node.is_linked(to)
     }
 

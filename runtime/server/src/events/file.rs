@@ -7,7 +7,7 @@
 //! because the disk may hang. It never syncs: nothing depends on events, and a damaged slot is reported and cleared.
 
 use crate::{
-    directory::{EVENTS, DirectoryHandle},
+    directory::{DirectoryHandle, EVENTS},
     protobuf::MemberEvent,
 };
 use prost::Message;
@@ -119,11 +119,12 @@ fn write_changes(directory_handle: DirectoryHandle, mut stored: Vec<u8>, image: 
     let (mut file, mut has_warned) = (Err(io::ErrorKind::NotFound.into()), false);
     for () in wakes {
         let wanted = image.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        file = file.or_else(|_| directory_handle.named_file(EVENTS, OFlags::WRONLY | OFlags::CREATE)).and_then(|file| {
-            let blocks = (0..).step_by(BLOCK_BYTES).zip(wanted.chunks(BLOCK_BYTES));
-            let mut changed = blocks.filter(|(at, block)| stored.get(*at..at + BLOCK_BYTES) != Some(block));
-            changed.try_for_each(|(at, block)| file.write_all_at(block, at as u64)).map(|()| file)
-        });
+        file =
+            file.or_else(|_| directory_handle.named_file(EVENTS, OFlags::WRONLY | OFlags::CREATE)).and_then(|file| {
+                let blocks = (0..).step_by(BLOCK_BYTES).zip(wanted.chunks(BLOCK_BYTES));
+                let mut changed = blocks.filter(|(at, block)| stored.get(*at..at + BLOCK_BYTES) != Some(block));
+                changed.try_for_each(|(at, block)| file.write_all_at(block, at as u64)).map(|()| file)
+            });
         match &file {
             Ok(_) => stored = wanted,
             Err(_) if std::mem::replace(&mut has_warned, true) => {}

@@ -7,14 +7,14 @@ mod file;
 
 use crate::{
     Directory, VERSION,
+    cluster_query::Parts,
     conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, Monitor, NO_LEADER, PEER_UNREACHABLE},
     protobuf::{EventsResponse, MemberEvent},
-    cluster_query::Parts,
     usage::decode_parts,
 };
 use file::EventFile;
 use iosdb_core::{
-    Node, NodeId, NodeEvent, Membership, Nanos, StepDown, Time, UnixTime,
+    Membership, Nanos, Node, NodeEvent, NodeId, StepDown, Time, UnixTime,
     message::{Admin, Report, Status},
     service::Service,
 };
@@ -161,7 +161,9 @@ impl EventLog {
     #[inline]
     pub(crate) fn observe_node_event<S: Service>(&mut self, note: &NodeEvent, node: &Node<S>) {
         match note {
-            NodeEvent::Verified { .. } | NodeEvent::Bootstrapped { .. } | NodeEvent::Entered { .. } => self.is_outdated = true,
+            NodeEvent::Verified { .. } | NodeEvent::Bootstrapped { .. } | NodeEvent::Entered { .. } => {
+                self.is_outdated = true
+            }
             NodeEvent::PreVoteStarted { .. } if self.vacancy.reason.is_none() => {
                 self.vacancy.reason = self.leader.or(self.vacancy.previous).map(|old| match node.is_linked(old) {
                     _ if old == node.id() => "nobody has led since it stepped down".into(),
@@ -195,7 +197,9 @@ impl EventLog {
             NodeEvent::Corrupted { file } => {
                 self.record_unless_repeated("repair", WARNING, format!("found its file {file} damaged or missing"));
             }
-            NodeEvent::Installed { .. } => self.record("repair", INFO, "caught up by a snapshot of another member".into()),
+            NodeEvent::Installed { .. } => {
+                self.record("repair", INFO, "caught up by a snapshot of another member".into())
+            }
             _ => {}
         }
     }

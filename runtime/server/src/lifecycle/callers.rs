@@ -6,7 +6,7 @@ use crate::{
     server::{listen, new_poll, system_error},
     source::Source,
 };
-use iosdb_core::{NodeId, Nanos, Time, message::Handshake};
+use iosdb_core::{Nanos, NodeId, Time, message::Handshake};
 use iosdb_net::{BoundSocket, clock::Clock, names::is_loopback, tls::Certificates};
 use mio::Poll;
 use std::collections::BTreeMap;

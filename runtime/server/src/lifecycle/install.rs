@@ -1,11 +1,11 @@
 //! Puts a new disk into a data directory, or seals one.
 
 use crate::{
-    Directory, DirectoryError, Files, Found, MemberDirectory, Persistence, ServerConfig, ServerError, directory::DirectoryHandle,
-    server::system_error,
+    Directory, DirectoryError, Files, Found, MemberDirectory, Persistence, ServerConfig, ServerError,
+    directory::DirectoryHandle, server::system_error,
 };
 use iosdb_core::{
-    Configuration, DiskAction, DataDirectoryId, FileId, NodeId, OpenError, Membership, UnixTime, View,
+    Configuration, DataDirectoryId, DiskAction, FileId, Membership, NodeId, OpenError, UnixTime, View,
     backup::{Origin, Restoration, RestoredLeases},
     journal,
     lifecycle::Metadata,
@@ -135,10 +135,15 @@ fn random() -> Result<u128, ServerError> {
 }
 
 /// Performs the operations that format or seal a disk.
-pub(super) fn perform(directory_handle: &DirectoryHandle, actions: impl IntoIterator<Item = DiskAction>) -> Result<(), ServerError> {
+pub(super) fn perform(
+    directory_handle: &DirectoryHandle,
+    actions: impl IntoIterator<Item = DiskAction>,
+) -> Result<(), ServerError> {
     let files = Files::in_directory(directory_handle.clone(), Persistence::Dsync, Default::default());
     actions.into_iter().try_for_each(|action| match action {
-        DiskAction::Create { file: file @ FileId::Identity, head, .. } => Ok(directory_handle.replace(&file.to_string(), &head)?),
+        DiskAction::Create { file: file @ FileId::Identity, head, .. } => {
+            Ok(directory_handle.replace(&file.to_string(), &head)?)
+        }
         action => files.try_perform(&action).map(drop).map_err(system_error("write the snapshot")),
     })
 }

@@ -9,11 +9,11 @@ pub use takeover::{Takeover, TakeoverError};
 use crate::{
     Directory, Found, ServerConfig, ServerError,
     links::markers::nobody_dials,
-    server::{serve_probes_during, bind_peers},
+    server::{bind_peers, serve_probes_during},
 };
 use callers::{Callers, local_addresses};
 use iosdb_core::{
-    ClusterId, NodeId, Membership, UnixTime,
+    ClusterId, Membership, NodeId, UnixTime,
     backup::RestoredLeases,
     lifecycle::{Contents, Intent, Metadata, StartRejection, Startup, Step, TakeoverRejection},
     recover::identity_in,
@@ -163,9 +163,9 @@ impl<P: ServerBinary> Driver<'_, P> {
             Step::Listen => bind_peers(&config)
                 .and_then(|sockets| Callers::meet(&config, sockets, None, [].into()))
                 .map(|callers| self.startup.heard(callers.into_heard())),
-            Step::Store(metadata) => {
-                Directory::open(data).and_then(|disk| disk.directory_handle().store_metadata(&metadata)).map_err(Into::into)
-            }
+            Step::Store(metadata) => Directory::open(data)
+                .and_then(|disk| disk.directory_handle().store_metadata(&metadata))
+                .map_err(Into::into),
             Step::Start => Ok(()),
         };
         done.map_err(|error| self.program.failed(error))?;

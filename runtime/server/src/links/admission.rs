@@ -17,7 +17,7 @@
 //!
 //! Here, a [reservation](iosdb_core::Reservation) counts as a member.
 
-use iosdb_core::{NodeId, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Time};
 use iosdb_net::names::host_of;
 use std::{
     collections::{BTreeMap, BTreeSet},

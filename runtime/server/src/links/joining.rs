@@ -2,7 +2,7 @@
 
 use super::peer_stream::{LinkEvent, PeerStream};
 use crate::source::poll;
-use iosdb_core::{Addresses, Options, Membership, Nanos, message::ClusterQueryMessage};
+use iosdb_core::{Addresses, Membership, Nanos, Options, message::ClusterQueryMessage};
 use iosdb_net::{
     Pipe, ReadBuffer,
     clock::Clock,
@@ -69,7 +69,9 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
         if tls.is_some_and(|tls| !tls.is_handshaking() && !tls.is_valid_for(host_of(peer))) {
             return Err(format!("its certificate is not valid for {}", host_of(peer)).into());
         }
-        if let Some(ClusterQueryMessage::Membership(membership)) = received.first().and_then(LinkEvent::as_cluster_query) {
+        if let Some(ClusterQueryMessage::Membership(membership)) =
+            received.first().and_then(LinkEvent::as_cluster_query)
+        {
             return Ok(membership.clone());
         }
         read?;

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use iosdb_core::{
     Options, Time, View,
-    message::{PeerMessage, ClusterQueryMessage},
-    wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, ChunkAck, Received},
+    message::{ClusterQueryMessage, PeerMessage},
+    wire::{ChunkAck, Encoded, Encoder, FrameError, LinkReader, Outbox, Received},
 };
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! again. *Reached* means that the member has sent a Hello: an open port is not enough, because it might belong to
 //! another program.
 
-use iosdb_core::{NodeId, NodeSet, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, NodeSet, Time};
 use iosdb_net::LogLimiter;
 use std::collections::BTreeMap;
 

@@ -73,7 +73,8 @@ const TABLE: &[Row] = &[
 
     ("etcd_server_has_leader", |it| it.report.status.leader.is_some().into(), "The same as `ios_has_leader`"),
     ("etcd_server_is_leader", |it| (it.report.status.role == ReportedRole::Leader).into(), "1 if this member leads"),
-    ("etcd_server_is_learner", |it| (it.report.status.role == ReportedRole::Learner).into(), "1 if this member has no vote"),
+    ("etcd_server_is_learner", |it| (it.report.status.role == ReportedRole::Learner).into(),
+        "1 if this member has no vote"),
     ("etcd_debugging_mvcc_keys_total", |it| it.report.usage.keys, "The same as `ios_keys`"),
     ("etcd_debugging_mvcc_current_revision", |it| it.report.status.revision.0, "The same as `ios_revision`"),
     ("etcd_debugging_mvcc_compact_revision", |it| it.compacted.0,
@@ -137,7 +138,12 @@ impl Diagnostics {
         registry.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
         let help = "1 for the role that this member has, 0 for all others. One member should be the leader";
         let label = |role: ReportedRole| if role == ReportedRole::PreCandidate { "pre_candidate" } else { role.name() };
-        registry.labeled("ios_role", help, "role", ReportedRole::ALL.map(|role| (label(role), flag(role == status.role))));
+        registry.labeled(
+            "ios_role",
+            help,
+            "role",
+            ReportedRole::ALL.map(|role| (label(role), flag(role == status.role))),
+        );
         let conditions = conditions::ALL.iter().map(|it| (it.name, flag(it.describe(report).is_some())));
         let help = "1 while the member has the named condition, such as `disk-full`. The runbook lists all conditions";
         registry.labeled("ios_condition", help, "name", conditions);

@@ -2,9 +2,9 @@
 
 use super::{Viewer, decode_parts, keep_first, or_empty, shortened};
 use crate::{
+    cluster_query::Parts,
     protobuf::{ClientConnection, ClientWatch, ClientsResponse},
     seam::ConnectionStatus,
-    cluster_query::Parts,
 };
 use bytes::Bytes;
 use iosdb_core::WatchStatus;

@@ -8,7 +8,7 @@
 use super::{Summary, Vocabulary, levels, shortened, sketch::Sketch};
 use hashbrown::HashTable;
 use iosdb_core::{
-    Caller, CallerRef, ConnectionId, Principal, Nanos, Time,
+    Caller, CallerRef, ConnectionId, Nanos, Principal, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
 };
 use std::{collections::BTreeMap, mem, sync::Arc};
@@ -202,7 +202,9 @@ impl Meter {
     fn finish(&mut self, now: Time, request: Followed, response: &ClientResponse) {
         let Followed { client, sample, weight, arrived_at, .. } = request;
         let (is_error, bytes) = match response {
-            ClientResponse::Rejected { rejection, .. } => (!matches!(rejection, Rejection::NotLeader { leader: Some(_) }), 0),
+            ClientResponse::Rejected { rejection, .. } => {
+                (!matches!(rejection, Rejection::NotLeader { leader: Some(_) }), 0)
+            }
             ClientResponse::Written { payload, .. } | ClientResponse::Read { payload, .. } => {
                 ((self.vocabulary.is_rejection)(payload), payload.len())
             }

@@ -14,8 +14,8 @@ pub(crate) mod top;
 pub(crate) use meter::{Meter, Sample};
 
 use crate::{
-    protobuf::MissingMember,
     cluster_query::{Parts, Silence},
+    protobuf::MissingMember,
 };
 use iosdb_core::{
     CallerRef,

@@ -3,14 +3,15 @@
 use super::*;
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, ConnectionId, NodeId, Revision, Nanos, Time,
+    Caller, ConnectionId, Nanos, NodeId, Revision, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
 };
 use iosdb_gateway::messages::iospb::{TopResponse, Traffic};
 use iosdb_store::{Keys, Operation, Reply, encode};
 
 /// Decodes the store's requests, which these tests use as examples.
-const VOCABULARY: Vocabulary = Vocabulary { request: summarize, is_rejection: Reply::is_rejection, ..Vocabulary::OPAQUE };
+const VOCABULARY: Vocabulary =
+    Vocabulary { request: summarize, is_rejection: Reply::is_rejection, ..Vocabulary::OPAQUE };
 
 fn summarize(request: &[u8]) -> Option<Summary<'_>> {
     let iosdb_store::Summary { operation, keys } = iosdb_store::Summary::of_request(request)?;

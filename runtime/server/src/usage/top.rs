@@ -6,8 +6,8 @@ use super::{
     or_empty,
 };
 use crate::{
-    protobuf::{TopClient, TopPrefix, TopResponse, Traffic},
     cluster_query::Parts,
+    protobuf::{TopClient, TopPrefix, TopResponse, Traffic},
 };
 use bytes::Bytes;
 use iosdb_core::Nanos;

@@ -20,7 +20,7 @@ pub use table::help;
 use iosdb_config::{
     ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables,
 };
-use iosdb_core::{Addresses, Configuration, ConfigurationSpec, NodeId, Nanos, message::is_wildcard};
+use iosdb_core::{Addresses, Configuration, ConfigurationSpec, Nanos, NodeId, message::is_wildcard};
 use iosdb_gateway::BCRYPT_COSTS;
 use iosdb_server::ClientLimits;
 use std::path::PathBuf;

@@ -16,7 +16,8 @@ pub(super) enum Treatment {
 #[rustfmt::skip]
 pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "name=default data-dir", "The directory is `NAME.etcd` by default"),
-    (Honoured, "wal-dir", "The journal stays in `--data-dir`. A WAL of etcd in this directory counts as the data of etcd"),
+    (Honoured, "wal-dir",
+        "The journal stays in `--data-dir`. A WAL of etcd in this directory counts as the data of etcd"),
     (Honoured, "initial-cluster-token=etcd-cluster",
         "Stored at a bootstrap or restore, and inherited by joiners. Members with another token are ignored"),
     (Honoured, "force-new-cluster=false",
@@ -94,7 +95,8 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         discovery-cert discovery-key discovery-user discovery-password discovery-insecure-transport=true \
         discovery-insecure-skip-tls-verify=false", "This tunes a feature that is off"),
 
-    (Rejected, "discovery discovery-srv discovery-token discovery-endpoints", "List the members in `--initial-cluster`"),
+    (Rejected, "discovery discovery-srv discovery-token discovery-endpoints",
+        "List the members in `--initial-cluster`"),
     (Rejected, "proxy=off", "Ios serves only version 3 of the API"),
 ];
 

@@ -91,7 +91,10 @@ impl GatewayMetrics {
             store(&self.compactions.get_or_create(&[("cause", name)]), sum(&|counts| counts.compactions[position]));
         }
         for (position, limit) in Limit::ALL.into_iter().enumerate() {
-            store(&self.rejections.get_or_create(&[("limit", limit.name())]), sum(&|counts| counts.rejections[position]));
+            store(
+                &self.rejections.get_or_create(&[("limit", limit.name())]),
+                sum(&|counts| counts.rejections[position]),
+            );
         }
         let mut calls = CallCounts::default();
         threads.values().for_each(|counts| calls.add(&counts.calls));

@@ -63,7 +63,11 @@ impl LeftOut {
                 | CommandReply::Swapped { modified }
                 | CommandReply::NotSwapped { modified } => modified.iter_mut().for_each(renumber),
                 CommandReply::Count(count) => *count -= self.keys_at(*revision),
-                CommandReply::Missing | CommandReply::Omitted | CommandReply::Deleted { .. } | CommandReply::Error(_) | CommandReply::Unrecorded => {}
+                CommandReply::Missing
+                | CommandReply::Omitted
+                | CommandReply::Deleted { .. }
+                | CommandReply::Error(_)
+                | CommandReply::Unrecorded => {}
             }
         }
         renumber(revision);
@@ -86,7 +90,9 @@ mod tests {
             let mut outcome = Outcome::Done { revision: Some(revision), answers };
             left_out.remove_from(&mut outcome);
             let Outcome::Done { revision, answers } = outcome else { panic!("{outcome:?}") };
-            let [CommandReply::Count(count), CommandReply::Written { modified }] = answers[..] else { panic!("{answers:?}") };
+            let [CommandReply::Count(count), CommandReply::Written { modified }] = answers[..] else {
+                panic!("{answers:?}")
+            };
             assert_eq!(revision, modified);
             (revision.unwrap(), count)
         };

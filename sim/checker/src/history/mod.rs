@@ -77,7 +77,13 @@ impl StoreCommand {
 
     /// Whether the verb can modify the store.
     pub fn writes(&self) -> bool {
-        matches!(self, StoreCommand::Put { .. } | StoreCommand::Append { .. } | StoreCommand::Delete { .. } | StoreCommand::Cas { .. })
+        matches!(
+            self,
+            StoreCommand::Put { .. }
+                | StoreCommand::Append { .. }
+                | StoreCommand::Delete { .. }
+                | StoreCommand::Cas { .. }
+        )
     }
 
     /// The key of a single-key verb.
@@ -156,7 +162,10 @@ pub enum CommandReply {
 impl CommandReply {
     /// Whether the answer shows that something was changed.
     pub fn changed(&self) -> bool {
-        matches!(self, CommandReply::Written { .. } | CommandReply::Swapped { .. } | CommandReply::Deleted { found: true })
+        matches!(
+            self,
+            CommandReply::Written { .. } | CommandReply::Swapped { .. } | CommandReply::Deleted { found: true }
+        )
     }
 }
 

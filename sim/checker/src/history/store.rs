@@ -22,7 +22,9 @@ pub fn encode_request(commands: &[StoreCommand]) -> Result<Bytes, BadRequest> {
         let mut range_end = Vec::new();
         let operation = match verb {
             StoreCommand::Get { key } => Operation::get(&key.0),
-            StoreCommand::Exists { key } => Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(&key.0)) }),
+            StoreCommand::Exists { key } => {
+                Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(&key.0)) })
+            }
             StoreCommand::Count => Operation::count(Keys::ALL),
             StoreCommand::List { prefix, limit, from, keys_only } => {
                 let part = if *keys_only { Part::Keys } else { Part::Entries };
@@ -56,7 +58,8 @@ pub fn decode_outcome(request: &[StoreCommand], revision: Revision, reply: &[u8]
     let revision = change_count(revision);
     let answers = match Reply::decode(reply)? {
         Reply::Outcomes(outcomes) if outcomes.len() == request.len() => {
-            let answers = request.iter().zip(&outcomes).map(|(verb, outcome)| convert_response(verb, revision, outcome));
+            let answers =
+                request.iter().zip(&outcomes).map(|(verb, outcome)| convert_response(verb, revision, outcome));
             answers.collect::<Option<_>>().ok_or(DecodeReplyError)?
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
@@ -71,7 +74,9 @@ pub fn decode_outcome(request: &[StoreCommand], revision: Revision, reply: &[u8]
 fn convert_response(verb: &StoreCommand, revision: u64, outcome: &store::OperationReply<'_>) -> Option<CommandReply> {
     Some(match (verb, outcome) {
         (StoreCommand::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
-            Some(pair) => CommandReply::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) },
+            Some(pair) => {
+                CommandReply::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) }
+            }
             None if found.more => CommandReply::Omitted,
             None => CommandReply::Missing,
         },
@@ -87,12 +92,17 @@ fn convert_response(verb: &StoreCommand, revision: u64, outcome: &store::Operati
                 .map(|pair| (pair.key.into(), pair.value.into(), Some(convert_metadata(&pair.metadata))));
             CommandReply::List { pairs: pairs.collect(), more: found.more }
         }
-        (StoreCommand::Put { .. }, store::OperationReply::Written { .. }) => CommandReply::Written { modified: Some(revision) },
-        (StoreCommand::Delete { .. }, store::OperationReply::Deleted(found)) => CommandReply::Deleted { found: found.count > 0 },
+        (StoreCommand::Put { .. }, store::OperationReply::Written { .. }) => {
+            CommandReply::Written { modified: Some(revision) }
+        }
+        (StoreCommand::Delete { .. }, store::OperationReply::Deleted(found)) => {
+            CommandReply::Deleted { found: found.count > 0 }
+        }
         (StoreCommand::Cas { .. }, store::OperationReply::Branch { succeeded: true, .. }) => {
             CommandReply::Swapped { modified: Some(revision) }
         }
-        (StoreCommand::Cas { .. }, store::OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..] {
+        (StoreCommand::Cas { .. }, store::OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..]
+        {
             [store::OperationReply::Found(found)] => CommandReply::NotSwapped { modified: modified(found) },
             _ => return None,
         },
@@ -123,6 +133,9 @@ mod tests {
         let append = StoreCommand::Append { key: Data::from("k"), value: Data::from("v") };
         assert_eq!(encode_request(&[append]), Err(BadRequest::Malformed));
         assert!(decode_outcome(&[StoreCommand::Count], Revision(1), &[9]).is_err());
-        assert!(decode_outcome(&[StoreCommand::Count], Revision(1), &[0]).is_err(), "a reply needs one outcome per verb");
+        assert!(
+            decode_outcome(&[StoreCommand::Count], Revision(1), &[0]).is_err(),
+            "a reply needs one outcome per verb"
+        );
     }
 }

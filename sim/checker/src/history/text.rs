@@ -12,7 +12,7 @@
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
 //! any clock. They are for information only: the order of the lines defines the order of events.
 
-use super::{CommandReply, Data, History, EventPosition, Operation, Outcome, StoreCommand};
+use super::{CommandReply, Data, EventPosition, History, Operation, Outcome, StoreCommand};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -177,7 +177,11 @@ mod tests {
             StoreCommand::List { prefix: "".into(), limit: 3, from: "k".into(), keys_only: true },
         ];
         let transaction = history.invoke(11, 1, transaction);
-        history.end(12, put, Outcome::Done { revision: Some(1), answers: vec![CommandReply::Written { modified: Some(1) }] });
+        history.end(
+            12,
+            put,
+            Outcome::Done { revision: Some(1), answers: vec![CommandReply::Written { modified: Some(1) }] },
+        );
         let lost = history.invoke(13, 0, vec![StoreCommand::Delete { key: "k".into() }]);
         let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
         let value = || Data::from(&[0xff, 0][..]);

@@ -392,7 +392,12 @@ impl<'h> Compiler<'_, 'h> {
         }
     }
 
-    fn compiled_command(&mut self, verb: &'h StoreCommand, answer: &'h CommandReply, is_optional: bool) -> CompiledCommand<'h> {
+    fn compiled_command(
+        &mut self,
+        verb: &'h StoreCommand,
+        answer: &'h CommandReply,
+        is_optional: bool,
+    ) -> CompiledCommand<'h> {
         if let StoreCommand::List { prefix, limit, from, keys_only } = verb {
             return self.list(prefix, *limit, from, *keys_only, answer);
         }
@@ -408,14 +413,18 @@ impl<'h> Compiler<'_, 'h> {
         let values = &mut self.values;
         let action = match (verb, answer) {
             (StoreCommand::Get { .. } | StoreCommand::Exists { .. }, CommandReply::Unrecorded) => Action::Nothing,
-            (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => Action::Expect(values.number(key, &value.0)),
+            (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => {
+                Action::Expect(values.number(key, &value.0))
+            }
             (StoreCommand::Get { .. }, CommandReply::Missing) => Action::Expect(missing),
             (StoreCommand::Exists { .. }, CommandReply::Exists { there: true, .. }) => Action::ExpectNot(missing),
             (StoreCommand::Exists { .. }, CommandReply::Exists { there: false, .. }) => Action::Expect(missing),
             (StoreCommand::Put { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => {
                 Action::Put(values.number(key, &value.0))
             }
-            (StoreCommand::Append { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => Action::Append(&value.0),
+            (StoreCommand::Append { value, .. }, CommandReply::Unrecorded | CommandReply::Written { .. }) => {
+                Action::Append(&value.0)
+            }
             (StoreCommand::Delete { .. }, CommandReply::Unrecorded) => Action::Put(missing),
             (StoreCommand::Delete { .. }, CommandReply::Deleted { found: true }) => Action::Remove,
             (StoreCommand::Delete { .. }, CommandReply::Deleted { found: false }) => Action::Expect(missing),

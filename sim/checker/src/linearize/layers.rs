@@ -35,9 +35,11 @@ fn register(random: &mut Random, _: usize) -> Vec<StoreCommand> {
     vec![match random.below(3) {
         0 => StoreCommand::Get { key },
         1 => StoreCommand::Put { key, value: small_value(random) },
-        _ => {
-            StoreCommand::Cas { key, expected: (!random.percent(25)).then(|| small_value(random)), value: small_value(random) }
-        }
+        _ => StoreCommand::Cas {
+            key,
+            expected: (!random.percent(25)).then(|| small_value(random)),
+            value: small_value(random),
+        },
     }]
 }
 
@@ -60,9 +62,11 @@ fn kv(random: &mut Random, number: usize) -> Vec<StoreCommand> {
         4 => StoreCommand::Exists { key },
         5 if random.percent(60) => StoreCommand::Count,
         5 => list(random, key),
-        6 => {
-            StoreCommand::Cas { key, expected: (!random.percent(40)).then(|| small_value(random)), value: small_value(random) }
-        }
+        6 => StoreCommand::Cas {
+            key,
+            expected: (!random.percent(40)).then(|| small_value(random)),
+            value: small_value(random),
+        },
         _ => StoreCommand::Get { key },
     }]
 }

@@ -366,7 +366,9 @@ impl Mismatch {
 /// Whether an operation has changed the store, or may have done so.
 fn may_have_changed_the_store(operation: &Operation) -> bool {
     match &operation.outcome {
-        Outcome::Done { answers, .. } => answers.iter().any(|answer| answer.changed() || *answer == CommandReply::Unrecorded),
+        Outcome::Done { answers, .. } => {
+            answers.iter().any(|answer| answer.changed() || *answer == CommandReply::Unrecorded)
+        }
         Outcome::Unknown => true,
         Outcome::NotDone => false,
     }

@@ -70,7 +70,13 @@ impl Store {
         self.revision = revision;
     }
 
-    fn perform_command(&mut self, verb: &StoreCommand, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> CommandReply {
+    fn perform_command(
+        &mut self,
+        verb: &StoreCommand,
+        revision: u64,
+        bytes_left: &mut usize,
+        undo: &mut Vec<Change>,
+    ) -> CommandReply {
         match verb {
             StoreCommand::Get { key } => match self.entries.get(key) {
                 None => CommandReply::Missing,
@@ -87,7 +93,9 @@ impl Store {
                 CommandReply::Exists { there: modified.is_some(), modified }
             }
             StoreCommand::Count => CommandReply::Count(self.entries.len() as u64),
-            StoreCommand::List { prefix, limit, from, keys_only } => self.list(prefix, *limit, from, *keys_only, bytes_left),
+            StoreCommand::List { prefix, limit, from, keys_only } => {
+                self.list(prefix, *limit, from, *keys_only, bytes_left)
+            }
             StoreCommand::Put { key, value } => {
                 self.put(key, value, revision, undo);
                 CommandReply::Written { modified: Some(revision) }

@@ -91,7 +91,9 @@ pub(super) fn full_label(request: &[StoreCommand], answers: &[CommandReply]) -> 
 
 fn command_label(verb: &StoreCommand, answer: Option<&CommandReply>) -> String {
     let observed = match answer {
-        None | Some(CommandReply::Unrecorded | CommandReply::Written { .. } | CommandReply::Swapped { .. }) => String::new(),
+        None | Some(CommandReply::Unrecorded | CommandReply::Written { .. } | CommandReply::Swapped { .. }) => {
+            String::new()
+        }
         Some(CommandReply::Value { value, .. }) => format!(": {value:?}"),
         Some(CommandReply::Missing) => ": none".into(),
         Some(CommandReply::Omitted) => ": too large".to_string(),
@@ -111,7 +113,9 @@ fn command_label(verb: &StoreCommand, answer: Option<&CommandReply>) -> String {
         StoreCommand::Put { key, value } => format!("put{} {value:?}", key_text(key)),
         StoreCommand::Append { key, value } => format!("append{} {value:?}", key_text(key)),
         StoreCommand::Delete { key } => format!("delete{}", key_text(key)),
-        StoreCommand::Cas { key, expected: Some(expected), value } => format!("cas{} {expected:?} {value:?}", key_text(key)),
+        StoreCommand::Cas { key, expected: Some(expected), value } => {
+            format!("cas{} {expected:?} {value:?}", key_text(key))
+        }
         StoreCommand::Cas { key, expected: None, value } => format!("cas{} none {value:?}", key_text(key)),
     };
     command_text + &observed

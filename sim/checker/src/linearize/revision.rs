@@ -262,7 +262,9 @@ fn effects(history: &History) -> BTreeMap<usize, Effect> {
     let effect = |verb: &StoreCommand| {
         let mut verb = verb.clone();
         match (&mut verb, &observed) {
-            (StoreCommand::Put { value, .. } | StoreCommand::Cas { value, .. }, Some(observed)) if !observed.contains(value) => {
+            (StoreCommand::Put { value, .. } | StoreCommand::Cas { value, .. }, Some(observed))
+                if !observed.contains(value) =>
+            {
                 *value = Data::default();
                 (verb, true)
             }

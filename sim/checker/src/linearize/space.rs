@@ -79,30 +79,32 @@ impl Space {
         current.clear();
         current.extend_from_slice(self.values(state));
         let (commands_from, commands_to) = component.ops[op].commands;
-        let fits = (commands_from..commands_to).all(|command_index| match &component.commands[command_index as usize] {
-            CompiledCommand::Key(key, action) => match apply(&mut component.values, *key, *action, current[*key as usize])
-            {
-                Some(value) => {
-                    current[*key as usize] = value;
-                    true
+        let fits =
+            (commands_from..commands_to).all(|command_index| match &component.commands[command_index as usize] {
+                CompiledCommand::Key(key, action) => {
+                    match apply(&mut component.values, *key, *action, current[*key as usize]) {
+                        Some(value) => {
+                            current[*key as usize] = value;
+                            true
+                        }
+                        None => false,
+                    }
                 }
-                None => false,
-            },
-            CompiledCommand::Count(count) => {
-                *count == (0..).zip(&current).filter(|(key, value)| is_present(*key, **value)).count() as u64
-            }
-            CompiledCommand::List { from, to, limit, pairs, more } => {
-                let present = (*from..*to)
-                    .map(|key| (key, current[key as usize]))
-                    .filter(|(key, value)| is_present(*key, *value));
-                let is_equal = |(present, listed): ((u32, u32), &(u32, u32))| {
-                    present.0 == listed.0 && [present.1, NONE].contains(&listed.1)
-                };
-                let count = present.clone().count();
-                let is_listed = pairs.len() == count.min(*limit as usize) && present.zip(pairs).all(is_equal);
-                is_listed && *more == (count > pairs.len())
-            }
-        });
+                CompiledCommand::Count(count) => {
+                    *count == (0..).zip(&current).filter(|(key, value)| is_present(*key, **value)).count() as u64
+                }
+                CompiledCommand::List { from, to, limit, pairs, more } => {
+                    let present = (*from..*to)
+                        .map(|key| (key, current[key as usize]))
+                        .filter(|(key, value)| is_present(*key, *value));
+                    let is_equal = |(present, listed): ((u32, u32), &(u32, u32))| {
+                        present.0 == listed.0 && [present.1, NONE].contains(&listed.1)
+                    };
+                    let count = present.clone().count();
+                    let is_listed = pairs.len() == count.min(*limit as usize) && present.zip(pairs).all(is_equal);
+                    is_listed && *more == (count > pairs.len())
+                }
+            });
         let is_unchanged = fits && current[..] == *self.values(state);
         self.scratch = current;
         match (fits, is_unchanged) {

@@ -184,8 +184,10 @@ impl Mutation {
         let pick = |draw: &mut Random, among: &[usize]| (!among.is_empty()).then(|| among[draw.below(among.len())]);
         match self {
             Mutation::OlderValue => {
-                let reads: Vec<usize> =
-                    done.into_iter().filter(|id| !sample.planned[*id].request.iter().any(StoreCommand::writes)).collect();
+                let reads: Vec<usize> = done
+                    .into_iter()
+                    .filter(|id| !sample.planned[*id].request.iter().any(StoreCommand::writes))
+                    .collect();
                 let id = pick(draw, &reads)?;
                 let position = sample.effect_order.iter().position(|other| *other == id)?;
                 let earlier = draw.below(position + 1);
@@ -210,8 +212,10 @@ impl Mutation {
                 sample.planned[one].outcome = std::mem::replace(&mut sample.planned[other_id].outcome, outcome);
             }
             Mutation::DoubledEffect => {
-                let writes: Vec<usize> =
-                    done.into_iter().filter(|id| sample.planned[*id].request.iter().any(StoreCommand::writes)).collect();
+                let writes: Vec<usize> = done
+                    .into_iter()
+                    .filter(|id| sample.planned[*id].request.iter().any(StoreCommand::writes))
+                    .collect();
                 let id = pick(draw, &writes)?;
                 let position = sample.effect_order.iter().position(|other| *other == id)?;
                 let repeat_at = position + 1 + draw.below(sample.effect_order.len() - position);
@@ -304,7 +308,10 @@ fn every_layer_accepts_the_histories_of_an_atomic_object() {
         assert!(naive_accepts(&history), "seed {seed}\n{history}");
         assert!(revision_accepts(&history), "seed {seed}\n{history}");
         let verdict = check_with_linearization_order(&history, &executed);
-        assert!(matches!(verdict, Verdict::Ok { layer: Layer::ReportedOrder, .. }), "seed {seed}: {verdict:?}\n{history}");
+        assert!(
+            matches!(verdict, Verdict::Ok { layer: Layer::ReportedOrder, .. }),
+            "seed {seed}: {verdict:?}\n{history}"
+        );
         assert!(naive_accepts(&without_revisions(&sample).history().0), "seed {seed}\n{history}");
     }
 }
@@ -322,7 +329,11 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
             let (history, executed) = sample.history();
             let legal = naive_accepts(&history);
             assert_eq!(revision_accepts(&history), legal, "{mutation:?}, seed {seed}\n{history}");
-            assert_eq!(check_with_linearization_order(&history, &executed).is_ok(), legal, "{mutation:?}, seed {seed}\n{history}");
+            assert_eq!(
+                check_with_linearization_order(&history, &executed).is_ok(),
+                legal,
+                "{mutation:?}, seed {seed}\n{history}"
+            );
             tried += 1;
             caught += u32::from(!legal);
             caught_without_revisions += u32::from(!naive_accepts(&without_revisions(&sample).history().0));
@@ -474,7 +485,9 @@ fn model_matches_real_store() {
     let large = |text: &str| Data::from(&*text.repeat(700 << 10));
     for at in 0..3000 {
         let request = match at {
-            2000..2004 => vec![StoreCommand::Put { key: Data::from(["w", "x", "y", "z"][at - 2000]), value: large("l") }],
+            2000..2004 => {
+                vec![StoreCommand::Put { key: Data::from(["w", "x", "y", "z"][at - 2000]), value: large("l") }]
+            }
             2004 => ["w", "x", "y", "a", "z"].map(|key| StoreCommand::Get { key: key.into() }).to_vec(),
             2005 => vec![StoreCommand::list("", 100), StoreCommand::Get { key: "a".into() }],
             // The store refuses a request that writes a key twice.

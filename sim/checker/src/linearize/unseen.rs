@@ -85,14 +85,18 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h StoreCommand, is_un
         appends: false,
     };
     match (verb, observed) {
-        (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => Some(Access { observes: Some(Some(value)), ..base }),
+        (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => {
+            Some(Access { observes: Some(Some(value)), ..base })
+        }
         (StoreCommand::Get { .. }, CommandReply::Missing) => Some(Access { observes: Some(None), ..base }),
         (StoreCommand::Put { value, .. }, _) => Some(Access { writes: Some(value), ..base }),
         (StoreCommand::Append { value, .. }, _) => Some(Access { writes: Some(value), appends: true, ..base }),
         (StoreCommand::Cas { expected, .. }, CommandReply::NotSwapped { .. }) => {
             Some(Access { observes: Some(expected.as_ref()), observes_mismatch: true, ..base })
         }
-        (StoreCommand::Cas { expected, value, .. }, observed) if is_unknown || matches!(observed, CommandReply::Swapped { .. }) => {
+        (StoreCommand::Cas { expected, value, .. }, observed)
+            if is_unknown || matches!(observed, CommandReply::Swapped { .. }) =>
+        {
             Some(Access { observes: Some(expected.as_ref()), writes: Some(value), ..base })
         }
         _ => None,

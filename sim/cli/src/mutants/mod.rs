@@ -22,11 +22,11 @@ mod tree;
 mod regression;
 
 pub use bench::Bench;
+pub use regression::scenario_files;
 pub use search::{Simulator, Trial};
 pub use spec::{Spec, load, sample};
 pub use table::{table, verdict};
 pub use tree::Tree;
-pub use regression::scenario_files;
 
 fn read(file: &std::path::Path) -> Result<String, String> {
     std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))

@@ -119,7 +119,9 @@ mod tests {
             }
         }
         let unsought = specs.iter().filter(|spec| spec.seeds.is_none() && !files.contains_key(&spec.name));
-        problems.extend(unsought.map(|spec| format!("the bug {} has neither `seeds` nor a regression scenario", spec.name)));
+        problems.extend(
+            unsought.map(|spec| format!("the bug {} has neither `seeds` nor a regression scenario", spec.name)),
+        );
         assert!(problems.is_empty(), "{}\nSee CONTRIBUTING.md.", problems.join("\n"));
     }
 }

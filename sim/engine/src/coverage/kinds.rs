@@ -11,7 +11,8 @@ use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown,
     client::ClientInput,
     message::{
-        Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRejection, PeerMessage, Quarantine, ReadMode, Rejection,
+        Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRejection, PeerMessage, Quarantine, ReadMode,
+        Rejection,
     },
     permissions::Denial,
 };
@@ -79,7 +80,9 @@ kinds! {
     ReadMode { Leader Participant Stale };
     StoreCommand { Get Exists Count List Put Delete Cas } never { Append };
     // The answers in the `never` list do not occur as long as replies stay below their size limit.
-    CommandReply { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
+    CommandReply {
+        Value Missing Exists Count List Written Deleted Swapped NotSwapped
+    } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Sizes Compact RaiseRevision
         DescribeLeases PlanUndo AllowRewrites AllowLarge Alarm Backup Auth Changes RevisionAt

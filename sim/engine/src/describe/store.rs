@@ -1,7 +1,7 @@
 //! Requests and replies of the store in the words of its [text commands](iosdb_store::text). What those cannot say is
 //! written in their style.
 
-use super::{summarize, duration, fields::command, joined, quoted, shortened, transaction};
+use super::{duration, fields::command, joined, quoted, shortened, summarize, transaction};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Compare, Keys, List, Operation, Part, Put, PutLease, Range, Relation, Target, text::format_reply};
 

@@ -10,10 +10,10 @@ use super::{
     text::Commentary,
 };
 use crate::{
+    describe::{duration, with_short_durations, with_short_indexes},
+    explanation::{Course, Overview},
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
-    explanation::{Course, Overview},
-    describe::{duration, with_short_durations, with_short_indexes},
     world::{
         network::BlockId,
         scheduled::IncarnationNumber,
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome as CommandReply;
-use iosdb_core::{Index, NodeId, NodeSet, NodeEvent, OpId, Nanos as Length, Time, View, journal::Fact};
+use iosdb_core::{Index, Nanos as Length, NodeEvent, NodeId, NodeSet, OpId, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
 /// Maximum number of characters in a displayed text. A longer text is truncated, and a suffix says how many characters

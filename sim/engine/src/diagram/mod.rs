@@ -18,10 +18,10 @@ mod tests;
 mod text;
 
 use crate::{
+    describe::clock,
+    explanation::is_short,
     outcome::Outcome,
     scenario::Scenario,
-    explanation::is_short,
-    describe::clock,
     world::{
         World,
         timeline::{Part, Timeline},

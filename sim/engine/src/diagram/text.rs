@@ -2,9 +2,9 @@
 
 use super::model::ScenarioLine;
 use crate::{
+    explanation::{Narrator, Sentence},
     outcome::Outcome,
     scenario::{Scenario, parse::with_line_numbers},
-    explanation::{Narrator, Sentence},
     world::trace_event::TraceEvent,
 };
 use iosdb_core::Time;

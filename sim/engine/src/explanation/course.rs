@@ -2,12 +2,12 @@
 
 use super::{count_with_noun, narrator::step_down_reason};
 use crate::{
-    scenario::{Action, Endpoint, Scenario},
     describe::{duration, with_short_durations, with_short_indexes},
+    scenario::{Action, Endpoint, Scenario},
     world::trace_event::{Loss, TraceEvent},
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Epoch, NodeId, NodeEvent, StepDown, Time, View};
+use iosdb_core::{Epoch, NodeEvent, NodeId, StepDown, Time, View};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -82,12 +82,17 @@ impl Course {
 
     pub(crate) fn on_event(&mut self, Time(at): Time, event: &TraceEvent) {
         // A leader that moves to a higher view of its own, as it does for each new configuration, stays the leader.
-        if matches!(event, TraceEvent::NodeEvent { node_event: NodeEvent::SteppedDown { why: StepDown::Renewed, .. }, .. }) {
+        if matches!(
+            event,
+            TraceEvent::NodeEvent { node_event: NodeEvent::SteppedDown { why: StepDown::Renewed, .. }, .. }
+        ) {
             return;
         }
         self.record_incident(at, event);
         match event {
-            TraceEvent::NodeEvent { node_event: NodeEvent::Leading { view, .. }, .. } if self.leader() < Some(*view) => {
+            TraceEvent::NodeEvent { node_event: NodeEvent::Leading { view, .. }, .. }
+                if self.leader() < Some(*view) =>
+            {
                 self.leaders.push((at, Some(*view)));
             }
             TraceEvent::NodeEvent { node, node_event: NodeEvent::SteppedDown { .. } }
@@ -192,7 +197,9 @@ impl Course {
                 self.crashes.insert(*node, self.incidents.len());
                 self.add(at, Some(*node), kind, &format!("{} {verb}", self.name(*node)), 2);
             }
-            (TraceEvent::PowerLost { node, crash_corruption }, _) if crash_corruption.lost + crash_corruption.torn > 0 => {
+            (TraceEvent::PowerLost { node, crash_corruption }, _)
+                if crash_corruption.lost + crash_corruption.torn > 0 =>
+            {
                 let Some(crash) = self.crashes.get(node) else { return };
                 let writes = count_with_noun(crash_corruption.lost + crash_corruption.torn, "unsynced write");
                 self.incidents[*crash].text += &format!(", {writes} lost or torn");

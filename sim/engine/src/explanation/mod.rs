@@ -10,11 +10,11 @@ mod narrator;
 mod overview;
 
 use crate::{
+    describe::{clock, with_short_indexes},
     guard::run_catching_panics,
     outcome::{Outcome, first_ineffective_line},
     scenario::Scenario,
     shrink::Candidate,
-    describe::{clock, with_short_indexes},
     world::World,
 };
 pub(crate) use course::Course;

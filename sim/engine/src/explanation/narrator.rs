@@ -2,15 +2,15 @@
 
 use super::count_with_noun;
 use crate::{
-    scenario::{Endpoint, Line, Scenario, argument::Keyword, check::OPERATIONS_MAX},
     describe::{self, with_short_durations, with_short_indexes},
+    scenario::{Endpoint, Line, Scenario, argument::Keyword, check::OPERATIONS_MAX},
     world::{
         disk::CrashCorruption,
         trace_event::{Loss, Reply, TraceEvent},
     },
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Index, NodeId, NodeEvent, Nanos, StepDown, Time, View, client::ClientEvent, journal::Fact};
+use iosdb_core::{Index, Nanos, NodeEvent, NodeId, StepDown, Time, View, client::ClientEvent, journal::Fact};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -358,7 +358,9 @@ impl Narrator {
                     "c{client}'s process dies with all pending operations, and a new one replaces it."
                 ));
             }
-            TraceEvent::LockRequest { client, text, .. } if self.is_detailed => return Some(format!("c{client} {text}.")),
+            TraceEvent::LockRequest { client, text, .. } if self.is_detailed => {
+                return Some(format!("c{client} {text}."));
+            }
             TraceEvent::ClientEvent { node_event: ClientEvent::Retried { .. }, .. } => self.summary.retries += 1,
             _ => {}
         }

@@ -167,8 +167,9 @@ fn a_paused_client_is_no_outage() {
 #[test]
 fn the_cause_of_an_outage_is_listed_among_many_faults() {
     let pauses: String = (10..40).map(|n| format!("at {n}00ms crash n4 process for=10ms\n")).collect();
-    let story =
-        explanation(&format!("cluster members=5\n{pauses}at 6s partition n0 | n1 | n2 | n3 | n4\nrun 8s\nliveness off"));
+    let story = explanation(&format!(
+        "cluster members=5\n{pauses}at 6s partition n0 | n1 | n2 | n3 | n4\nrun 8s\nliveness off"
+    ));
     assert_contains_in_order(&story, &["6.000 s    - partition", "OUTAGE", "steps down"]);
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The core has no hook for this. Each event is a line of the scenario, so the shrinker can remove it.
 
-use super::{sampler::Sampler, rare::when};
+use super::{rare::when, sampler::Sampler};
 use crate::scenario::{
     Action, ClientId, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target,
     faults::{Blocked, Disconnect, Echo, FillDisk, Pause, Reject, Transfer},
@@ -89,8 +89,7 @@ fn timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
 fn rejections(rng: &mut Sampler, scenario: &mut Scenario) {
     at_moments(rng, scenario, 8, |rng, scenario| {
         if rng.one_in(3) {
-            return Disconnect { client: ClientId(rng.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }
-                .into();
+            return Disconnect { client: ClientId(rng.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }.into();
         }
         let fault_duration = Some(Nanos(timeout(rng, scenario).0 / 4)).into();
         FillDisk { node: Target::It, blocked: Blocked(rng.coin()), fault_duration }.into()
@@ -116,7 +115,12 @@ fn late_messages(rng: &mut Sampler, scenario: &mut Scenario) {
 }
 
 /// Plans up to `count_max` actions, each within a message delay after one of the [`MOMENTS`].
-fn at_moments(rng: &mut Sampler, scenario: &mut Scenario, count_max: u64, action: fn(&mut Sampler, &Scenario) -> Action) {
+fn at_moments(
+    rng: &mut Sampler,
+    scenario: &mut Scenario,
+    count_max: u64,
+    action: fn(&mut Sampler, &Scenario) -> Action,
+) {
     for _ in 0..rng.range(count_max / 2, count_max) {
         let (event, occurrences) = *rng.pick(MOMENTS);
         let (nth, delay) = (rng.range(1, occurrences), rng.log_uniform_nanos(1_000, scenario.network.delay.1.0));

@@ -1,7 +1,7 @@
 //! Generates configuration changes. They come at any time, often close to each other or to an election. Some members
 //! crash just when they enter the next epoch, and some learn late that their epoch has ended.
 
-use super::{cluster::has_default_modes, sampler::Sampler, extend_timeouts, rare::has_long_timeouts};
+use super::{cluster::has_default_modes, extend_timeouts, rare::has_long_timeouts, sampler::Sampler};
 use crate::{
     scenario::{
         Action, Condition, Delivery, Endpoint, EventKind, FaultDuration, Flap, Line, MessageKind, NodeSelector,
@@ -11,13 +11,12 @@ use crate::{
     world::fault_budget::has_honest_intersection,
 };
 use iosdb_core::{
-    Configuration, ConfigurationSpec, Epoch, NodeId, NodeSet, Participant, QuorumSpec, Setting, Nanos, Time, View,
+    Configuration, ConfigurationSpec, Epoch, Nanos, NodeId, NodeSet, Participant, QuorumSpec, Setting, Time, View,
 };
 
 /// Adds configuration changes to the plan. A `calm` scenario is one that gets no faults.
 pub(super) fn changes(rng: &mut Sampler, scenario: &mut Scenario, calm: bool) {
-    let has_late_epoch_end =
-        !calm && !has_default_modes(scenario.seed) && rng.coin() && late_epoch_end(rng, scenario);
+    let has_late_epoch_end = !calm && !has_default_modes(scenario.seed) && rng.coin() && late_epoch_end(rng, scenario);
     let may_stop_members = !has_long_timeouts(scenario);
     if !calm && rng.one_in(3) && may_stop_members {
         crash_on_new_epoch(rng, scenario);

@@ -1,7 +1,7 @@
 //! Draws the kinds of clients of a seed. Each kind is drawn independently of the others, and of all faults.
 
 use super::sampler::{Sampler, Substream};
-use crate::scenario::{LockRequestKind, EtcdWorkload, Scenario, Workload};
+use crate::scenario::{EtcdWorkload, LockRequestKind, Scenario, Workload};
 
 /// A `calm` scenario is one that gets no faults.
 pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {

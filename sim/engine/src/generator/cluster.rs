@@ -5,7 +5,7 @@ use crate::{
     choice::round_to_two_digits,
     scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Scenario, Workload},
 };
-use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Nanos, journal::segment_bytes_min};
+use iosdb_core::{Delegate, Nanos, NodeId, NodeSet, Participant, QuorumSpec, Seal, journal::segment_bytes_min};
 
 /// Whether the cluster starts with three or five members, and with the quorum and the modes that are shipped. Some
 /// faults change those later, so the share is well above one half.

@@ -7,9 +7,9 @@
 use super::{changes, sampler::Sampler};
 use crate::scenario::{
     Action, Condition, Endpoint, FaultDuration, Flap, Line, Scenario, Target,
-    faults::{Change, Clog, Crash, Cut, Corruption, Isolate, Members, Power, Rot, BitRotPart, Transfer},
+    faults::{BitRotPart, Change, Clog, Corruption, Crash, Cut, Isolate, Members, Power, Rot, Transfer},
 };
-use iosdb_core::{NodeId, NodeSet, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, NodeSet, Time};
 
 /// Adds up to three groups of overlapping procedures.
 pub(super) fn combinations(rng: &mut Sampler, scenario: &mut Scenario) {
@@ -101,6 +101,10 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn procedures_overlap() {
-        check_coverage_points_in(450, combinations, &[(CoveragePoint::TransferDuringChange, 12), (CoveragePoint::ChangeDuringRepair, 6)]);
+        check_coverage_points_in(
+            450,
+            combinations,
+            &[(CoveragePoint::TransferDuringChange, 12), (CoveragePoint::ChangeDuringRepair, 6)],
+        );
     }
 }

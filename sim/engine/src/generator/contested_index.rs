@@ -6,7 +6,7 @@
 //! next leader proposes at the index. The generator then adds faults that isolate this leader right after its proposal
 //! and delay its `Accept` messages. Up to that proposal, the next dry run is identical to the previous one.
 
-use super::{sampler::Sampler, dry_run::trigger_points};
+use super::{dry_run::trigger_points, sampler::Sampler};
 use crate::{
     scenario::{
         Action, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target, Trigger,

@@ -1,20 +1,20 @@
 //! Generates the faults of a seed: the lines of its plan, and attacks on leader leases. Also chooses the leader lease,
 //! and the *stable* members, whose faults end for the liveness phase.
 
-use super::{FaultKinds, sampler::Sampler, links::order, rare::when, single_faults::single_faults};
+use super::{FaultKinds, links::order, rare::when, sampler::Sampler, single_faults::single_faults};
 use crate::{
     choice::round_to_two_digits,
     scenario::{
         Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
         Percent, Scenario, Target, Trigger,
         faults::{
-            CopyDisk, Crash, CrashAll, Corruption, Isolate, Lie, MakeReadable, Partition, Pause, Power, Ppm, RestoreDisk, Rot,
-            BitRotPart, Sides, Skew, WipeDisk,
+            BitRotPart, CopyDisk, Corruption, Crash, CrashAll, Isolate, Lie, MakeReadable, Partition, Pause, Power,
+            Ppm, RestoreDisk, Rot, Sides, Skew, WipeDisk,
         },
     },
     world::fault_budget::has_honest_intersection,
 };
-use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Nanos, Time, View};
+use iosdb_core::{Index, Lease, Nanos, NodeId, NodeSet, Options, Time, View};
 
 /// Enables a leader lease whose bound on clock error equals the worst drift of the scenario's clocks. That drift is
 /// often far worse than that of real hardware.
@@ -67,10 +67,8 @@ fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
             sides[0].push(Endpoint::Client(0));
             sides[1].extend((1..cluster.clients).map(Endpoint::Client));
         }
-        let (at, duration) = (
-            rng.log_uniform_nanos(timeout / 8, timeout * 2),
-            Some(Nanos(rng.log_uniform_nanos(timeout, timeout * 4))),
-        );
+        let (at, duration) =
+            (rng.log_uniform_nanos(timeout / 8, timeout * 2), Some(Nanos(rng.log_uniform_nanos(timeout, timeout * 4))));
         if rng.coin() {
             let successor = others.swap_remove(rng.range(0, others.len() as u64 - 1) as usize);
             let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
@@ -430,7 +428,13 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     let node = Target::Node(NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
-    let damage = *rng.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable, Corruption::Misdirected, Corruption::Older]);
+    let damage = *rng.pick(&[
+        Corruption::Whole,
+        Corruption::Zero,
+        Corruption::Unreadable,
+        Corruption::Misdirected,
+        Corruption::Older,
+    ]);
     let rot = Rot { node, part: BitRotPart::Segment, index: None, damage }.into();
     let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
     for (at, action) in
@@ -440,7 +444,8 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     if damage == Corruption::Unreadable && rng.coin() {
         let at = Time(rng.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
-        for action in [MakeReadable { node }.into(), Crash { node, power: Power(rng.coin()), restart_after: downtime }.into()]
+        for action in
+            [MakeReadable { node }.into(), Crash { node, power: Power(rng.coin()), restart_after: downtime }.into()]
         {
             scenario.plan.push(Line { condition: Condition::At(at), action });
         }
@@ -449,16 +454,15 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// Corrupts parts of a node's disk. The scrubber finds the damage, or the start after a crash that follows soon.
 fn rot(rng: &mut Sampler, scenario: &mut Scenario) {
-    use Corruption::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
     use BitRotPart::{Body, Identity, Slot, Snapshot};
+    use Corruption::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
     let node = Target::Node(NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
     for _ in 0..rng.log_uniform(1, 6) {
         let part = *rng.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
         let damage = *rng.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
-        let index =
-            if matches!(part, Body | Slot) && rng.coin() { Some(Index(rng.log_uniform(1, 64))) } else { None };
+        let index = if matches!(part, Body | Slot) && rng.coin() { Some(Index(rng.log_uniform(1, 64))) } else { None };
         let action = Rot { node, part, index, damage }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }

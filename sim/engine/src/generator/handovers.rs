@@ -5,9 +5,9 @@ use super::sampler::Sampler;
 use crate::scenario::{
     Action, Condition, Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Percent, Scenario,
     Target, Trigger,
-    faults::{Blocked, Crash, Corruption, FillDisk, Partition, Pause, Power, Rot, BitRotPart, Sides, Transfer},
+    faults::{BitRotPart, Blocked, Corruption, Crash, FillDisk, Partition, Pause, Power, Rot, Sides, Transfer},
 };
-use iosdb_core::{NodeId, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Time};
 
 /// Adds transfers in one of the circumstances that this module covers. An unreachable old leader is most dangerous if
 /// leaders serve reads under a lease, so clusters with leader leases get that case most often.
@@ -141,7 +141,10 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn each_transfer_coverage_point_is_reached() {
-        check_coverage_points(corrupted_successor, &[(CoveragePoint::TransferToIncomplete, 4), (CoveragePoint::TransferToStateless, 4)]);
+        check_coverage_points(
+            corrupted_successor,
+            &[(CoveragePoint::TransferToIncomplete, 4), (CoveragePoint::TransferToStateless, 4)],
+        );
         check_coverage_points(blocked_quorum, &[(CoveragePoint::TransferWithoutQuorum, 12)]);
         // The situation needs a leader lease, which only one seed in seven has.
         check_coverage_points_in(500, unreachable_old_leaders, &[(CoveragePoint::TransferFromUnreachableLeader, 4)]);

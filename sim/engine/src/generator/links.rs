@@ -6,7 +6,7 @@ use crate::scenario::{
     Action, Cluster, Endpoint, FaultDuration, Flap, Order, RankedBy, Scenario,
     faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
 };
-use iosdb_core::{NodeId, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Time};
 
 /// Draws a partition. With probability 1/16 it has no end of its own: it lasts until the liveness phase, the final
 /// phase of a run, which heals only the links among the scenario's stable members. Any other partition is temporary,

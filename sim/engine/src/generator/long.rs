@@ -9,13 +9,13 @@ use super::{
     sampler::Sampler,
 };
 use crate::scenario::{
-    Action, LockRequestKind, ClientId, Cluster, Endpoint, EtcdWorkload, Liveness, Percent, Scenario, Target, Workload,
+    Action, ClientId, Cluster, Endpoint, EtcdWorkload, Liveness, LockRequestKind, Percent, Scenario, Target, Workload,
     faults::{
-        Blocked, Crash, CrashClient, Corruption, Disconnect, FillDisk, Inspect, Isolate, Partition, Pause, PauseClient,
-        Power, Rot, BitRotPart, Sides, Stop, Transfer,
+        BitRotPart, Blocked, Corruption, Crash, CrashClient, Disconnect, FillDisk, Inspect, Isolate, Partition, Pause,
+        PauseClient, Power, Rot, Sides, Stop, Transfer,
     },
 };
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 
 const BURSTS: u64 = 5;
 const BURST: Nanos = Nanos::secs(20);

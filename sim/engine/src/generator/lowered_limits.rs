@@ -2,7 +2,7 @@
 //! are not built for overload get low limits. Some of these scenarios also disable retries or snapshots, because both
 //! can hide a bug that occurs at a limit.
 
-use super::{combinations::add, sampler::Sampler, rare};
+use super::{combinations::add, rare, sampler::Sampler};
 use crate::{
     coverage::lowered::{Cost, GATEWAY_PREFIX, LOWERED},
     scenario::{
@@ -12,7 +12,7 @@ use crate::{
         fields::Record,
     },
 };
-use iosdb_core::{Configuration, Limits, Options, Nanos};
+use iosdb_core::{Configuration, Limits, Nanos, Options};
 use iosdb_store::WorkLimits;
 
 /// The maximum link delay at which one round trip per entry or event still fits into the liveness phase. That is the

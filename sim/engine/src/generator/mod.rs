@@ -46,20 +46,20 @@ use crate::{
 use changes::changes;
 use cluster::{clocks, cluster, disk, has_default_modes, links, pipeline, workload};
 use contested_index::contested_index;
-pub(crate) use sampler::Sampler;
-use sampler::Substream;
 use faults::{
     corrupt_segment, exceed_fault_budget, gap, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
     wipe_non_stable_member,
 };
 use handovers::handovers;
-use iosdb_core::{Participant, Nanos};
+use iosdb_core::{Nanos, Participant};
 use links::queue_capacity;
 use overload::{add_burst, overloaded};
 use points::faults_at_points;
 pub use profile::Profile;
 use rare::add_rare_fault;
 use repairs::repairs;
+pub(crate) use sampler::Sampler;
+use sampler::Substream;
 use spared_core::spared_core;
 
 /// One seed out of this many has the default settings, unless its cluster is built for overload.
@@ -500,11 +500,18 @@ pub(super) mod tests {
     }
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
-    pub(super) fn check_coverage_points(add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(CoveragePoint, u64)]) {
+    pub(super) fn check_coverage_points(
+        add_faults: fn(&mut Sampler, &mut Scenario),
+        expected: &[(CoveragePoint, u64)],
+    ) {
         check_coverage_points_in(150, add_faults, expected);
     }
 
-    pub(super) fn check_coverage_points_in(seeds: u64, add_faults: fn(&mut Sampler, &mut Scenario), expected: &[(CoveragePoint, u64)]) {
+    pub(super) fn check_coverage_points_in(
+        seeds: u64,
+        add_faults: fn(&mut Sampler, &mut Scenario),
+        expected: &[(CoveragePoint, u64)],
+    ) {
         let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
         for seed in 0..seeds {
             let mut scenario = with_whole_replies(seed);

@@ -3,14 +3,14 @@
 
 use super::{
     combinations::add,
-    sampler::{Sampler, Substream},
     rare::has_long_timeouts,
+    sampler::{Sampler, Substream},
 };
 use crate::scenario::{
     Action, Condition, Override, Scenario, Target, Trigger,
     faults::{AutoReplace, CloneMember, Rot, SetDate, Shift},
 };
-use iosdb_core::{Index, NodeSet, Nanos, backup::RESTORE_GAP};
+use iosdb_core::{Index, Nanos, NodeSet, backup::RESTORE_GAP};
 
 pub(super) fn add_operators(scenario: &mut Scenario) {
     let rng = &mut Sampler::substream(scenario.seed, Substream::Operators);

@@ -6,9 +6,9 @@
 use super::{
     clients::add_clients,
     cluster::{cluster, links},
-    sampler::Sampler,
     fault_kinds,
     faults::plan,
+    sampler::Sampler,
 };
 use crate::choice::round_to_two_digits;
 use crate::scenario::{
@@ -16,7 +16,7 @@ use crate::scenario::{
     Target, Workload,
     faults::{Component, Crash, CrashAll, Disconnect, Load, Members, Power, Rate, Throttle, Writes},
 };
-use iosdb_core::{NodeId, Options, QuorumSpec, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Options, QuorumSpec, Time};
 
 /// A steady load has more writes only if its values cannot be larger.
 const WRITES_MAX: u64 = 250;

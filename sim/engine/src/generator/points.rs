@@ -6,7 +6,7 @@
 //! with n points, a fault hits the right one with probability 1/n, as in probabilistic concurrency testing (PCT,
 //! Burckhardt et al. 2010). The final run is identical to the dry run up to the earliest drawn point.
 
-use super::{sampler::Sampler, dry_run};
+use super::{dry_run, sampler::Sampler};
 use crate::{
     scenario::{
         Action, Condition, Line, NodeSelector, Scenario, Target, Trigger,

@@ -6,8 +6,8 @@
 use super::{
     Eighths, SLOW_BACKOFF, add_faults, allows_calm_stretch,
     cluster::{cluster, pipeline, workload},
+    fault_kinds, generate_machines, generates_lease,
     sampler::Sampler,
-    generate_machines, generates_lease, fault_kinds,
 };
 use crate::{
     scenario::{Cluster, Scenario, Workload},

@@ -8,13 +8,13 @@
 //! These faults are drawn from a separate random sequence and added to the seed's other faults. So a seed that gets
 //! none of these faults has the same scenario as it would have without this module.
 
-use super::{sampler::Sampler, faults::interrupted_leaders};
+use super::{faults::interrupted_leaders, sampler::Sampler};
 use crate::scenario::{
     Action, ClientId, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Links, Liveness, MessageKind,
     NodeSelector, Override, Percent, Scenario, Target, Trigger,
-    faults::{self, Crash, Corruption, Power, Rot, BitRotPart, Sides},
+    faults::{self, BitRotPart, Corruption, Crash, Power, Rot, Sides},
 };
-use iosdb_core::{Index, NodeId, Participant, Nanos, Time};
+use iosdb_core::{Index, Nanos, NodeId, Participant, Time};
 
 /// Whether the clients never retry a request. If so, the generator must not add a fault that loses a request or a
 /// connection.
@@ -204,7 +204,8 @@ pub(super) fn long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
     plan.retain(|line| keeps_connections_intact(&line.action));
     plan.extend((0..cluster.clients).map(|client| Line {
         condition: Condition::At(Time::ZERO),
-        action: faults::PauseClient { client: ClientId(client), fault_duration: Some(Nanos::millis(100)).into() }.into(),
+        action:
+            faults::PauseClient { client: ClientId(client), fault_duration: Some(Nanos::millis(100)).into() }.into(),
     }));
     for client in (0..cluster.clients).map(ClientId) {
         let condition = when(NodeSelector::Any, EventKind::NotesRead, None, rng.log_uniform(1, 16) as u32, 0);

@@ -8,9 +8,9 @@
 use super::sampler::Sampler;
 use crate::scenario::{
     Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger,
-    faults::{Crash, Corruption, Isolate, Power, Rot, BitRotPart},
+    faults::{BitRotPart, Corruption, Crash, Isolate, Power, Rot},
 };
-use iosdb_core::{Index, NodeId, Seal, Nanos, Time};
+use iosdb_core::{Index, Nanos, NodeId, Seal, Time};
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
 pub(super) fn repairs(rng: &mut Sampler, scenario: &mut Scenario) {

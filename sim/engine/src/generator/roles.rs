@@ -1,11 +1,11 @@
 //! Gives roles to the members of a finished scenario, and plans changes of them and faults that aim at them.
 
-use super::{changes::size_timeouts_for_all_epochs, combinations::add, sampler::Sampler, rare::has_long_timeouts};
+use super::{changes::size_timeouts_for_all_epochs, combinations::add, rare::has_long_timeouts, sampler::Sampler};
 use crate::scenario::{
     Action, Roles, Scenario, Target, check,
     faults::{Change, Component, Crash, Isolate, Power, Reconfigure, Retry, Settings, SlowDown, Stop},
 };
-use iosdb_core::{Epoch, NodeId, ConfiguredRole, Nanos};
+use iosdb_core::{ConfiguredRole, Epoch, Nanos, NodeId};
 
 /// Clusters of up to this size may get more machines, as readers.
 const GROWING_NODES_MAX: u8 = 5;
@@ -100,7 +100,13 @@ fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
     }
     members.retain(|id| !roles.contains_key(id));
     for id in members {
-        let role = *rng.pick(&[ConfiguredRole::Preferred, ConfiguredRole::Preferred, ConfiguredRole::Voter, ConfiguredRole::Voter, ConfiguredRole::Tiebreaker]);
+        let role = *rng.pick(&[
+            ConfiguredRole::Preferred,
+            ConfiguredRole::Preferred,
+            ConfiguredRole::Voter,
+            ConfiguredRole::Voter,
+            ConfiguredRole::Tiebreaker,
+        ]);
         roles.extend((role != ConfiguredRole::Voter).then_some((id, role)));
     }
     roles

@@ -1,9 +1,9 @@
 //! The faults that are drawn one by one, independently of each other.
 
 use super::{
-    sampler::Sampler,
     faults::RandomFaults,
     links::{clog, partition},
+    sampler::Sampler,
 };
 use crate::scenario::{
     Action, ClientId, Cluster, FaultDuration, Flap, Target,
@@ -12,7 +12,7 @@ use crate::scenario::{
         Jump, Miscount, Outbid, Pause, PauseClient, Power, Ppm, Round, Shift, Skew, SlowDown, Stop, Transfer,
     },
 };
-use iosdb_core::{NodeId, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Time};
 
 /// Adds random faults of every kind. Add new kinds at the end, so that the other faults of each seed stay the same.
 pub(super) fn single_faults(random: &mut RandomFaults<'_>) {
@@ -47,8 +47,7 @@ fn crash(rng: &mut Sampler, cluster: &Cluster, power: Power, duration: Nanos) ->
     if rng.one_in(6) {
         CrashAll { power, restart_after: duration.or(Some(Nanos::millis(50))) }.into()
     } else if rng.one_in(4) {
-        Stop { node: if rng.coin() { Target::Leader } else { rng.fault_target(nodes) }, restart_after: duration }
-            .into()
+        Stop { node: if rng.coin() { Target::Leader } else { rng.fault_target(nodes) }, restart_after: duration }.into()
     } else if rng.one_in(6) {
         let to = rng.coin().then(|| NodeId(rng.range(0, u64::from(nodes) - 1) as u8));
         Transfer { node: Target::Leader, to }.into()

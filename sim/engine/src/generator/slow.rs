@@ -3,8 +3,8 @@
 use super::{
     cluster::{cluster, workload},
     combinations::add,
-    sampler::Sampler,
     extend_timeouts,
+    sampler::Sampler,
 };
 use crate::{
     choice::round_to_two_digits,

@@ -12,7 +12,7 @@ use crate::scenario::{
     Action, Condition, Line, Links, Order, Scenario, Target,
     faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
 };
-use iosdb_core::{NodeId, NodeSet, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, NodeSet, Time};
 
 /// The minimum length of the run, in election timeouts.
 const RUN_TIMEOUTS_MIN: u64 = 32;

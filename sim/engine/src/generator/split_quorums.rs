@@ -1,12 +1,12 @@
 //! Members accept one batch in two views, and an answer of the first view arrives late. Together the answers may be as
 //! many as a quorum, although the batch is not chosen.
 
-use super::{sampler::Sampler, rare::when};
+use super::{rare::when, sampler::Sampler};
 use crate::scenario::{
     Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target,
     faults::{Change, Isolate, Reject, Settings},
 };
-use iosdb_core::{Delegate, NodeId, Nanos, View};
+use iosdb_core::{Delegate, Nanos, NodeId, View};
 
 /// The usual view of the first leader.
 const FIRST_VIEW: Option<View> = Some(View { round: 1, node: NodeId(0) });

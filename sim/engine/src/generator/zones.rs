@@ -1,6 +1,6 @@
 //! Puts the members of a finished scenario into zones, and loses one of them.
 
-use super::{combinations::add, sampler::Sampler, rare::has_long_timeouts};
+use super::{combinations::add, rare::has_long_timeouts, sampler::Sampler};
 use crate::scenario::{
     Action, Endpoint, Scenario, Target,
     faults::{Crash, Power},

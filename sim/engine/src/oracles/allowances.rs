@@ -10,7 +10,7 @@ use crate::{
     oracle::{Oracle, Violation},
 };
 use iosdb_core::{
-    ConnectionId, Index, Input, NodeId, Output, Nanos, Time,
+    ConnectionId, Index, Input, Nanos, NodeId, Output, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection},
     permissions::{Action, ClusterPermission, UserLimits},
     service::Permissions as _,
@@ -113,7 +113,8 @@ impl Allowances {
             event.tally().coverage.insert(CoveragePoint::RightsOutdated);
             result = result.and(rejection.map(drop).ok_or("trusts its copy of the rights for too long"));
         }
-        result.or_else(|why| event.violation(Oracle::Permissions, format!("{id} {why}: {request} of {}", request.caller)))
+        result
+            .or_else(|why| event.violation(Oracle::Permissions, format!("{id} {why}: {request} of {}", request.caller)))
     }
 }
 

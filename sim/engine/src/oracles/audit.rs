@@ -11,7 +11,7 @@ use crate::{
     system_under_test::AnyService,
 };
 use iosdb_core::{
-    DataDirectoryId, Epoch, Index, Input, Node, NodeId, Options, Output, Reservation, Membership, Time,
+    DataDirectoryId, Epoch, Index, Input, Membership, Node, NodeId, Options, Output, Reservation, Time,
     audit::{self, AuditResult, Inconsistency},
     backup::Origin,
     message::{DurableSnapshot, Report},
@@ -41,7 +41,9 @@ impl Audit {
                     .and_then(|()| audit_report(node, event.ghost, event.model(), &config.options))
                     .and_then(|()| audit_offered_snapshot(node, event.model()))
                     .and_then(|()| event.model().check_state(event, id, node.applied()).map_err(Inconsistency))
-                    .and_then(|()| if has_lost_state(&node.status()) { Ok(()) } else { self.compare(node.membership()) })
+                    .and_then(
+                        |()| if has_lost_state(&node.status()) { Ok(()) } else { self.compare(node.membership()) },
+                    )
                     .or_else(|problem| event.violation(Oracle::Audit, format!("{id}: {problem}")))
             }
             Kind::ClientsLeft { id, local_time, inputs, gateway } => {

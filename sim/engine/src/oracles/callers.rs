@@ -88,7 +88,7 @@ impl Callers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{BatchBuilder, Index, Timestamp, Time};
+    use iosdb_core::{BatchBuilder, Index, Time, Timestamp};
 
     #[test]
     fn detects_lost_caller() {

@@ -23,7 +23,7 @@ use crate::{
 };
 use iosdb_core::{
     Nanos, Time,
-    client::{Client, ClientInput, ClientEvent, ClientOptions, ClientOutput, EndpointId, OperationId},
+    client::{Client, ClientEvent, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId},
     message::{Body, ClientRequest, ClientResponse, Rejection, RequestKey},
 };
 use std::{
@@ -182,7 +182,9 @@ impl ClientCheck {
             ClientResponse::Rejected { request, ref rejection } => match *rejection {
                 Rejection::Expired => InputSummary::Expired,
                 Rejection::Denied(_) => InputSummary::Denied,
-                Rejection::NotLeader { leader: Some(_) } | Rejection::Deposed { leader: Some(_) } => InputSummary::Other,
+                Rejection::NotLeader { leader: Some(_) } | Rejection::Deposed { leader: Some(_) } => {
+                    InputSummary::Other
+                }
                 Rejection::Overloaded { retry_after } => InputSummary::Rejected { request, retry_after },
                 _ => InputSummary::Rejected { request, retry_after: Nanos::ZERO },
             },

@@ -34,7 +34,7 @@ impl Clones {
 mod tests {
     use super::*;
     use crate::oracles::fixture::{Fixture, violated};
-    use iosdb_core::{NodeId, Nanos, Time};
+    use iosdb_core::{Nanos, NodeId, Time};
 
     #[test]
     fn healthy_members_must_reject_a_clone_in_time() {

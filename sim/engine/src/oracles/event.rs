@@ -18,8 +18,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, NodeEvent, OpenError, Output, Nanos,
-    Time,
+    Capacity, Change, ConnectionId, Fault, Index, Input, Nanos, NodeConfig, NodeEvent, NodeId, NodeSet, OpenError,
+    Output, Time,
     client::{self, ClientInput, ClientOutput},
     journal::Recovered,
     message::{ClientRequest, ClientResponse, PeerMessage, Quarantine},

@@ -10,8 +10,8 @@ use crate::{oracle::Oracle, oracles::ghost::Ghost, scenario::Scenario, system_un
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    ConnectionId, DataDirectoryId, Index, Node, NodeConfig, NodeId, RamDisk, ReadDisk, SYNTHETIC_FEATURE_LEVEL, Sequence, SessionId,
-    Time, View, client::Client, journal,
+    ConnectionId, DataDirectoryId, Index, Node, NodeConfig, NodeId, RamDisk, ReadDisk, SYNTHETIC_FEATURE_LEVEL,
+    Sequence, SessionId, Time, View, client::Client, journal,
 };
 use std::cell::RefCell;
 
@@ -42,7 +42,9 @@ impl Fixture {
         let (cluster, configuration) = (&scenario.cluster, scenario.cluster.configuration().unwrap());
         let open = |&node: &NodeId| {
             let mut disk = RamDisk::default();
-            journal::format(node, DataDirectoryId(1), &configuration).iter().for_each(|action| _ = disk.perform(action));
+            journal::format(node, DataDirectoryId(1), &configuration)
+                .iter()
+                .for_each(|action| _ = disk.perform(action));
             let config = NodeConfig { node, configuration: configuration.clone(), options: cluster.options.clone() };
             Node::open(config, AnyService::Store(Default::default()), 0, Time::ZERO, &mut disk).unwrap()
         };

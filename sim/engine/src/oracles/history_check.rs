@@ -8,10 +8,10 @@
 use super::{Event, Kind, Verdict, view::Origin};
 use crate::{
     choice::Stream,
+    describe::cited,
     oracle::{Oracle, Violation},
     outcome::Counter,
     system_under_test::{ClientOperation, ServiceUnderTest, Step},
-    describe::cited,
 };
 use iosdb_checker::{
     Illegal, Verdict as Checked, check, check_with_linearization_order,

@@ -19,7 +19,7 @@ use crate::{
     scenario::Scenario,
     system_under_test::AnyService,
 };
-use iosdb_core::{Index, Input, Node, NodeId, NodeEvent, Options, Output, Nanos, Time, message::PeerMessage};
+use iosdb_core::{Index, Input, Nanos, Node, NodeEvent, NodeId, Options, Output, Time, message::PeerMessage};
 
 pub struct LeaderContacts(Vec<LeaderContact>);
 

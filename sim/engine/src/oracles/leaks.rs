@@ -8,7 +8,7 @@
 
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Cluster};
-use iosdb_core::{NodeId, NodeSet, NodeEvent};
+use iosdb_core::{NodeEvent, NodeId, NodeSet};
 use iosdb_store::auth::DEFAULT_TOKEN_TTL;
 use std::{collections::BTreeMap, fmt::Debug};
 

@@ -7,7 +7,7 @@
 
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
-use iosdb_core::{Digest, Index, Learned, NodeId, NodeEvent, Output, SessionId, Nanos, Time};
+use iosdb_core::{Digest, Index, Learned, Nanos, NodeEvent, NodeId, Output, SessionId, Time};
 use std::collections::BTreeMap;
 
 /// A lease may be short by one part in this many, in addition to the errors of the simulated clocks.

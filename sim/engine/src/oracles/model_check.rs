@@ -14,20 +14,20 @@
 
 use super::{Event, Kind, Verdict, permissions::SessionOwners, view::is_gateway};
 use crate::{
+    describe::{cited, request_text},
     oracle::{Oracle, Violation},
     scenario::Scenario,
     store_model::{State, StoreModel},
-    describe::{cited, request_text},
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeId, NodeEvent, Output, Revision, Sequence, SessionId,
-    Time, UnixTime,
+    Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeEvent, NodeId, Output, Revision, Sequence,
+    SessionId, Time, UnixTime,
     backup::Origin,
     message::{Body, ClientResponse, Rejection, RequestKey},
     permissions::Action,
 };
-use iosdb_store::{Author, ReplySummary, List, Operation, OperationReply, Reply, archive::BackupRequest};
+use iosdb_store::{Author, List, Operation, OperationReply, Reply, ReplySummary, archive::BackupRequest};
 use std::collections::BTreeMap;
 
 pub type WriteKey = (SessionId, Sequence);
@@ -315,7 +315,8 @@ impl ModelCheck {
             self.restored_revision = Some(Revision(first));
         }
         if has_log_time {
-            let (time, has_stepped) = timestamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
+            let (time, has_stepped) =
+                timestamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
             model.set_time_of_day(time, has_stepped.then_some(log_time));
             model.begin_batch(log_time, history_bytes);
         }
@@ -398,7 +399,10 @@ impl ModelCheck {
                 event.tally().coverage.record_operations(List::new(request));
                 event.tally().coverage.record_reply(payload);
             }
-            ClientResponse::Rejected { request, rejection: rejection @ (Rejection::Full { .. } | Rejection::Alarm(_)) } => {
+            ClientResponse::Rejected {
+                request,
+                rejection: rejection @ (Rejection::Full { .. } | Rejection::Alarm(_)),
+            } => {
                 let request = match *request {
                     RequestKey::Write(session, sequence) => self.writes.get(&(session, sequence)).map(|it| &it.request),
                     RequestKey::Tag(tag) => self.reads.get(&(id, connection, tag)),

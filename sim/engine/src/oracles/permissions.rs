@@ -22,9 +22,9 @@ use crate::{
     store_model::State,
 };
 use iosdb_core::{
-    Caller, ConnectionId, Fault, Index, Input, NodeId, NodeEvent, Output, SessionId,
+    Caller, ConnectionId, Fault, Index, Input, NodeEvent, NodeId, Output, SessionId,
     message::{Admin, Body, ClientRequest, ClientResponse, Rejection, RequestKey},
-    permissions::{Action, Denial, ClusterPermission},
+    permissions::{Action, ClusterPermission, Denial},
 };
 use std::collections::BTreeMap;
 
@@ -45,7 +45,9 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
     Some(match body {
         Body::Write { payload, .. } | Body::Read { payload, .. } => Action::Request(payload),
         Body::Watch { payload, .. } => Action::Watch(payload),
-        Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Action::Use(ClusterPermission::User),
+        Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => {
+            Action::Use(ClusterPermission::User)
+        }
         Body::Admin(Admin::Status | Admin::Membership | Admin::ClusterQuery(_)) => Action::Use(ClusterPermission::User),
         Body::Admin(Admin::Report) => Action::Use(ClusterPermission::Monitor),
         Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(ClusterPermission::Backup),
@@ -150,7 +152,9 @@ impl Permissions {
             (_, ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. }) => {
                 states.any(|state| verdict(state, action) == Err(denial.kind()))
             }
-            (_, ClientResponse::Rejected { rejection, .. }) if !matches!(rejection, Rejection::Full { .. }) => return None,
+            (_, ClientResponse::Rejected { rejection, .. }) if !matches!(rejection, Rejection::Full { .. }) => {
+                return None;
+            }
             (_, ClientResponse::Progress { .. } | ClientResponse::Members { .. }) => return None,
             (Body::Watch { .. }, ClientResponse::Done { .. }) => return None,
             // The reply may be cached from a time when the owner was still authorized.
@@ -163,10 +167,17 @@ impl Permissions {
     }
 
     /// Checks the responses of a step, in which the member's applied index has moved through `range`.
-    fn check_permissions(&mut self, event: &Event<'_>, id: NodeId, range: (Index, Index), outputs: &[Output]) -> Verdict {
+    fn check_permissions(
+        &mut self,
+        event: &Event<'_>,
+        id: NodeId,
+        range: (Index, Index),
+        outputs: &[Output],
+    ) -> Verdict {
         for output in outputs {
-            if let Output::Event(NodeEvent::Executed { session, sequence, .. } | NodeEvent::Repeated { session, sequence, .. }) =
-                output
+            if let Output::Event(
+                NodeEvent::Executed { session, sequence, .. } | NodeEvent::Repeated { session, sequence, .. },
+            ) = output
             {
                 self.executions.insert((id, RequestKey::Write(*session, *sequence)), range);
             }
@@ -213,7 +224,7 @@ mod tests {
     use super::*;
     use crate::{oracles::callers::certified, oracles::fixture::Fixture, world::logins::SETUP};
     use bytes::Bytes;
-    use iosdb_core::{Revision, Sequence, Nanos, message::ReadMode};
+    use iosdb_core::{Nanos, Revision, Sequence, message::ReadMode};
     use iosdb_store::{Keys, Operation, Watch, encode};
 
     const SESSION: SessionId = SessionId { index: Index(1), position: 0 };
@@ -235,7 +246,8 @@ mod tests {
 
     /// Whether the oracle reports a violation if the client sends `body` and gets `response`.
     fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
-        let (fixture, mut permissions, id, connection) = (with_users(), Permissions::default(), NodeId(0), ConnectionId(0));
+        let (fixture, mut permissions, id, connection) =
+            (with_users(), Permissions::default(), NodeId(0), ConnectionId(0));
         let request = ClientRequest::new(1, body.clone()).by(certified(client_id));
         let event = &fixture.event(Kind::Ended);
         permissions.on_request(event, id, connection, &request, RESTORED);
@@ -266,7 +278,8 @@ mod tests {
                 ClientResponse::Written { session, sequence, revision, payload },
             ),
         ] {
-            let denial = ClientResponse::Rejected { request: answer.key(), rejection: Rejection::Denied(Denial::Forbidden) };
+            let denial =
+                ClientResponse::Rejected { request: answer.key(), rejection: Rejection::Denied(Denial::Forbidden) };
             assert_eq!([1, 2].map(|client| fires(client, &body, &answer)), [false, true], "{answer}");
             assert_eq!([1, 2].map(|client| fires(client, &body, &denial)), [true, false], "{answer}");
         }

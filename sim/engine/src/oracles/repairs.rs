@@ -13,7 +13,7 @@ use crate::{
     scenario::{Liveness, Scenario},
 };
 use iosdb_core::{
-    Index, NodeSet, Nanos,
+    Index, Nanos, NodeSet,
     message::{ReportedRole, Status},
     service::{Costs, Timed},
 };

@@ -12,7 +12,7 @@ use crate::{
     oracles::ghost::Ghost,
 };
 use iosdb_core::{
-    Batch, Change, ChangeProgress, NodeId, Membership,
+    Batch, Change, ChangeProgress, Membership, NodeId,
     message::{ClientResponse, Rejection, RequestKey},
 };
 
@@ -37,7 +37,9 @@ impl RequestedChanges {
                 Some(requested) => requested.unrefused_requests += 1,
                 None => self.0.push(RequestedChange { change: change.clone(), unrefused_requests: 1 }),
             },
-            Kind::Replied { connection: OPERATOR, response: ClientResponse::Rejected { request, rejection }, .. } => {
+            Kind::Replied {
+                connection: OPERATOR, response: ClientResponse::Rejected { request, rejection }, ..
+            } => {
                 if let (RequestKey::Tag(tag @ FIRST_TAG..), Rejection::NoChange(_)) = (request, rejection) {
                     self.0[(tag - FIRST_TAG) as usize].unrefused_requests -= 1;
                 }

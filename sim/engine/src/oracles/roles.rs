@@ -9,7 +9,7 @@
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, system_under_test::AnyService};
 use iosdb_core::{
-    Epoch, Index, Node, NodeId, NodeSet, NodeEvent, ConfiguredRole, Nanos, Time,
+    ConfiguredRole, Epoch, Index, Nanos, Node, NodeEvent, NodeId, NodeSet, Time,
     message::{self, ClientResponse},
 };
 use std::collections::BTreeMap;
@@ -54,7 +54,8 @@ impl Roles {
                 return event.cluster.node(id).map_or(Ok(()), |it| self.on_node_event(event, it, node_event));
             }
             Kind::Replied { id, response: ClientResponse::Written { .. }, .. } => {
-                let is_reader = event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == ConfiguredRole::Reader);
+                let is_reader =
+                    event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == ConfiguredRole::Reader);
                 sometimes!(event.tally(), ReaderRespondsToWrite, is_reader);
             }
             Kind::Sample { .. } => return self.check_leader(event),
@@ -159,10 +160,14 @@ mod tests {
         let mut roles = Roles::new(&fixture.scenario);
         let mut is_allowed = |id: u8, seconds, node_event: NodeEvent| {
             roles.members[usize::from(id)].now = Time::ZERO + Nanos::secs(seconds);
-            violated(roles.observe(&fixture.event(Kind::NodeEvent { id: NodeId(id), node_event: &node_event }))).is_none()
+            violated(roles.observe(&fixture.event(Kind::NodeEvent { id: NodeId(id), node_event: &node_event })))
+                .is_none()
         };
         assert_eq!([2, 3].map(|id| is_allowed(id, 0, NodeEvent::PreVoteStarted { view: View::ZERO })), [true, false]);
-        assert_eq!([0, 30, 59].map(|at| is_allowed(1, at, NodeEvent::HandingOver { to: NodeId(0) })), [true, true, false]);
+        assert_eq!(
+            [0, 30, 59].map(|at| is_allowed(1, at, NodeEvent::HandingOver { to: NodeId(0) })),
+            [true, true, false]
+        );
         assert!(!is_allowed(1, 0, NodeEvent::HandingOver { to: NodeId(2) }));
     }
 }

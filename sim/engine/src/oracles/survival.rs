@@ -13,7 +13,7 @@
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario};
 use iosdb_checker::history::{CommandReply, Outcome};
-use iosdb_core::{Configuration, Epoch, Fate, Index, Layout, NodeSet, NodeEvent, Progress, Time, View};
+use iosdb_core::{Configuration, Epoch, Fate, Index, Layout, NodeEvent, NodeSet, Progress, Time, View};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -73,14 +73,18 @@ impl Survival {
                 }
             }
             _ if event.scenario.cluster.is_unsafe => {}
-            Kind::NodeEvent { node_event: NodeEvent::Candidate { view }, .. } => _ = self.candidacies.insert(*view, event.now),
+            Kind::NodeEvent { node_event: NodeEvent::Candidate { view }, .. } => {
+                _ = self.candidacies.insert(*view, event.now)
+            }
             Kind::NodeEvent { node_event: NodeEvent::Leading { view, .. }, .. } => {
                 let began = self.candidacies.get(view).copied().unwrap_or(Time::ZERO);
                 return self.check_success(event, began, Progress::UntilElection, "a leader is elected");
             }
             Kind::WaitEnded { position, is_done: true } => {
                 let operation = &event.cluster.history().operations()[position];
-                if matches!(&operation.outcome, Outcome::Done { answers, .. } if answers.iter().any(CommandReply::changed)) {
+                if matches!(&operation.outcome, Outcome::Done { answers, .. }
+                    if answers.iter().any(CommandReply::changed))
+                {
                     return self.check_success(event, Time(operation.began.time), Progress::Stops, "a write is done");
                 }
             }
@@ -145,7 +149,7 @@ mod tests {
     use super::*;
     use crate::oracles::fixture::{Fixture, violated};
     use iosdb_checker::history::{Data, StoreCommand};
-    use iosdb_core::{NodeId, Nanos};
+    use iosdb_core::{Nanos, NodeId};
 
     /// Whether the oracle allows a write, an election, a lost write and a long time without a leader.
     fn allows(quorum: &str, lost: &[u8]) -> [bool; 4] {

@@ -39,7 +39,7 @@
 use super::{Event, Kind, Verdict, WorkloadState, availability::is_timely};
 use crate::{oracle::Oracle, rate::limits_resources, scenario::Scenario};
 use iosdb_core::{
-    Index, NodeId, NodeEvent, Output, Revision, Nanos, Time, View,
+    Index, Nanos, NodeEvent, NodeId, Output, Revision, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
     message::{ClientResponse, ReportedRole, Status},
     service::{Timed, Watchable},

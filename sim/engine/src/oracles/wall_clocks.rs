@@ -5,7 +5,8 @@
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, Digest, Index, Input, NodeId, NodeSet, NodeEvent, Output, Nanos, Timestamp, Time, UnixTime, View, message::PeerMessage,
+    Batch, Digest, Index, Input, Nanos, NodeEvent, NodeId, NodeSet, Output, Time, Timestamp, UnixTime, View,
+    message::PeerMessage,
 };
 use std::collections::BTreeMap;
 
@@ -136,7 +137,8 @@ mod tests {
         let check = |true_time, has_stepped| {
             let proposal = Proposal { view: View::default(), local_time: Time::ZERO, true_time };
             let (proposals, previous) = ([(digest, proposal)].into(), Some((proposal, UnixTime(1))));
-            let timestamp = Timestamp { time_of_day: UnixTime(45_000), has_stepped, ..Timestamp::without_leader(Time::ZERO) };
+            let timestamp =
+                Timestamp { time_of_day: UnixTime(45_000), has_stepped, ..Timestamp::without_leader(Time::ZERO) };
             let mut check = ClockCheck { proposals, previous, ..ClockCheck::default() };
             violated(check.check_batch(&fixture.event(Kind::Ended), digest, Some(timestamp)))
         };

@@ -4,10 +4,10 @@
 use super::{
     MessageKind, Scenario, check,
     fields::Value,
-    parse::{Tokens, kind, node, duration, unknown_token},
+    parse::{Tokens, duration, kind, node, unknown_token},
     plan::Endpoint,
 };
-use iosdb_core::{Index, NodeId, Nanos};
+use iosdb_core::{Index, Nanos, NodeId};
 use std::fmt;
 
 /// An argument of a fault. Arguments follow the fault's name, in the order of the fault's fields.

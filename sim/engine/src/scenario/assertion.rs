@@ -4,11 +4,11 @@ use super::{
     Action, Scenario,
     argument::Argument,
     check,
-    parse::{Tokens, node, duration, unknown_token},
+    parse::{Tokens, duration, node, unknown_token},
     tokens::{has_client_quotes, quote, token_of},
 };
 use iosdb_checker::history::{CommandReply, Outcome};
-use iosdb_core::{NodeId, NodeSet, Nanos};
+use iosdb_core::{Nanos, NodeId, NodeSet};
 use iosdb_store::{Keys, List, Operation, OperationReply, Part, Range, Reply, text::format_reply};
 use std::fmt;
 
@@ -134,7 +134,9 @@ impl Expected {
         match answer {
             CommandReply::Value { value, .. } => Expected::Value(value.0.to_vec()),
             CommandReply::Missing => Expected::Missing,
-            CommandReply::Exists { there: is_true, .. } | CommandReply::Deleted { found: is_true } => Self::value(is_true),
+            CommandReply::Exists { there: is_true, .. } | CommandReply::Deleted { found: is_true } => {
+                Self::value(is_true)
+            }
             CommandReply::Swapped { .. } => Self::value(true),
             CommandReply::NotSwapped { .. } => Self::value(false),
             CommandReply::Error(_) => Expected::NotDone,
@@ -202,7 +204,9 @@ impl Observed {
         Self {
             result: answers.last().map_or(Expected::Ok, Expected::of_response),
             text: answers.iter().map(printed).collect::<Vec<_>>().join(&b"; "[..]),
-            is_ok: !answers.iter().any(|answer| matches!(answer, CommandReply::NotSwapped { .. } | CommandReply::Error(_))),
+            is_ok: !answers
+                .iter()
+                .any(|answer| matches!(answer, CommandReply::NotSwapped { .. } | CommandReply::Error(_))),
         }
     }
 

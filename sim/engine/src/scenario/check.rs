@@ -5,7 +5,7 @@ use super::{
     Override, QUEUE_MAX, Scenario, Trigger,
 };
 use iosdb_core::{
-    Configuration, ConfigurationSpec, ConfigurationError, NodeId, NodeSet, QuorumError, QuorumSpec, Nanos, Time,
+    Configuration, ConfigurationError, ConfigurationSpec, Nanos, NodeId, NodeSet, QuorumError, QuorumSpec, Time,
 };
 
 /// The location of a validation error.

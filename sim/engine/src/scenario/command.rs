@@ -2,10 +2,10 @@
 
 use super::{Action, Operation, Scenario, StoreCommand, check::require, fields::Value, parse::unknown_token};
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Nanos, message::ReadMode, service::Access};
+use iosdb_core::{LeaseId, Nanos, Revision, message::ReadMode, service::Access};
 use iosdb_store::{
     Keys, List, Operation as StoreOperation, Put, Target, Transaction, Watch, split_rewrites,
-    text::{self, InvalidCommand, COMMANDS, split_before},
+    text::{self, COMMANDS, InvalidCommand, split_before},
 };
 use std::fmt;
 

@@ -1,7 +1,9 @@
 //! The settings of a scenario that sets nothing: those of a real member and a real client.
 
 use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention};
-use iosdb_core::{ConfigurationSpec, JournalOptions, Options, Participant, ConfiguredRole, Nanos, client::ClientOptions};
+use iosdb_core::{
+    ConfigurationSpec, ConfiguredRole, JournalOptions, Nanos, Options, Participant, client::ClientOptions,
+};
 use iosdb_store::WorkLimits;
 
 impl Default for Cluster {
@@ -102,7 +104,8 @@ impl Cluster {
             let replication = (explicit_commit, thrifty, delegate, batch_interval, options.journal.seal);
             (quorum.clone(), *lease, participant, participant_read, replication)
         };
-        let voters = self.initial_members().into_iter().filter(|id| self.roles.get(id) != Some(&ConfiguredRole::Reader));
+        let voters =
+            self.initial_members().into_iter().filter(|id| self.roles.get(id) != Some(&ConfiguredRole::Reader));
         matches!(voters.count(), 3 | 5) && modes(self) == modes(&Self::default())
     }
 }

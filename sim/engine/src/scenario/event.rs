@@ -308,7 +308,9 @@ impl EventKind {
             NodeEvent::PreVoteStarted { view } => (EventKind::StartsPreVote, Some(*view), None),
             NodeEvent::Candidate { view } => (EventKind::Stands, Some(*view), None),
             NodeEvent::Leading { view, recovered } => (EventKind::Leads, Some(*view), Some(*recovered)),
-            NodeEvent::WindowOpened { view, commit_index } => (EventKind::OpensWindow, Some(*view), Some(*commit_index)),
+            NodeEvent::WindowOpened { view, commit_index } => {
+                (EventKind::OpensWindow, Some(*view), Some(*commit_index))
+            }
             NodeEvent::SteppedDown { view, .. } => (EventKind::StepsDown, Some(*view), None),
             NodeEvent::Promised { view } => (EventKind::Promises, Some(*view), None),
             NodeEvent::Proposed { view, index, .. } => (EventKind::Proposes, Some(*view), Some(*index)),

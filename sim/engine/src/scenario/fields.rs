@@ -2,9 +2,9 @@
 //! that implements [`Record`]. One table per struct maps the keys to the fields. The table is used to parse and print
 //! the directive, and to suggest a correction for a misspelled key.
 
-use super::{LockRequestKind, Cluster, Disk, Links, Processor, Reach, Roles, Workload, parse::node};
+use super::{Cluster, Disk, Links, LockRequestKind, Processor, Reach, Roles, Workload, parse::node};
 use crate::scenario::faults::Writes;
-use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Nanos};
+use iosdb_core::{Delegate, Lease, Nanos, Participant, QuorumSpec, Seal};
 
 /// The value of a `key=value` pair.
 pub trait Value: PartialEq + Sized {

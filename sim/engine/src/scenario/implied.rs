@@ -1,7 +1,7 @@
 //! The settings that follow from the plan if the text leaves them out.
 
 use super::{Action, CLIENTS_MAX, Condition, Liveness, Scenario, Target, check::TIME_MAX};
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 
 impl Scenario {
     /// Long enough for every line with a time, and for the end of its fault.

@@ -3,7 +3,7 @@
 use super::{
     Delivery, Endpoint, Override, SyncEffect,
     fields::Value,
-    parse::{Tokens, kind, node, duration, unknown_token, view},
+    parse::{Tokens, duration, kind, node, unknown_token, view},
 };
 
 /// Parses the rest of a `set` line, which describes an override.
@@ -48,9 +48,9 @@ fn set_sync(rest: &mut Tokens<'_>) -> Result<Override, String> {
         "lost" => SyncEffect::Lost,
         "kept" => SyncEffect::Kept,
         "torn" => SyncEffect::Torn,
-        time => {
-            SyncEffect::Latency(duration(time).map_err(|_| unknown_token("effect", time, ["lost", "kept", "torn", "10ms"]))?)
-        }
+        time => SyncEffect::Latency(
+            duration(time).map_err(|_| unknown_token("effect", time, ["lost", "kept", "torn", "10ms"]))?,
+        ),
     };
     Ok(Override::Sync { node, nth, effect })
 }

@@ -53,14 +53,14 @@ pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
 pub use gateway::{GATEWAY_REQUEST_TIMEOUT, GatewayLimits, Retention};
-pub use operation::{LockRequestKind, EtcdWorkload, Operation, StoreCommand, Workload};
+pub use operation::{EtcdWorkload, LockRequestKind, Operation, StoreCommand, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};
 pub use sites::Sites;
 
 use crate::oracle::Oracle;
-use iosdb_core::{Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Nanos, client::ClientOptions};
+use iosdb_core::{Lease, MEMBERS_MAX, Nanos, NodeId, Options, QuorumSpec, client::ClientOptions};
 use iosdb_store::WorkLimits;
 
 /// The version of the text format, stated in its first line.

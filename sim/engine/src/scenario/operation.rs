@@ -102,7 +102,12 @@ impl Operation {
 
     /// Whether the operation changes nothing, so that it can be sent as a read.
     pub fn is_read(&self) -> bool {
-        self.commands.iter().all(|store_command| matches!(store_command, StoreCommand::Get(_) | StoreCommand::Exists(_) | StoreCommand::Count | StoreCommand::List { .. }))
+        self.commands.iter().all(|store_command| {
+            matches!(
+                store_command,
+                StoreCommand::Get(_) | StoreCommand::Exists(_) | StoreCommand::Count | StoreCommand::List { .. }
+            )
+        })
     }
 }
 
@@ -110,7 +115,10 @@ impl StoreCommand {
     /// The key that the verb can write, if any.
     fn written_key(&self) -> Option<&[u8]> {
         match self {
-            StoreCommand::Put(key, _) | StoreCommand::Delete(key) | StoreCommand::Absent(key, _) | StoreCommand::Cas(key, ..) => Some(key),
+            StoreCommand::Put(key, _)
+            | StoreCommand::Delete(key)
+            | StoreCommand::Absent(key, _)
+            | StoreCommand::Cas(key, ..) => Some(key),
             StoreCommand::Get(_) | StoreCommand::Exists(_) | StoreCommand::Count | StoreCommand::List { .. } => None,
         }
     }
@@ -124,10 +132,15 @@ impl StoreCommand {
             StoreCommand::Delete(key) => history::StoreCommand::Delete { key: data(key) },
             StoreCommand::Exists(key) => history::StoreCommand::Exists { key: data(key) },
             StoreCommand::Count => history::StoreCommand::Count,
-            StoreCommand::List { prefix, limit, from, keys_only } => {
-                history::StoreCommand::List { prefix: data(prefix), limit: *limit, from: data(from), keys_only: *keys_only }
+            StoreCommand::List { prefix, limit, from, keys_only } => history::StoreCommand::List {
+                prefix: data(prefix),
+                limit: *limit,
+                from: data(from),
+                keys_only: *keys_only,
+            },
+            StoreCommand::Absent(key, value) => {
+                history::StoreCommand::Cas { key: data(key), expected: None, value: data(value) }
             }
-            StoreCommand::Absent(key, value) => history::StoreCommand::Cas { key: data(key), expected: None, value: data(value) },
             StoreCommand::Cas(key, expected, value) => {
                 history::StoreCommand::Cas { key: data(key), expected: Some(data(expected)), value: data(value) }
             }
@@ -351,7 +364,8 @@ impl Workload {
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
         let choice_key = |decision: u64| [u64::from(client), u64::from(number), decision];
         let roll = |decision| choose.between(0, 99, Stream::Operation, &choice_key(decision));
-        let store_command = |position: u64, is_read: bool| self.store_command(choose, client, number, position, is_read);
+        let store_command =
+            |position: u64, is_read: bool| self.store_command(choose, client, number, position, is_read);
         if roll(0) < u64::from(self.reads.0) {
             let mode = match () {
                 () if roll(3) < u64::from(self.participant.0) => ReadMode::Participant,
@@ -368,7 +382,8 @@ impl Workload {
         for position in 0..count {
             operation.commands.push(store_command(position, roll(10 + position) < 40));
             if operation.writes_twice() {
-                let key = operation.commands.pop().as_ref().and_then(StoreCommand::written_key).unwrap_or_default().to_vec();
+                let key =
+                    operation.commands.pop().as_ref().and_then(StoreCommand::written_key).unwrap_or_default().to_vec();
                 operation.commands.push(StoreCommand::Get(key));
             }
         }

@@ -6,10 +6,10 @@
 //! concurrency testing (PCT, Burckhardt et al. 2010) to messages.
 
 use super::{
-    parse::{Tokens, node, duration, unknown_token},
+    parse::{Tokens, duration, node, unknown_token},
     plan::Endpoint,
 };
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 use std::fmt;
 
 /// The number of priorities. A message with the lowest priority is delayed by `RANKS - 1` times `step`.

@@ -12,7 +12,7 @@ use super::{
     tokens::{Token, split},
 };
 use crate::{oracle::Oracle, scenario::Action};
-use iosdb_core::{Epoch, NodeId, Nanos, Time, View};
+use iosdb_core::{Epoch, Nanos, NodeId, Time, View};
 use std::str::FromStr;
 
 /// The reason why a text is not a valid scenario.

@@ -3,7 +3,7 @@
 
 use super::{ClientId, EventKind, MessageKind, parse::node};
 use crate::scenario::Action;
-use iosdb_core::{NodeId, Nanos, Time, View};
+use iosdb_core::{Nanos, NodeId, Time, View};
 
 /// One line of the plan.
 #[derive(Clone, PartialEq, Eq, Debug)]

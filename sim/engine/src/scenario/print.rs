@@ -6,7 +6,7 @@ use super::{
     event::{EventKind, MessageKind},
     fields::Record,
 };
-use iosdb_core::{NodeId, Nanos, message::ReadMode};
+use iosdb_core::{Nanos, NodeId, message::ReadMode};
 use std::fmt;
 
 /// The maximum line length of a scenario's descriptive comment, in bytes.

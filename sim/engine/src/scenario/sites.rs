@@ -7,7 +7,7 @@ use super::{
     parse::{Tokens, duration, unknown_token},
     tokens::{Token, split},
 };
-use iosdb_core::{NodeId, NodeSet, Nanos, check_zone};
+use iosdb_core::{Nanos, NodeId, NodeSet, check_zone};
 use std::{collections::BTreeMap, fmt};
 
 /// These words have a meaning where a plan may name a zone.

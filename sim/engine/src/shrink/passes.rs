@@ -14,7 +14,7 @@ use crate::{
     scenario::{Action, Cluster, Condition, Expect, Liveness, Scenario, check::first_error},
     world::workload::Registry,
 };
-use iosdb_core::{QuorumSpec, Nanos};
+use iosdb_core::{Nanos, QuorumSpec};
 
 /// Maximum number of new tiny runs.
 const TINY_RUNS_MAX: u64 = 200;

@@ -5,7 +5,7 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Action, Endpoint, Line, Liveness},
 };
-use iosdb_core::{NodeId, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Time};
 
 /// A fake simulator. Instead of running a scenario, it asks the given function which violation to report, if any.
 struct FakeRunner(fn(&Scenario) -> Option<Violation>);

@@ -16,7 +16,11 @@ const NTH_MAX: u32 = 3;
 /// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
 /// time; the latest event comes first. The list is empty if the line has no fixed time, starts a client operation, or
 /// corrupts a disk.
-pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, trigger_points: &[TriggerPoint]) -> Vec<Line> {
+pub(super) fn event_triggered_lines(
+    scenario: &Scenario,
+    position: usize,
+    trigger_points: &[TriggerPoint],
+) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
     if matches!(action, Action::Client { .. } | Action::Call { .. } | Action::Rot(_)) {
         return Vec::new();
@@ -26,11 +30,13 @@ pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, trigge
         _ => None,
     };
     let preceding_count = trigger_points.partition_point(|moment| moment.time <= *time);
-    let is_relevant = |moment: &&TriggerPoint| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
+    let is_relevant =
+        |moment: &&TriggerPoint| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
     let candidates: Vec<&TriggerPoint> =
         trigger_points[..preceding_count].iter().rev().filter(is_relevant).take(CANDIDATES_MAX).collect();
     let line = |moment: &&TriggerPoint| {
-        let trigger = trigger(moment, &trigger_points[..preceding_count], node.map_or(NodeSelector::Any, NodeSelector::Node));
+        let trigger =
+            trigger(moment, &trigger_points[..preceding_count], node.map_or(NodeSelector::Any, NodeSelector::Node));
         Line { condition: Condition::Event(trigger), action: action.clone() }
     };
     candidates.iter().map(line).collect()

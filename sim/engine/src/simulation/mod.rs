@@ -7,15 +7,15 @@ mod tests;
 
 use crate::{
     diagram::{self, Window},
+    explanation,
     outcome::Outcome,
     scenario::Scenario,
     shrink::{self, Runner, Shrunk},
-    explanation,
+    sweep::{FailedRun, ScenarioSource, Shard, Sweep},
     system_under_test::{
         Actor, AnyService, Applied, Checked, Model, News, Notation, OldBinary, OldType, Part, Random, Request,
         ServiceUnderTest, TypedActor, TypedModel,
     },
-    sweep::{FailedRun, ScenarioSource, Shard, Sweep},
     world::World,
 };
 use iosdb_core::service::{ApplyContext, Service};
@@ -92,7 +92,14 @@ impl Simulation {
             Box::new(move |random: &mut Random| request(random))
         });
         Self {
-            system_under_test: Arc::new(ServiceUnderTest { service, service_as: None, old: None, notation, actor, model: None }),
+            system_under_test: Arc::new(ServiceUnderTest {
+                service,
+                service_as: None,
+                old: None,
+                notation,
+                actor,
+                model: None,
+            }),
         }
     }
 
@@ -109,7 +116,8 @@ impl Simulation {
             let (state, answer) = (start.clone(), Arc::clone(&answer));
             Box::new(SequentialModel { state, answer })
         };
-        let system_under_test = Arc::into_inner(self.system_under_test).expect("a simulation gets its model before it is used");
+        let system_under_test =
+            Arc::into_inner(self.system_under_test).expect("a simulation gets its model before it is used");
         Self { system_under_test: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..system_under_test }) }
     }
 
@@ -119,8 +127,10 @@ impl Simulation {
     /// Panics unless this is a new simulation of a type.
     #[must_use]
     pub fn upgrading_from<Old: StateMachine + Send + Sync + 'static>(self) -> Self {
-        let system_under_test = Arc::into_inner(self.system_under_test).expect("a simulation gets its old type before it is used");
-        let service = system_under_test.service_as.as_ref().expect("only a type is upgraded")(Part::New(OldType::of::<Old>()));
+        let system_under_test =
+            Arc::into_inner(self.system_under_test).expect("a simulation gets its old type before it is used");
+        let service =
+            system_under_test.service_as.as_ref().expect("only a type is upgraded")(Part::New(OldType::of::<Old>()));
         let old = Some(OldBinary { service: Checked::<Old>::service(None, Part::Old), version: Old::VERSION });
         Self { system_under_test: Arc::new(ServiceUnderTest { service, old, ..system_under_test }) }
     }

@@ -29,7 +29,11 @@ const PAUSES: [Nanos; 6] = [PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, Nanos::m
 type Sequence = Vec<(Time, Request)>;
 
 /// Returns `None` if no sequence without faults fails like `original`.
-pub(super) fn find_shortest(system_under_test: &ServiceUnderTest, original: &Scenario, world: &mut dyn Runner) -> Option<Shrunk> {
+pub(super) fn find_shortest(
+    system_under_test: &ServiceUnderTest,
+    original: &Scenario,
+    world: &mut dyn Runner,
+) -> Option<Shrunk> {
     let property = world.run(original).violation.filter(|it| it.oracle == Oracle::Health)?.property();
     let mut search = Search { system_under_test, original, property, executed: 0 };
     let mut best: Option<(usize, Shrunk)> = None;
@@ -119,7 +123,8 @@ impl Search<'_> {
         let mut text = format!("workload ops=0\nrun {}\nliveness off\n", Nanos(sequence.last()?.0.0) + START);
         for (time, request) in sequence {
             let (access, bytes) = parts(request);
-            text += &format!("at {time} c0 {}\n", Call { access, words: (self.system_under_test.notation.request)(bytes) });
+            text +=
+                &format!("at {time} c0 {}\n", Call { access, words: (self.system_under_test.notation.request)(bytes) });
         }
         text.parse().ok()
     }

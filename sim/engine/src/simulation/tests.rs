@@ -5,7 +5,9 @@ use crate::{
     oracle::Oracle,
     system_under_test::{ClientOperation, Step},
 };
-use iosdb_core::service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Permissions, Timed, Watchable};
+use iosdb_core::service::{
+    Access, ApplyContext, Captured, Costs, Integrity, Permissions, RequestError, Timed, Watchable,
+};
 
 /// A service that adds the first byte of each write to a total.
 #[derive(Clone, Debug, Default)]

@@ -300,7 +300,13 @@ impl<'a> Execution<'a> {
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         leases.insert(
             id,
-            Lease { ttl, end: *log_time + ttl, renewed_at: self.index, owner: self.user, timestamp: self.before.timestamp },
+            Lease {
+                ttl,
+                end: *log_time + ttl,
+                renewed_at: self.index,
+                owner: self.user,
+                timestamp: self.before.timestamp,
+            },
         );
         Ok(tagged_numbers(7, &[id.0, ttl.0]))
     }

@@ -24,19 +24,19 @@ pub use users::Users;
 
 use execution::Execution;
 use iosdb_core::{
-    CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Nanos, Time, UnixTime,
+    CallerRef, Capacity, Index, LeaseId, Nanos, NodeId, Revision, Time, UnixTime,
     message::Alarm,
     service::{Costs, Permissions, Timed, Watchable},
 };
 use iosdb_store::{
     Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Store, WorkLimits, encode_list,
 };
-use timestamps::ModelTimestamp;
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
     rc::Rc,
 };
+use timestamps::ModelTimestamp;
 
 /// The fixed overhead of one change in the history, in bytes. A change's size is this overhead plus the lengths of its
 /// key and of the replaced value.

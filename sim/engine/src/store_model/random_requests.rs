@@ -6,7 +6,7 @@
 use super::{KeyGroup, State};
 use crate::system_under_test::Random;
 use iosdb_core::{
-    LeaseId, Revision, Nanos,
+    LeaseId, Nanos, Revision,
     backup::RESTORE_GAP,
     message::{Alarm, AlarmKind},
 };

@@ -4,8 +4,8 @@
 use super::{Change, State, StoreModel, execution::Outcome};
 use iosdb_core::{Revision, Time, UnixTime};
 use iosdb_store::{
-    Author, ChangePage, ChangeQuery, Codec, Cursor, ExecutionError, Keys, List, Pair, ChangeTimestamp, TimestampedEvent, Store,
-    encode_list,
+    Author, ChangePage, ChangeQuery, ChangeTimestamp, Codec, Cursor, ExecutionError, Keys, List, Pair, Store,
+    TimestampedEvent, encode_list,
 };
 use std::collections::BTreeSet;
 
@@ -36,10 +36,11 @@ impl StoreModel {
     pub fn set_author(&mut self, author: Author<'_>) {
         if self.state.timestamp.time.is_known() {
             let encoded = encode_list(&[self.recorded_form(author)]);
-            self.state.timestamp.author = self.authors.iter().position(|known| *known == encoded).unwrap_or_else(|| {
-                self.authors.push(encoded);
-                self.authors.len() - 1
-            });
+            self.state.timestamp.author =
+                self.authors.iter().position(|known| *known == encoded).unwrap_or_else(|| {
+                    self.authors.push(encoded);
+                    self.authors.len() - 1
+                });
         }
     }
 
@@ -53,7 +54,8 @@ impl StoreModel {
         }
         let history_entries =
             self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
-        let timestamps = state.entries.0.iter().chain(history_entries).map(|entry| self.timestamps[&entry.metadata.modified]);
+        let timestamps =
+            state.entries.0.iter().chain(history_entries).map(|entry| self.timestamps[&entry.metadata.modified]);
         let used_indexes: BTreeSet<usize> =
             timestamps.chain(state.leases.values().map(|it| it.timestamp)).map(|it| it.author).collect();
         let authors_in_use: Vec<Author<'_>> =
@@ -78,7 +80,11 @@ impl StoreModel {
             .expect("the model stores only authors that it has encoded itself")
     }
 
-    pub(super) fn timestamp(&self, state: &State, ModelTimestamp { time, author }: ModelTimestamp) -> ChangeTimestamp<'_> {
+    pub(super) fn timestamp(
+        &self,
+        state: &State,
+        ModelTimestamp { time, author }: ModelTimestamp,
+    ) -> ChangeTimestamp<'_> {
         ChangeTimestamp { time: state.calendar.time_of_day(time), author: self.author(author) }
     }
 
@@ -89,9 +95,11 @@ impl StoreModel {
 
     /// Describes the first key or lease whose stamp in `store` differs from that in `state`.
     pub fn timestamp_difference(&self, state: &State, store: &Store) -> Option<String> {
-        let keys = state.entries.0.iter().map(|it| (store.key_timestamp(&it.key), self.timestamps[&it.metadata.modified]));
+        let keys =
+            state.entries.0.iter().map(|it| (store.key_timestamp(&it.key), self.timestamps[&it.metadata.modified]));
         let leases = state.leases.iter().map(|(id, lease)| (Some(store.lease_timestamp(*id)), lease.timestamp));
-        let (found, expected) = keys.chain(leases).find(|(found, timestamp)| *found != Some(self.timestamp(state, *timestamp)))?;
+        let (found, expected) =
+            keys.chain(leases).find(|(found, timestamp)| *found != Some(self.timestamp(state, *timestamp)))?;
         Some(format!("a key or lease has {found:?}, not {:?}", self.timestamp(state, expected)))
     }
 
@@ -103,7 +111,9 @@ impl StoreModel {
         };
         let time = state.calendar.steady_time(time).map_err(|it| ExecutionError::DoubtfulTime(it.map(revision_at)))?;
         let oldest_time = match state.first_time {
-            (_, revision) if revision < state.oldest => self.retained(state).first().map_or(state.timestamp.time, time_of),
+            (_, revision) if revision < state.oldest => {
+                self.retained(state).first().map_or(state.timestamp.time, time_of)
+            }
             (_, Revision(1)) => UnixTime::UNKNOWN,
             (time, _) => time,
         };

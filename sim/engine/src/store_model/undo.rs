@@ -5,7 +5,7 @@ use super::{
     Entry,
     execution::{Execution, Outcome},
 };
-use iosdb_core::{LeaseId, Revision, Nanos};
+use iosdb_core::{LeaseId, Nanos, Revision};
 use iosdb_store::{
     Codec, ExecutionError, Keys, List, Pair, encode_list,
     locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, lock_request_of},
@@ -88,7 +88,8 @@ impl Execution<'_> {
         let (mut rows, mut next) = (Vec::new(), None);
         for (visited, row) in candidates.into_iter().enumerate() {
             let (lease, key) = (row.lease, row.pair.map(|pair| pair.key).unwrap_or_default());
-            let encoded = if locks.is_none() || lock_request_of(key, lease).is_some() { encode_list(&[row]) } else { vec![] };
+            let encoded =
+                if locks.is_none() || lock_request_of(key, lease).is_some() { encode_list(&[row]) } else { vec![] };
             if visited == model.limits.range_keys || self.spend_reply_bytes(encoded.len()).is_err() {
                 next = Some(LeaseCursor { lease, key });
                 break;

@@ -4,8 +4,8 @@
 
 use super::State;
 use iosdb_core::{
-    CallerRef, Index, LeaseId, Principal, Nanos, Time,
-    permissions::{Action, AuthStatus, Denial, ClusterPermission, UserLimits},
+    CallerRef, Index, LeaseId, Nanos, Principal, Time,
+    permissions::{Action, AuthStatus, ClusterPermission, Denial, UserLimits},
 };
 use iosdb_store::{
     Keys, List, Operation, Put, PutLease, Watch,
@@ -221,7 +221,9 @@ impl State {
         let is_allowed = user.roles.contains(ROOT)
             || match action {
                 Action::Request(request) => permissions.allow_all(List::new(request)),
-                Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|it| permissions.cover(it.keys, Allow::Read)),
+                Action::Watch(watch) => {
+                    Watch::from_bytes(watch).is_some_and(|it| permissions.cover(it.keys, Allow::Read))
+                }
                 Action::Use(right) => permissions.include_permission(right),
             };
         if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }

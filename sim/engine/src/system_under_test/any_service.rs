@@ -4,14 +4,14 @@
 #![deny(clippy::missing_trait_methods)]
 
 use iosdb_core::{
-    CallerRef, Configuration, BinaryInfo, MemberBinaries, Revision, Nanos, Time, UnixTime,
+    BinaryInfo, CallerRef, Configuration, MemberBinaries, Nanos, Revision, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
     permissions::{Action, AuthStatus, Denial, UserLimits},
     service::{
-        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError,
-        Permissions, Service, Timed, Watchable,
+        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, Permissions,
+        RequestError, Service, Timed, Watchable,
     },
 };
 use iosdb_store::Store;

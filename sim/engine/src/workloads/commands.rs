@@ -5,12 +5,12 @@
 
 use super::watches::schedule_planned_watch;
 use crate::{
+    describe::reply_text,
     oracles::WorkloadState,
     scenario::{
         Action, Command, CommandKind, Scenario,
         assertion::{Expected, Observed},
     },
-    describe::reply_text,
     world::{
         Phase, World,
         scheduled::IncarnationNumber,

@@ -4,7 +4,7 @@
 use super::{
     World,
     disk::SECTOR,
-    fault_budget::{BitRotTarget, SNAPSHOT_HEADER_BYTES, SNAPSHOT_BIT_ROT_BYTES},
+    fault_budget::{BitRotTarget, SNAPSHOT_BIT_ROT_BYTES, SNAPSHOT_HEADER_BYTES},
     trace_event::FaultText,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     outcome::Counter,
     scenario::{
         argument::Keyword,
-        faults::{Corruption, BitRotPart},
+        faults::{BitRotPart, Corruption},
     },
 };
 use iosdb_core::{DiskAction, FileId, NodeId, ReadDisk, Timer, journal::Fact};
@@ -23,23 +23,31 @@ use iosdb_core::{DiskAction, FileId, NodeId, ReadDisk, Timer, journal::Fact};
 impl World {
     /// Damages durable bytes of a node's disk, if the fault budget allows. Returns whether anything was damaged.
     pub(super) fn rot(&mut self, id: NodeId, part: BitRotPart, index: Option<u64>, damage: Corruption) -> bool {
-        let (record, file, (offset, length)) = match self.budget.choose_bit_rot_target(self.choose, id, part, index, damage)
-        {
-            BitRotTarget::Nothing => return false,
-            BitRotTarget::Forbidden => {
-                self.outcome.counters.count(Counter::RotRefused);
-                return false;
-            }
-            BitRotTarget::Bytes(record, file, extent) => (record, file, extent),
-            BitRotTarget::Segment(file) => (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file))),
-            BitRotTarget::Snapshot(file) => {
-                let length =
-                    self.processes[usize::from(id.0)].disk.durable_length(file).saturating_sub(SNAPSHOT_HEADER_BYTES);
-                let position =
-                    self.choose.between(0, length.saturating_sub(1), Stream::Rot, &[u64::from(id.0), length]);
-                (None, file, (SNAPSHOT_HEADER_BYTES + position, SNAPSHOT_BIT_ROT_BYTES.min(length - position.min(length))))
-            }
-        };
+        let (record, file, (offset, length)) =
+            match self.budget.choose_bit_rot_target(self.choose, id, part, index, damage) {
+                BitRotTarget::Nothing => return false,
+                BitRotTarget::Forbidden => {
+                    self.outcome.counters.count(Counter::RotRefused);
+                    return false;
+                }
+                BitRotTarget::Bytes(record, file, extent) => (record, file, extent),
+                BitRotTarget::Segment(file) => {
+                    (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file)))
+                }
+                BitRotTarget::Snapshot(file) => {
+                    let length = self.processes[usize::from(id.0)]
+                        .disk
+                        .durable_length(file)
+                        .saturating_sub(SNAPSHOT_HEADER_BYTES);
+                    let position =
+                        self.choose.between(0, length.saturating_sub(1), Stream::Rot, &[u64::from(id.0), length]);
+                    (
+                        None,
+                        file,
+                        (SNAPSHOT_HEADER_BYTES + position, SNAPSHOT_BIT_ROT_BYTES.min(length - position.min(length))),
+                    )
+                }
+            };
         let (offset, length) =
             if damage == Corruption::Unreadable { align_to_sectors(offset, length) } else { (offset, length) };
         if !self.corrupt_extent(id, part, file, (offset, length), damage) {
@@ -88,7 +96,14 @@ impl World {
     }
 
     /// Damages the given bytes. Returns whether that changed anything.
-    fn corrupt_extent(&mut self, id: NodeId, part: BitRotPart, file: FileId, extent: (u64, u64), damage: Corruption) -> bool {
+    fn corrupt_extent(
+        &mut self,
+        id: NodeId,
+        part: BitRotPart,
+        file: FileId,
+        extent: (u64, u64),
+        damage: Corruption,
+    ) -> bool {
         let (choose, (offset, length)) = (self.choose, extent);
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.read_durable(file, offset, length as usize);

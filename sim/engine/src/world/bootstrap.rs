@@ -2,11 +2,12 @@
 
 use super::{World, logins::SETUP};
 use crate::{
-    choice::Stream, coverage::CoveragePoint, oracles::Kind, outcome::Counter, store_model::random_key, system_under_test::AnyService,
+    choice::Stream, coverage::CoveragePoint, oracles::Kind, outcome::Counter, store_model::random_key,
+    system_under_test::AnyService,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    CallerRef, Configuration, DiskAction, DataDirectoryId, Index, LeaseId, NodeId, Revision, Nanos, Time,
+    CallerRef, Configuration, DataDirectoryId, DiskAction, Index, LeaseId, Nanos, NodeId, Revision, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
     service::{ApplyContext, Costs, Machine, Service},
@@ -49,8 +50,11 @@ impl World {
     /// Tells the ghost at which log index the restored cluster continues.
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
         let (mut service, workload) = (self.empty_service(), &self.scenario.workload);
-        let mut setup =
-            if workload.backup_keys && self.system_under_test.is_none() { requests_before_backup() } else { Vec::new() };
+        let mut setup = if workload.backup_keys && self.system_under_test.is_none() {
+            requests_before_backup()
+        } else {
+            Vec::new()
+        };
         setup.extend(SETUP.iter().filter(|_| workload.users).map(|request| request.to_bytes()));
         let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
         setup.iter().for_each(|request| service.apply(&at, request, &mut Vec::new()));

@@ -10,7 +10,7 @@ use crate::oracles::Kind;
 use iosdb_core::{
     Input, NodeId, Options, Time,
     message::PeerMessage,
-    wire::{Outbox, ChunkAck},
+    wire::{ChunkAck, Outbox},
 };
 use std::rc::Rc;
 

@@ -22,7 +22,7 @@ use crate::{
     oracles::Kind,
     scenario::{Liveness, Target},
 };
-use iosdb_core::{Index, NodeId, NodeSet, NodeEvent, Nanos, Time};
+use iosdb_core::{Index, Nanos, NodeEvent, NodeId, NodeSet, Time};
 
 /// How long members may take to catch up before a failover, in election timeouts. If they need longer, the
 /// failover is skipped.

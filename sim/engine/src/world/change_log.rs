@@ -105,7 +105,9 @@ impl World {
         let modified = Some(history::store::change_count(revision));
         let convert = |Change { deleted, after, .. }: &Change| match (deleted, after.key[..].into()) {
             (true, key) => (StoreCommand::Delete { key }, CommandReply::Deleted { found: true }),
-            (false, key) => (StoreCommand::Put { key, value: after.value[..].into() }, CommandReply::Written { modified }),
+            (false, key) => {
+                (StoreCommand::Put { key, value: after.value[..].into() }, CommandReply::Written { modified })
+            }
         };
         let (commands, answers) = changes.iter().filter(|it| self.is_history_key(&it.after.key)).map(convert).unzip();
         let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });

@@ -119,8 +119,10 @@ pub fn apply_range_limit(
     range_keys: usize,
     outcome: history::Outcome,
 ) -> history::Outcome {
-    let is_above =
-        |verb: &history::StoreCommand| matches!(verb, history::StoreCommand::List { limit, .. } if *limit as usize > range_keys);
+    let is_above = |verb: &history::StoreCommand| {
+        matches!(verb, history::StoreCommand::List { limit, .. }
+            if *limit as usize > range_keys)
+    };
     if range_keys >= WorkLimits::DEFAULT.range_keys || !history.operations()[position].request.iter().any(is_above) {
         return outcome;
     }

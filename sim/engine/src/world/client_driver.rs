@@ -25,6 +25,7 @@ use super::{
 use crate::{
     choice::Stream,
     coverage::sometimes,
+    describe::cited,
     oracle::Oracle,
     oracles::Kind,
     outcome::Counter,
@@ -33,14 +34,13 @@ use crate::{
         assertion::{Expected, Observed},
         event::MessageFields,
     },
-    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_checker::history;
 use iosdb_core::{
-    ConnectionId, Input, NodeId, NodeSet, Nanos,
+    ConnectionId, Input, Nanos, NodeId, NodeSet,
     client::{
-        Client, ClientInput, ClientEvent, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
+        Client, ClientEvent, ClientInput, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
         WhyUnknown,
     },
     message::{Body, ClientRequest, ReadMode, Rejection},
@@ -581,7 +581,9 @@ impl World {
         let number = client.operations_begun;
         client.pending.push(self.records.len());
         match execution_mode {
-            ExecutionMode::Read(ReadMode::Stale) => self.history.invoke_stale(invoked.0, u64::from(client_id), commands),
+            ExecutionMode::Read(ReadMode::Stale) => {
+                self.history.invoke_stale(invoked.0, u64::from(client_id), commands)
+            }
             ExecutionMode::Read(ReadMode::Leader | ReadMode::Participant) | ExecutionMode::Write => {
                 self.history.invoke(invoked.0, u64::from(client_id), commands)
             }

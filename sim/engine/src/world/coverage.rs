@@ -6,7 +6,7 @@ use crate::{
     oracles::availability::has_lost_state,
 };
 use iosdb_core::{
-    Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, NodeEvent, View,
+    Batch, DiskAction, FileId, Index, Lease, NodeEvent, NodeId, NodeSet, View,
     journal::Fact,
     message::{ClientResponse, PeerMessage, Rejection, ReportedRole, Status},
 };
@@ -120,10 +120,14 @@ impl World {
         sometimes!(self.outcome, LeaderDiesEarly, is_leader_behind);
         for (op, action) in self.processes[usize::from(id.0)].disk.in_flight() {
             let mark = match (action, action.file()) {
-                (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => CoveragePoint::DiesDuringStartup,
+                (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => {
+                    CoveragePoint::DiesDuringStartup
+                }
                 (DiskAction::Create { .. }, FileId::Segment(_)) => CoveragePoint::DiesInSegmentCreation,
                 (DiskAction::Reuse { .. }, _) => CoveragePoint::DiesInSegmentReuse,
-                (DiskAction::Create { .. } | DiskAction::Write { .. }, FileId::Snapshot(_)) => CoveragePoint::DiesInSnapshot,
+                (DiskAction::Create { .. } | DiskAction::Write { .. }, FileId::Snapshot(_)) => {
+                    CoveragePoint::DiesInSnapshot
+                }
                 (DiskAction::Write { .. }, FileId::Segment(_)) => CoveragePoint::DiesInGroupCommit,
                 (DiskAction::Write { .. }, FileId::Identity) => CoveragePoint::DiesInIdentityWrite,
                 (DiskAction::Remove { .. }, _) => CoveragePoint::DiesInSegmentRemoval,

@@ -11,7 +11,8 @@ impl World {
     /// Runs the scenario twice in a new world. So it also shows if a run leaves something behind for the next one.
     pub(super) fn check_determinism(&mut self, scenario: &Scenario) -> Option<Violation> {
         let scenario = &Scenario { expect: Expect::Ok, ..scenario.clone() };
-        let mut world = World { system_under_test: self.system_under_test.clone(), ..World::new(self.registry().clone()) };
+        let mut world =
+            World { system_under_test: self.system_under_test.clone(), ..World::new(self.registry().clone()) };
         let (first, second) = (world.run(scenario), world.run(scenario));
         let violation = compare(&first, &second, &mut || world.lines(scenario))?;
         self.trace(TraceEvent::Violated(violation.clone()));

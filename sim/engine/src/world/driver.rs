@@ -26,8 +26,8 @@ use crate::{
     scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::MessageFields},
 };
 use iosdb_core::{
-    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, NodeEvent, OpId, Output, ReadDisk,
-    Nanos, Time, Timer,
+    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, Nanos, NodeEvent, NodeId, OpId, Output,
+    ReadDisk, Time, Timer,
     backup::Origin,
     message::{ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
@@ -532,7 +532,8 @@ impl World {
         if let DiskAction::Read { file, offset, length, from_device: true } = action {
             self.processes[usize::from(id.0)].device_reads.push((op, file, offset, length));
             // A read needs no sync.
-            return self.schedule_after(Some(Nanos(latency.0 / 4)), Scheduled::DiskDone { node: (id, incarnation), op });
+            return self
+                .schedule_after(Some(Nanos(latency.0 / 4)), Scheduled::DiskDone { node: (id, incarnation), op });
         }
         latency = latency + self.processes[usize::from(id.0)].impairment.slow_disk;
         if !self.is_healed(id) {

@@ -15,7 +15,7 @@ use crate::{
     scenario::{GATEWAY_REQUEST_TIMEOUT, Operation, Scenario, StoreCommand},
 };
 use iosdb_checker::history::History;
-use iosdb_core::{ConnectionId, NodeId, ReadDisk, Sequence, SessionId, Nanos, Time, client::Client};
+use iosdb_core::{ConnectionId, Nanos, NodeId, ReadDisk, Sequence, SessionId, Time, client::Client};
 
 impl World {
     #[inline]

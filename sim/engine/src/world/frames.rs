@@ -7,7 +7,7 @@
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::mix, oracle::Oracle, oracles::Kind, outcome::Counter};
 use iosdb_core::{
-    NodeId, Nanos, Time,
+    Nanos, NodeId, Time,
     wire::{self, FrameError, FrameReader, Framed, SmallPayloads},
 };
 use std::fmt::Debug;

@@ -16,7 +16,7 @@ use crate::{
     scenario::{Endpoint, SyncEffect, Target},
     system_under_test::AnyService,
 };
-use iosdb_core::{Incarnation, Node, NodeId, OpenError, Nanos, Time, journal::Recovered, service::Integrity};
+use iosdb_core::{Incarnation, Nanos, Node, NodeId, OpenError, Time, journal::Recovered, service::Integrity};
 use std::mem;
 
 impl World {
@@ -254,13 +254,17 @@ impl World {
             config.options.capacity = capacity;
             config.options.has_syncs = has_syncs;
             config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
-            let service =
-                old_service.as_ref().filter(|_| process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL).unwrap_or(&service);
+            let service = old_service
+                .as_ref()
+                .filter(|_| process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL)
+                .unwrap_or(&service);
             let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::FeatureLevel(level)) => process.level = level,
                 Ok(node)
-                    if may_be_rejected && process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL && node.service().is_corrupt() =>
+                    if may_be_rejected
+                        && process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
+                        && node.service().is_corrupt() =>
                 {
                     process.level = iosdb_core::SYNTHETIC_FEATURE_LEVEL;
                 }

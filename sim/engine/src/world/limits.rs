@@ -76,7 +76,8 @@ impl World {
         sometimes!(self.outcome, RevisionFragmented, is_fragment(response));
         let cluster = &self.scenario.cluster;
         let Some(node) = &self.processes[usize::from(id.0)].node else { return };
-        let has_capacity = payload.len() < cluster.options.limits.watch_response_bytes.min(cluster.watch_credit as usize);
+        let has_capacity =
+            payload.len() < cluster.options.limits.watch_response_bytes.min(cluster.watch_credit as usize);
         // A response that goes backwards is a matter for the watch oracle.
         let has_reached_scan_limit = next.0.saturating_sub(from.0) >= cluster.store_limits.scanned_changes as u64;
         if has_capacity && has_reached_scan_limit && *next <= node.service().revision() {

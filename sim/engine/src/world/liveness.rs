@@ -35,10 +35,10 @@ use crate::{
     oracle::Oracle,
     oracles::{Kind, availability::is_log_full, message_budget::Progress},
     outcome::Counter,
-    scenario::{Liveness, Operation, Target, StoreCommand},
+    scenario::{Liveness, Operation, StoreCommand, Target},
     system_under_test::AnyService,
 };
-use iosdb_core::{Index, Node, NodeId, NodeSet, NodeEvent, Nanos, Time};
+use iosdb_core::{Index, Nanos, Node, NodeEvent, NodeId, NodeSet, Time};
 
 /// Operations that each client must complete after the stable members are healed: a write and a read.
 pub(super) const FINAL_OPERATIONS: u8 = 2;

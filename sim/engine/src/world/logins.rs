@@ -8,7 +8,7 @@ use super::World;
 use crate::{
     choice::Stream,
     oracles::{
-        callers::{caller_of, certified, anonymous_caller, user_of},
+        callers::{anonymous_caller, caller_of, certified, user_of},
         view::OPERATOR,
     },
 };

@@ -22,7 +22,7 @@ use crate::{
     outcome::Counter,
     scenario::{Action, Target},
 };
-use iosdb_core::{Incarnation, NodeId, Nanos, journal::Recovered, message::Quarantine};
+use iosdb_core::{Incarnation, Nanos, NodeId, journal::Recovered, message::Quarantine};
 
 /// The delay after which a supervisor restarts a member.
 const RESTART_DELAY: Nanos = Nanos::millis(10);

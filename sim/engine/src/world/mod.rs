@@ -105,7 +105,7 @@ use client::{OperationRecord, SimClient, SimConnection};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
-use iosdb_core::{Addresses, NodeConfig, NodeId, Nanos, Time, wire::Encoder};
+use iosdb_core::{Addresses, Nanos, NodeConfig, NodeId, Time, wire::Encoder};
 use liveness::LivenessState;
 use network::Network;
 use plan::{Plan, ProtocolEvent};

@@ -18,7 +18,9 @@ impl World {
         }
         match node_event {
             NodeEvent::Proposed { recovered: true, .. } => self.outcome.counters.count(Counter::Recovered),
-            NodeEvent::SteppedDown { why: StepDown::Transferred, .. } => self.outcome.counters.count(Counter::Transfers),
+            NodeEvent::SteppedDown { why: StepDown::Transferred, .. } => {
+                self.outcome.counters.count(Counter::Transfers)
+            }
             NodeEvent::QuorumReadConfirmed { high, commit_index } if high > commit_index => {
                 self.outcome.counters.count(Counter::QuorumReadsWaited);
             }

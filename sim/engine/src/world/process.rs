@@ -10,7 +10,7 @@ use super::{
     trace_event::MessageId,
 };
 use crate::system_under_test::AnyService;
-use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, Output, ReadDisk, Nanos, Time, Timer, View};
+use iosdb_core::{DiskResult, FileId, Incarnation, Nanos, Node, NodeId, OpId, Output, ReadDisk, Time, Timer, View};
 
 /// At most this many scheduled events are held back for a paused node; further events are lost. The limit models the
 /// finite buffers of the node's peers and clients.

@@ -38,7 +38,8 @@ fn copies_from_the_leader(settings: &str) -> f64 {
 /// The longest time of a put with four delegates. The first half of the puts does not count: the cluster elects a
 /// leader then, which has to measure its peers.
 fn longest_put(fault: &str) -> Nanos {
-    let record = |(began, latencies): &mut (BTreeMap<u8, Time>, Vec<Nanos>), now: Time, event: &TraceEvent| match event {
+    let record = |(began, latencies): &mut (BTreeMap<u8, Time>, Vec<Nanos>), now: Time, event: &TraceEvent| match event
+    {
         TraceEvent::OperationBegan { client, .. } => _ = began.insert(*client, now),
         TraceEvent::OperationEnded { client, why: None, .. } => latencies.push(now.since(began[client])),
         _ => {}

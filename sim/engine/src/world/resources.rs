@@ -14,7 +14,7 @@ use crate::{
     scenario::Scenario,
 };
 use iosdb_core::{
-    DiskAction, FileId, NodeId, OpId, Nanos, Time,
+    DiskAction, FileId, Nanos, NodeId, OpId, Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage},
 };
 use std::collections::BTreeMap;

@@ -1,7 +1,9 @@
 //! Items of the event queue. Each takes effect at its scheduled time, unless it is cancelled or its target has
 //! restarted.
 
-use super::{bulk_queue::BulkQueueSignal, faults::Occurrence, fleet::FleetStep, trace_event::MessageId, workload::Step};
+use super::{
+    bulk_queue::BulkQueueSignal, faults::Occurrence, fleet::FleetStep, trace_event::MessageId, workload::Step,
+};
 use crate::{choice::mix, scenario::event::MessageFields};
 use iosdb_core::{
     ConnectionId, DiskResult, Input, NodeId, OpId,

@@ -17,7 +17,7 @@ use crate::{
     outcome::Counter,
     scenario::Target,
 };
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 
 impl World {
     /// Pauses all clients. Requests and answers that are in flight still arrive.

@@ -70,8 +70,10 @@ pub(super) fn system_history_outcome(
     let access = if mode == ExecutionMode::Write { Access::Write } else { Access::Read };
     match outcome {
         Outcome::Done { revision, reply } => {
-            let answers =
-                vec![CommandReply::Value { value: Data((system_under_test.notation.reply)(access, reply).into()), metadata: None }];
+            let answers = vec![CommandReply::Value {
+                value: Data((system_under_test.notation.reply)(access, reply).into()),
+                metadata: None,
+            }];
             history::Outcome::Done { revision: Some(revision.0), answers }
         }
         Outcome::NotDone { .. } => history::Outcome::NotDone,

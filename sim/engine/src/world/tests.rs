@@ -10,8 +10,8 @@ use crate::{
     scenario::{Cluster, Liveness, Workload, fields::Record},
 };
 use iosdb_core::{
-    ClusterId, ConnectionId, DiskError, DataDirectoryId, Fault, FileId, Incarnation, Index, NodeSet, Output, QuorumSpec,
-    Revision, Nanos,
+    ClusterId, ConnectionId, DataDirectoryId, DiskError, Fault, FileId, Incarnation, Index, Nanos, NodeSet, Output,
+    QuorumSpec, Revision,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
 };
@@ -407,8 +407,9 @@ fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
     assert!(after_silence(|_| {}).0);
     assert_eq!(after_silence(lose_member_state), (false, Some(Oracle::Liveness)));
     // The sessions live for a minute. If the silent phase is long, they must have expired by its end.
-    let (repaired, oracle) =
-        after_silence(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(3600) });
+    let (repaired, oracle) = after_silence(|world| {
+        world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(3600) }
+    });
     assert_eq!((repaired, oracle), (false, Some(Oracle::Liveness)));
 }
 

@@ -4,12 +4,12 @@
 
 use super::{World, process::Process, trace_event::TraceEvent};
 use crate::{
-    system_under_test::AnyService,
     describe::{request_text, shortened},
+    system_under_test::AnyService,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, Command, Digest, DiskAction, FileId, Index, NodeConfig, NodeId, NodeEvent, Time,
+    Batch, Command, Digest, DiskAction, FileId, Index, NodeConfig, NodeEvent, NodeId, Time,
     journal::{self, Extent, Fact, Journal},
     recover::identity_in,
 };
@@ -200,7 +200,9 @@ impl Recorder {
             NodeEvent::Committed { index, digest, .. } | NodeEvent::Applied { index, digest, .. } => {
                 self.update(id, index, digest, |entry| entry.committed = true);
             }
-            NodeEvent::SnapshotTaken { index, .. } | NodeEvent::Installed { index, .. } => self.push(id, Part::Snapshot(index.0)),
+            NodeEvent::SnapshotTaken { index, .. } | NodeEvent::Installed { index, .. } => {
+                self.push(id, Part::Snapshot(index.0))
+            }
             _ => {}
         }
     }

@@ -9,8 +9,8 @@ use super::{
     trace_event::{DiskWork, Listener, Loss, MessageId, Origin, TraceEvent},
 };
 use crate::{
-    scenario::{CommandKind, Endpoint, check::OPERATIONS_MAX, event::MessageFields},
     describe::{reply_text, request_text},
+    scenario::{CommandKind, Endpoint, check::OPERATIONS_MAX, event::MessageFields},
 };
 use bytes::Bytes;
 use iosdb_checker::history;

@@ -6,7 +6,7 @@ use crate::{
     oracles::wall_clocks::{JITTER, START},
     scenario::Expect,
 };
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 
 /// A clock's offset from the true time is drawn again at this interval, so the clock jumps forward or back.
 const JUMP_PERIOD: Nanos = Nanos::millis(300);

@@ -22,7 +22,7 @@ use crate::{
     oracles::WorkloadState,
     scenario::{Action, Scenario, assertion::Observed},
 };
-use iosdb_core::{ConnectionId, Input, NodeId, NodeSet, Nanos, Time, client::ClientOutput, message::ClientResponse};
+use iosdb_core::{ConnectionId, Input, Nanos, NodeId, NodeSet, Time, client::ClientOutput, message::ClientResponse};
 use std::{any::Any, fmt::Debug};
 
 /// A kind of simulated client. Except for `create`, the world calls it only in runs for which it has created a state.

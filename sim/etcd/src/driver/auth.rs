@@ -30,7 +30,8 @@ impl Driver<'_> {
             ($name:literal $request:ident($($field:ident)*)) => {{
                 #[allow(clippy::needless_update)]
                 let request = pb::$request { $($field: $field.to_owned().into(),)* ..Default::default() };
-                let method = Method { oracle: Oracle::Permissions, ..Method::unary(concat!("/etcdserverpb.Auth/", $name)) };
+                let method =
+                    Method { oracle: Oracle::Permissions, ..Method::unary(concat!("/etcdserverpb.Auth/", $name)) };
                 self.call::<()>(0, method, &[request], Query::Manage(encoded.clone()))
             }};
         }

@@ -14,8 +14,8 @@ use iosdb_sim::{
     internals::{
         choice::Stream,
         coverage::sometimes,
-        scenario::check::OPERATIONS_MAX,
         describe::summarize,
+        scenario::check::OPERATIONS_MAX,
         world::{Phase, client::Origin, trace_event::TraceEvent},
     },
 };
@@ -161,7 +161,8 @@ impl Driver<'_> {
         query: Query,
         then: impl Fn(&mut Driver<'_>, Reply<R>) + 'static,
     ) {
-        let text = self.world.is_traced().then(|| requests.iter().map(|it| summarize(it)).collect::<Vec<_>>().join("; "));
+        let text =
+            self.world.is_traced().then(|| requests.iter().map(|it| summarize(it)).collect::<Vec<_>>().join("; "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let has_reply = Cell::new(false);
         let on_reply = move |driver: &mut Driver<'_>, context: &Context, reply: Reply<Bytes>, is_valid| {
@@ -302,7 +303,9 @@ impl Driver<'_> {
     fn trace_reply(&mut self, context: &Context, is_first: bool, reply: Result<String, &Failure>) {
         let (client, Some(number)) = (context.client, context.number) else { return };
         let (outcome, text) = match reply {
-            Ok(text) if !is_first => return self.world.trace_client_action(client, "etcd", || format!("receives {text}")),
+            Ok(text) if !is_first => {
+                return self.world.trace_client_action(client, "etcd", || format!("receives {text}"));
+            }
             Ok(text) => (Outcome::Done { revision: None, answers: Vec::new() }, text),
             Err(Failure::Rejected(_, text) | Failure::Error(_, text)) => (Outcome::NotDone, text.clone()),
             Err(Failure::Unknown(_, text)) => (Outcome::Unknown, text.clone()),

@@ -6,7 +6,7 @@
 
 use super::{Driver, EtcdStep};
 use bytes::Bytes;
-use iosdb_core::{ConnectionId, Index, NodeId, Nanos, message::ReportedRole};
+use iosdb_core::{ConnectionId, Index, Nanos, NodeId, message::ReportedRole};
 use iosdb_sim::internals::{
     choice::Stream,
     scenario::{MessageKind, event::MessageFields},

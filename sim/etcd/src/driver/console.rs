@@ -30,18 +30,8 @@ impl Driver<'_> {
             }
             3 => self.call_sizes(client, prefix, limit, random),
             4 => self.describe_leases(client, limit),
-            5 => self.call::<pb::LocksResponse>(
-                client,
-                Method::unary("/iospb.Holders/Locks"),
-                &[()],
-                Query::ListLocks,
-            ),
-            6 => self.call::<pb::WhoAmIResponse>(
-                client,
-                Method::unary("/iospb.Identity/WhoAmI"),
-                &[()],
-                Query::WhoAmI,
-            ),
+            5 => self.call::<pb::LocksResponse>(client, Method::unary("/iospb.Holders/Locks"), &[()], Query::ListLocks),
+            6 => self.call::<pb::WhoAmIResponse>(client, Method::unary("/iospb.Identity/WhoAmI"), &[()], Query::WhoAmI),
             _ => self.call_undo(client, random),
         }
     }
@@ -72,7 +62,11 @@ impl Driver<'_> {
             previous: true,
         };
         let request = pb::HistoryRequest { key: key.clone(), prefix, before_revision, cursor, limit, value_bytes };
-        self.call_read::<pb::HistoryResponse>(client, ("/iospb.History/Changes", request), Operation::Changes(url_query));
+        self.call_read::<pb::HistoryResponse>(
+            client,
+            ("/iospb.History/Changes", request),
+            Operation::Changes(url_query),
+        );
     }
 
     fn call_sizes(&mut self, client: u8, prefix: Bytes, limit: u32, random: &mut Random) {

@@ -13,7 +13,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     ConnectionId, Input, NodeId, Time,
-    message::{Admin, Body, ClientResponse, Rejection, RequestKey, ReportedRole, Storage},
+    message::{Admin, Body, ClientResponse, Rejection, ReportedRole, RequestKey, Storage},
     service::{Costs, Permissions, Watchable},
 };
 use iosdb_gateway::{Gateway, MemberStatus};
@@ -21,7 +21,7 @@ use iosdb_sim::{
     Oracle,
     internals::{
         choice::Stream,
-        coverage::{GATEWAY_PREFIX, CoveragePoint},
+        coverage::{CoveragePoint, GATEWAY_PREFIX},
         oracles::Kind,
         scenario::Retention,
         world::Phase,

@@ -102,15 +102,9 @@ impl Driver<'_> {
     fn call_revoke(&mut self, client: u8, id: i64) {
         let request = LeaseRevokeRequest { id };
         let method = method("/etcdserverpb.Lease/LeaseRevoke");
-        self.call_then::<LeaseRevokeResponse>(
-            client,
-            method,
-            &[request],
-            Query::Revoke(id),
-            move |driver, reply| {
-                driver.plan_retry(client, id, Repeatable::Revoke, reply.err());
-            },
-        );
+        self.call_then::<LeaseRevokeResponse>(client, method, &[request], Query::Revoke(id), move |driver, reply| {
+            driver.plan_retry(client, id, Repeatable::Revoke, reply.err());
+        });
     }
 
     fn call_time_to_live(&mut self, client: u8, id: i64) {

@@ -8,7 +8,7 @@ use super::{
     calls::{Method, Timeout},
 };
 use crate::oracles::{Query, Reason};
-use iosdb_core::{NodeSet, Nanos};
+use iosdb_core::{Nanos, NodeSet};
 use iosdb_gateway::messages::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
@@ -41,10 +41,14 @@ impl Driver<'_> {
                 &[MemberAddRequest::default()],
                 Query::Invalid(Reason::InvalidUrls),
             ),
-            1 => self.call_expecting_rejection(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
-            2 => {
-                self.call_expecting_rejection(client, "/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id })
+            1 => {
+                self.call_expecting_rejection(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id })
             }
+            2 => self.call_expecting_rejection(
+                client,
+                "/etcdserverpb.Cluster/MemberPromote",
+                MemberPromoteRequest { id },
+            ),
             3 => self.call_expecting_rejection(
                 client,
                 "/etcdserverpb.Cluster/MemberUpdate",
@@ -56,19 +60,14 @@ impl Driver<'_> {
             7 => self.call_snapshot(client),
             8 => self.list_alarms(client),
             9 => self.call::<()>(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], Query::Other),
-            10 => self.call::<HashResponse>(
-                client,
-                Method::unary("/etcdserverpb.Maintenance/Hash"),
-                &[()],
-                Query::Hash,
-            ),
+            10 => {
+                self.call::<HashResponse>(client, Method::unary("/etcdserverpb.Maintenance/Hash"), &[()], Query::Hash)
+            }
             11..14 => {
                 let revision = self.request_generator(client, random).revision();
                 self.call_hash_kv(client, revision);
             }
-            _ => {
-                self.call::<()>(client, Method::unary(SIMPLE_METHODS[random.below(5) as usize]), &[()], Query::Other)
-            }
+            _ => self.call::<()>(client, Method::unary(SIMPLE_METHODS[random.below(5) as usize]), &[()], Query::Other),
         }
     }
 
@@ -107,12 +106,7 @@ impl Driver<'_> {
 
     fn call_move_leader(&mut self, client: u8, random: &mut Random) {
         let request = MoveLeaderRequest { target_id: 1 + random.below(u64::from(self.world.scenario.cluster.nodes)) };
-        self.call::<()>(
-            client,
-            Method::unary("/etcdserverpb.Maintenance/MoveLeader"),
-            &[request],
-            Query::MoveLeader,
-        );
+        self.call::<()>(client, Method::unary("/etcdserverpb.Maintenance/MoveLeader"), &[request], Query::MoveLeader);
     }
 
     fn call_status(&mut self, client: u8) {

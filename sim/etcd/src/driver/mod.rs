@@ -32,7 +32,7 @@ mod unusual;
 mod watches;
 
 use crate::oracles::{EtcdCheck, EtcdEvent, retention::RetentionCheck};
-use iosdb_core::{Input, NodeId, NodeSet, Nanos, Time};
+use iosdb_core::{Input, Nanos, NodeId, NodeSet, Time};
 use iosdb_sim::{
     Counter, Random, Scenario,
     internals::{

@@ -9,7 +9,7 @@ use super::{
 use crate::oracles::Failure;
 use bytes::Bytes;
 use iosdb_checker::history::{CommandReply, Data, Metadata, Outcome, StoreCommand, store::change_count};
-use iosdb_core::{Revision, Nanos};
+use iosdb_core::{Nanos, Revision};
 use iosdb_gateway::messages::{
     etcdserverpb::{
         DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare::TargetUnion, request_op::Request,
@@ -91,9 +91,12 @@ fn response_of(verb: &StoreCommand, revision: u64, response: &Response) -> Optio
     };
     let modified = |entries: &[KeyValue]| entries.first().map(|entry| changes_at(entry.mod_revision));
     Some(match (verb, response) {
-        (StoreCommand::Get { .. }, Response::ResponseRange(range)) => range.kvs.first().map_or(CommandReply::Missing, |entry| {
-            CommandReply::Value { value: Data(entry.value.clone()), metadata: metadata(entry) }
-        }),
+        (StoreCommand::Get { .. }, Response::ResponseRange(range)) => {
+            range.kvs.first().map_or(CommandReply::Missing, |entry| CommandReply::Value {
+                value: Data(entry.value.clone()),
+                metadata: metadata(entry),
+            })
+        }
         (StoreCommand::Exists { .. }, Response::ResponseRange(range)) => {
             CommandReply::Exists { there: range.count > 0, modified: modified(&range.kvs) }
         }
@@ -103,7 +106,9 @@ fn response_of(verb: &StoreCommand, revision: u64, response: &Response) -> Optio
             CommandReply::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
         }
         (StoreCommand::Put { .. }, Response::ResponsePut(_)) => CommandReply::Written { modified: Some(revision) },
-        (StoreCommand::Delete { .. }, Response::ResponseDeleteRange(delete)) => CommandReply::Deleted { found: delete.deleted > 0 },
+        (StoreCommand::Delete { .. }, Response::ResponseDeleteRange(delete)) => {
+            CommandReply::Deleted { found: delete.deleted > 0 }
+        }
         (StoreCommand::Cas { .. }, Response::ResponseTxn(reply)) => match reply.responses.first()?.response.as_ref()? {
             Response::ResponseRange(range) => CommandReply::NotSwapped { modified: modified(&range.kvs) },
             _ => CommandReply::Swapped { modified: Some(revision) },
@@ -121,7 +126,8 @@ fn outcome_of(commands: &[StoreCommand], revision: i64, response: &Response) -> 
         _ => vec![response],
     };
     let answer = |(verb, response)| {
-        response_of(verb, revision, response).unwrap_or_else(|| CommandReply::Error("a response of the wrong type".into()))
+        response_of(verb, revision, response)
+            .unwrap_or_else(|| CommandReply::Error("a response of the wrong type".into()))
     };
     Outcome::Done { revision: Some(revision), answers: commands.iter().zip(responses).map(answer).collect() }
 }

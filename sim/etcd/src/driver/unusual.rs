@@ -181,11 +181,6 @@ impl Driver<'_> {
             ("http://999.1.1.1:1", Reason::InvalidIp),
         ]);
         let request = MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner: false };
-        self.call::<()>(
-            client,
-            Method::unary("/etcdserverpb.Cluster/MemberAdd"),
-            &[request],
-            Query::Invalid(reason),
-        );
+        self.call::<()>(client, Method::unary("/etcdserverpb.Cluster/MemberAdd"), &[request], Query::Invalid(reason));
     }
 }

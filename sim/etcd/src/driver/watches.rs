@@ -77,7 +77,8 @@ impl Driver<'_> {
     fn send_watch_request(&mut self, client: u8, request: RequestUnion) {
         if let Some(stream) = self.etcd_client(client).stream(WATCH) {
             stream.send(&WatchRequest { request_union: Some(request.clone()) });
-            self.world.trace_client_action(client, "etcd", || format!("sends {} on its watch stream", summarize(&request)));
+            self.world
+                .trace_client_action(client, "etcd", || format!("sends {} on its watch stream", summarize(&request)));
             self.wake_etcd_client(client);
         }
     }

@@ -4,7 +4,7 @@ use super::{Context, Failure, Reply, Verdict, decode, ensure, or_check_failure};
 use bytes::Bytes;
 use iosdb_core::{Index, Time};
 use iosdb_gateway::messages::{authpb, etcdserverpb as pb};
-use iosdb_sim::internals::{oracles::Event, describe::cited};
+use iosdb_sim::internals::{describe::cited, oracles::Event};
 use iosdb_store::{
     List, Operation,
     auth::{Allow, AuthError, AuthReply, AuthRequest, Permission},

@@ -56,7 +56,15 @@ fn agrees(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) ->
             });
             let expected = page.changes.items().map(|iosdb_store::TimestampedEvent { event, timestamp, .. }| {
                 let (pair, previous) = (event.pair, event.previous.map_or(&[][..], |it| it.value));
-                (event.revision.0, pair.key, pair.value, previous, event.deleted, timestamp.time.0, timestamp.author.user())
+                (
+                    event.revision.0,
+                    pair.key,
+                    pair.value,
+                    previous,
+                    event.deleted,
+                    timestamp.time.0,
+                    timestamp.author.user(),
+                )
             });
             found.eq(expected)
                 && (reply.more.then_some(reply.cursor), reply.oldest_revision) == (page.cursor, page.oldest.0)
@@ -108,7 +116,8 @@ impl EtcdCheck {
         }
         let at = |revision| -> BTreeSet<_> {
             let entries = self.revisions.entries(b"\0", b"\0", revision);
-            let claims = entries.filter(|it| it.lease != 0 && lock_request_of(&it.key, LeaseId(it.lease as u64)).is_some());
+            let claims =
+                entries.filter(|it| it.lease != 0 && lock_request_of(&it.key, LeaseId(it.lease as u64)).is_some());
             claims.map(|it| (it.create_revision, &it.key)).collect()
         };
         let is_complete =

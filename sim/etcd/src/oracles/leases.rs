@@ -59,7 +59,11 @@ pub struct Lease {
 /// semaphore, which etcd does not have.
 pub fn queue_name(scenario: &Scenario) -> &'static str {
     let workload = &scenario.workload;
-    if workload.shared_keys && !matches!(workload.claim, LockRequestKind::Semaphore(_)) { LOCK_NAME } else { "etcd/queue" }
+    if workload.shared_keys && !matches!(workload.claim, LockRequestKind::Semaphore(_)) {
+        LOCK_NAME
+    } else {
+        "etcd/queue"
+    }
 }
 
 impl EtcdCheck {

@@ -23,7 +23,7 @@ pub use reason::Reason;
 
 use bytes::Bytes;
 use call::Verdict;
-use iosdb_core::{NodeId, NodeEvent, Revision, Time, message::ClientResponse};
+use iosdb_core::{NodeEvent, NodeId, Revision, Time, message::ClientResponse};
 use iosdb_gateway::messages::{
     etcdserverpb::{AuthDisableResponse, WatchCreateRequest, WatchResponse},
     mvccpb::KeyValue,
@@ -32,9 +32,9 @@ use iosdb_sim::{
     Oracle, Scenario, Violation,
     internals::{
         coverage::sometimes,
+        describe::cited,
         oracles::{Event, Kind, view::is_gateway},
         scenario::GatewayLimits,
-        describe::cited,
     },
 };
 use prost::Message;
@@ -203,7 +203,8 @@ impl EtcdCheck {
         }
         let is_own_user = !matches!(self.calls[&(context.client, context.id)].query, Query::WithPassword { .. });
         if is_own_user && context.is_tenant {
-            self.check_etcd_permissions(event, context, reply.as_ref().err()).map_err(|why| (Oracle::Permissions, why))?;
+            self.check_etcd_permissions(event, context, reply.as_ref().err())
+                .map_err(|why| (Oracle::Permissions, why))?;
         } else if is_own_user && reply.as_ref().is_err_and(Failure::is_denial) {
             return Err((Oracle::Permissions, "the call is denied".into()));
         }
@@ -248,9 +249,7 @@ impl EtcdCheck {
             }
             Query::ListAlarms => self.check_alarm_list(event, context, decode(reply)),
             Query::Login { is_wrong } => tokens::check_login(event, context, *is_wrong, decode(reply)),
-            Query::ListMembers { linearizable } => {
-                self.check_member_list(event, context, *linearizable, decode(reply))
-            }
+            Query::ListMembers { linearizable } => self.check_member_list(event, context, *linearizable, decode(reply)),
             Query::Promote(node) => self.check_promotion(event, *node, decode(reply)),
             Query::Remove(node) => self.check_removal(event, *node, decode(reply)),
             Query::Status => self.check_status(event, decode(reply)),

@@ -7,7 +7,7 @@
 //! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
 
 use super::{Call, Context, EtcdCheck, Failure, Query, Reason, leases::queue_name};
-use iosdb_core::{NodeId, Nanos, Time, client::ClientOptions, message::Rejection, service::Watchable};
+use iosdb_core::{Nanos, NodeId, Time, client::ClientOptions, message::Rejection, service::Watchable};
 use iosdb_gateway::REQUEST_TIMEOUT;
 use iosdb_sim::{
     Oracle,

@@ -2,7 +2,7 @@
 //! retention time.
 
 use super::{EtcdEvent, Query};
-use iosdb_core::{Revision, Nanos, Time, message::Body};
+use iosdb_core::{Nanos, Revision, Time, message::Body};
 use iosdb_sim::{
     Oracle, Violation,
     internals::{

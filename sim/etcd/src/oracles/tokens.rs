@@ -34,7 +34,8 @@ impl EtcdCheck {
         let (client, model) = (context.client, event.model());
         // Whether the gateway's own check of the method can have had this result.
         let may_decide = |is_allowed| {
-            let caller = if context.token.is_some() { callers::certified(client) } else { callers::anonymous_caller(client) };
+            let caller =
+                if context.token.is_some() { callers::certified(client) } else { callers::anonymous_caller(client) };
             let mut states = model.states_during((context.applied, Index(u64::MAX)));
             permission_of(context.path).is_none_or(|right| {
                 states.any(|state| state.verdict(caller.borrowed(), Action::Use(right)).is_ok() == is_allowed)

@@ -11,7 +11,7 @@ use iosdb_gateway::messages::{
 use iosdb_sim::{
     Oracle, Violation,
     internals::{
-        describe::{summarize, cited},
+        describe::{cited, summarize},
         world::trace_event::TraceEvent,
     },
 };

@@ -51,7 +51,10 @@ impl Solver {
 
     /// Whether the assertions so far are satisfiable. Returns an error if the solver gives up.
     pub fn is_satisfiable(&mut self) -> Result<bool, String> {
-        match self.send_request(&format!("(set-option :rlimit {WORK_MAX}) (check-sat) (set-option :rlimit 0)"))?.as_str() {
+        match self
+            .send_request(&format!("(set-option :rlimit {WORK_MAX}) (check-sat) (set-option :rlimit 0)"))?
+            .as_str()
+        {
             "sat" => Ok(true),
             "unsat" => Ok(false),
             answer => Err(format!("z3 answers `{answer}`")),

@@ -3,7 +3,7 @@
 use super::gauge::{self, Cost};
 use iosdb_chaos::{Caller, Case, Effect, Exchange, Ports, Sender, Stage, State, User, add_users, pause};
 use iosdb_config::ClusterFile;
-use iosdb_core::{NodeId, Nanos, permissions::UserLimits};
+use iosdb_core::{Nanos, NodeId, permissions::UserLimits};
 use iosdb_harness::{Addresses, configuration, unique_loopback_address};
 use iosdb_net::clock::Clock;
 use iosdb_server::{ClientLimits, Persistence, Server, ServerConfig};

@@ -96,7 +96,8 @@ impl Search {
                 (cost, rejection)
             };
             // A second attempt, at a new member, rules out noise and the remains of earlier cases.
-            let (cost, rejection) = Some(attempt()).filter(|(cost, _)| !self.is_excessive(cost)).unwrap_or_else(attempt);
+            let (cost, rejection) =
+                Some(attempt()).filter(|(cost, _)| !self.is_excessive(cost)).unwrap_or_else(attempt);
             (trial.before, trial.cost) = (trial.cost, cost);
             let line = format!("{name}: size {size} x {}: {cost} (before: {})", trial.copies, trial.before);
             if size >= self.size_max || self.is_excessive(&cost) {

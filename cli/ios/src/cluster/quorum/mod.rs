@@ -13,7 +13,7 @@ use crate::{
 };
 use clap::Args;
 use iosdb_admin::{members::query_all, survival::Situation};
-use iosdb_core::{Fate, Layout, NodeId, NodeSet, Progress, Nanos};
+use iosdb_core::{Fate, Layout, Nanos, NodeId, NodeSet, Progress};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

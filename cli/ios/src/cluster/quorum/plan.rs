@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_admin::survival::Situation;
 use iosdb_config::ClusterFile;
-use iosdb_core::{Configuration, ConfigurationSpec, Delays, Layout, NodeId, Options, QuorumSpec, Nanos};
+use iosdb_core::{Configuration, ConfigurationSpec, Delays, Layout, Nanos, NodeId, Options, QuorumSpec};
 use std::path::Path;
 
 const LOCAL_ROUND_TRIP: Nanos = Nanos::micros(200);

@@ -2,7 +2,7 @@
 
 use super::places;
 use iosdb_admin::survival::Situation;
-use iosdb_core::{NodeId, NodeSet, QuorumSpec, Nanos};
+use iosdb_core::{Nanos, NodeId, NodeSet, QuorumSpec};
 
 /// In election timeouts: how long each loss lasts, and the time before it.
 const PERIOD_TIMEOUTS: u64 = 20;

@@ -30,7 +30,7 @@ use crate::{
 use bytes::Bytes;
 use client::FIRST_KEY;
 use iosdb_client::{Executed, Part, Rejection, Store, StoreError, WhyNotDone};
-use iosdb_core::{LeaseId, Revision, Nanos, Time};
+use iosdb_core::{LeaseId, Nanos, Revision, Time};
 use iosdb_gateway::{
     Code,
     client::CallError,

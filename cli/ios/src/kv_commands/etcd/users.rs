@@ -56,7 +56,9 @@ impl Users {
         for (role, permissions) in roles {
             if !old_roles.contains(role) {
                 push(AuthRequest::AddRole { name: role });
-            } else if let AuthReply::Permissions(old) = send_request(store, &AuthRequest::ShowRole { name: role }.to_bytes())? {
+            } else if let AuthReply::Permissions(old) =
+                send_request(store, &AuthRequest::ShowRole { name: role }.to_bytes())?
+            {
                 for Permission { key, end, .. } in old.iter().filter(|old| !permissions.contains(old)) {
                     push(AuthRequest::RevokePermission { role, key, end });
                 }

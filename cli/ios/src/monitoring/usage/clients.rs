@@ -1,9 +1,9 @@
 //! `ios clients` lists the client connections and the watches of all members. Each connection shows its sessions.
 
 use super::{
-    cell, format_size, is_json,
+    cell,
     cluster_query::{ClusterQueryClient, missing_to_json, report_missing},
-    table, with_bytes,
+    format_size, is_json, table, with_bytes,
 };
 use crate::{
     exit::{CommandError, Exit},

@@ -59,7 +59,9 @@ impl ClusterQueryClient {
 
     fn ask_on(&mut self, connection: &mut DirectConnection, topic: Topic) -> Result<ClientResponse, MemberError> {
         connection.set_timeout(self.timeout);
-        if let ClientResponse::Members { mut members, .. } = connection.send_request(&ClientRequest::new(0, Body::Members))? {
+        if let ClientResponse::Members { mut members, .. } =
+            connection.send_request(&ClientRequest::new(0, Body::Members))?
+        {
             members.retain(|_, address| !self.endpoints.contains(address));
             self.endpoints.extend(members.into_values());
         }

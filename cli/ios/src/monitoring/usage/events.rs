@@ -1,8 +1,8 @@
 //! `ios events` lists what has happened to the members.
 
 use super::{
-    is_json,
     cluster_query::{ClusterQueryClient, missing_to_json},
+    is_json,
 };
 use crate::{
     connection::point_in_time::{PointInTime, count_ages_by_cluster, local_text},

@@ -1,9 +1,9 @@
 //! `ios top`: the busiest clients and prefixes.
 
 use super::{
-    cell, format_size, is_json,
+    cell,
     cluster_query::{ClusterQueryClient, describe_missing, missing_to_json, report_missing},
-    table, with_bytes,
+    format_size, is_json, table, with_bytes,
 };
 use crate::{
     exit::{CommandError, Exit},

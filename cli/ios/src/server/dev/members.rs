@@ -1,6 +1,6 @@
 //! The processes of the members and the links between them, and what faults do to both.
 
-use super::parser::{MemberFault, Target, DevCommand};
+use super::parser::{DevCommand, MemberFault, Target};
 use crate::{exit::CommandError, process::output::notice, server::fault_variable};
 use iosdb_client::driver::send_request;
 use iosdb_core::{
@@ -64,7 +64,11 @@ pub struct Members {
 
 impl Members {
     /// `peers` has the peer address of each member of `cluster`.
-    pub fn start(cluster: LocalCluster, peers: Vec<SocketAddr>, startup_options: MemberOptions) -> Result<Self, CommandError> {
+    pub fn start(
+        cluster: LocalCluster,
+        peers: Vec<SocketAddr>,
+        startup_options: MemberOptions,
+    ) -> Result<Self, CommandError> {
         let relay = Relay::start(&peers, Ipv4Addr::LOCALHOST, 0);
         let relay = relay.map_err(|error| CommandError::system("start the relay", error))?;
         let (outages, cuts, first_failed, clock) = Default::default();
@@ -159,7 +163,10 @@ impl Members {
             }
             let is_hopeless =
                 self.running().next().is_none() && self.outages.values().all(|it| it.until == Time::NEVER);
-            if is_hopeless || self.startup_options.has_stop_signal.load(Ordering::Acquire) || self.clock.now() > deadline {
+            if is_hopeless
+                || self.startup_options.has_stop_signal.load(Ordering::Acquire)
+                || self.clock.now() > deadline
+            {
                 return Err(failure.to_owned());
             }
             #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]

@@ -8,7 +8,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::temp_dir,
 };
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 use iosdb_net::{
     child::{self, Purpose},
     clock::Clock,

@@ -6,7 +6,7 @@ mod alerts;
 use crate::{
     fixture::{
         Cluster, assert_success, connect, eventually,
-        http::{send_request, get},
+        http::{get, send_request},
         pages::{alert_of, read},
     },
     inspect::find,
@@ -122,7 +122,8 @@ fn try_put(cluster: &Cluster, key: &str, value: &str) -> bool {
 
 fn etcd_request(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
     let line = format!("POST /v3/{path}");
-    serde_json::from_slice(&send_request(cluster.http_address(id), &line, "", request.to_string().as_bytes()).2).unwrap()
+    serde_json::from_slice(&send_request(cluster.http_address(id), &line, "", request.to_string().as_bytes()).2)
+        .unwrap()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::{CLIENT_TLS, Hosts};
 use crate::fixture::{
     IOS, Process, clean, code_and_text, eventually,
-    http::{send_request, get},
+    http::{get, send_request},
 };
 use iosdb_core::Addresses;
 use rcgen::{
@@ -216,7 +216,8 @@ fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
     let (hosts, root) = (Hosts::new(), r#"{"name": "root", "password": "secret"}"#);
     let start = |ttl| hosts.start(0, &[], &format!("--auth-token jwt,priv-key=key,sign-method=ES256,ttl={ttl}"));
     let log_in = || hosts.call(0, "auth/authenticate", root)["token"].as_str().unwrap().to_owned();
-    let read = |token: &str| send_request(hosts.plain(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY).0;
+    let read =
+        |token: &str| send_request(hosts.plain(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY).0;
     let member = start("1h");
     hosts.call(0, "auth/user/add", root);
     hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
@@ -239,7 +240,8 @@ fn rules_for_http_apply_and_one_port_serves_two_schemes() {
     assert_eq!(code_and_text(&mut hosts.command(&format!("put a 1 --endpoints {plain} {CLIENT_TLS}"))).0, 0);
     assert_eq!(get(plain, "/keys/a").0, 421);
     let from = |method: &str, origin: &str| {
-        let (status, head, _) = send_request(plain, &format!("{method} /v3/kv/range"), &format!("Origin: {origin}\r\n"), KEY);
+        let (status, head, _) =
+            send_request(plain, &format!("{method} /v3/kv/range"), &format!("Origin: {origin}\r\n"), KEY);
         (status, head.to_lowercase().contains(&format!("access-control-allow-origin: {origin}")))
     };
     assert_eq!(["OPTIONS", "POST"].map(|method| from(method, "http://app.example")), [(200, true); 2]);

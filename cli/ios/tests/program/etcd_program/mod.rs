@@ -6,7 +6,7 @@ use crate::fixture::{
     IOS, Process, TIMEOUT,
     certificates::write_certificates,
     clean, code_and_text, eventually,
-    http::{send_request, get, serves_no_data},
+    http::{get, send_request, serves_no_data},
     unique_loopback_address,
 };
 use crate::{inspect::find, takeover::quoted_command};
@@ -194,7 +194,9 @@ fn a_member_says_that_it_is_ready_only_once_it_serves() {
     for _ in 0..2 {
         let start = |member| hosts.start(member, &[0, 1], "--election-timeout 3000");
         let _first = start(0);
-        eventually("the member answers", || send_request(hosts.plain(0), "POST /v3/maintenance/status", "", b"{}").0 == 200);
+        eventually("the member answers", || {
+            send_request(hosts.plain(0), "POST /v3/maintenance/status", "", b"{}").0 == 200
+        });
         assert!(!hosts.log(0).contains(READY) && !is_told());
         let _second = start(1);
         (0..2).for_each(serves_after_the_line);

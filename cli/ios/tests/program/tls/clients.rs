@@ -8,7 +8,7 @@ use crate::fixture::{
     Cluster,
     certificates::write_certificates,
     code_and_text, connect, eventually,
-    http::{send_request, get},
+    http::{get, send_request},
     unique_loopback_address,
 };
 use iosdb_core::message::{Body, ClientRequest};

@@ -10,7 +10,7 @@ mod whole_cluster;
 use crate::fixture::{Cluster, IOS, assert_success, clean, connect};
 use iosdb_core::{
     DataDirectoryId, Incarnation, NodeId,
-    message::{Hello, PeerMessage, ClusterQueryMessage},
+    message::{ClusterQueryMessage, Hello, PeerMessage},
     wire::{Encoder, Framed},
 };
 use iosdb_net::tls::{client_config, connect as handshake};
@@ -90,7 +90,9 @@ impl Protocol {
     /// Sends the opening message, and returns the first byte of the response. A peer introduces itself before that.
     fn open(&self, stream: &mut (impl Read + Write)) -> std::io::Result<u8> {
         if self.0 == "ios-peer" {
-            stream.write_all(&frame(&PeerMessage::ClusterQuery(Box::new(ClusterQueryMessage::Handshake(Box::default())))))?;
+            stream.write_all(&frame(&PeerMessage::ClusterQuery(Box::new(ClusterQueryMessage::Handshake(
+                Box::default(),
+            )))))?;
             _ = stream.read(&mut [0; 4096])?;
         }
         let mut first = [0];

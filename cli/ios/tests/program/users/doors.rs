@@ -4,7 +4,7 @@ use super::{as_root, basic, protected, token};
 use crate::fixture::{connect, eventually, http::send_request, pages};
 use bytes::Bytes;
 use iosdb_core::{
-    Credentials, Index, Revision, Sequence, Nanos,
+    Credentials, Index, Nanos, Revision, Sequence,
     journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Rejection, Topic},
     permissions::Denial,
@@ -124,7 +124,10 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
     let address = cluster.etcd_address((leader + 1) % 3);
     let root = basic("root");
     assert_eq!(send_request(address, "POST /v3/lease/grant", &root, br#"{"ID": 7, "TTL": 600}"#).0, 200);
-    assert_eq!(send_request(address, "POST /v3/kv/put", &root, br#"{"key": "aw==", "value": "MQ==", "lease": 7}"#).0, 200);
+    assert_eq!(
+        send_request(address, "POST /v3/kv/put", &root, br#"{"key": "aw==", "value": "MQ==", "lease": 7}"#).0,
+        200
+    );
     let (eve, paths) = (token(cluster.etcd_address(leader), "eve"), json_paths());
     assert!(paths.len() >= METHODS.len() - 4, "only the health checks and RangeStream may lack a path");
     let forged = format!("{}.1", "0".repeat(32));
@@ -142,7 +145,9 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
     }
     let routes = ["GET /keys/k", "HEAD /keys/k", "PUT /keys/k", "DELETE /keys/k", "GET /request/get/k", "GET /metrics"];
     for (header, status) in [("", 401), ("Authorization: x\r\n", 401), (&basic("eve"), 403), (&root, 200)] {
-        routes.iter().for_each(|route| assert_eq!(send_request(address, route, header, b"").0, status, "{route} {header}"));
+        routes
+            .iter()
+            .for_each(|route| assert_eq!(send_request(address, route, header, b"").0, status, "{route} {header}"));
         assert_eq!(send_request(address, "GET /overview", header, b"").0, status);
         assert_eq!(send_request(address, "POST /request", header, b"put k 2").0, status);
         assert_eq!(send_request(address, "PUT /keys/long", header, &[0; 100_000]).0, status);
@@ -152,7 +157,10 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
             assert_eq!(send_request(address, open, header, b"").0, 200, "{open}");
         }
     }
-    assert_eq!(send_request(address, "POST /v3/maintenance/alarm", &basic("eve"), br#"{"action": 1, "alarm": 2}"#).0, 403);
+    assert_eq!(
+        send_request(address, "POST /v3/maintenance/alarm", &basic("eve"), br#"{"action": 1, "alarm": 2}"#).0,
+        403
+    );
     as_root(&cluster, &["user", "passwd", "eve"]);
     assert_eq!(grpc(cluster.etcd_address(leader), "/etcdserverpb.KV/Range", Some(&eve)), INVALID_TOKEN);
 }
@@ -190,7 +198,9 @@ impl Native {
     }
 
     fn register(&mut self) -> iosdb_core::SessionId {
-        let ClientResponse::Registered { session, .. } = self.send_request(Body::Register) else { panic!("no session") };
+        let ClientResponse::Registered { session, .. } = self.send_request(Body::Register) else {
+            panic!("no session")
+        };
         session
     }
 }
@@ -213,7 +223,9 @@ fn every_native_request_checks_its_caller() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), login);
     let (mut eve, mut root) = (open(Some(("eve", "marker-eve"))), open(Some(("root", "marker-root"))));
-    let ClientResponse::Membership { membership, .. } = root.send_request(Admin::Membership) else { panic!("no membership") };
+    let ClientResponse::Membership { membership, .. } = root.send_request(Admin::Membership) else {
+        panic!("no membership")
+    };
     let (session, get) = (eve.register(), encode(&[Operation::get(b"k")]).unwrap());
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 1, checksum: 0 };
     let read = |mode, payload| Body::Read { mode, payload };
@@ -243,13 +255,20 @@ fn every_native_request_checks_its_caller() {
     for (login, denial) in [(None, Denial::NoUser), (Some(("root", "wrong")), Denial::Credentials)] {
         let mut unauthenticated = open(login);
         for body in privileged.iter().chain(&for_all_users) {
-            assert_eq!(rejection(unauthenticated.send_request(body.clone())), Some(Rejection::Denied(denial.clone())), "{body:?}");
+            assert_eq!(
+                rejection(unauthenticated.send_request(body.clone())),
+                Some(Rejection::Denied(denial.clone())),
+                "{body:?}"
+            );
         }
     }
     let forbidden = Some(Rejection::Denied(Denial::Forbidden));
     privileged.iter().for_each(|body| assert_eq!(rejection(eve.send_request(body.clone())), forbidden, "{body:?}"));
     for_all_users.iter().for_each(|body| assert_eq!(rejection(eve.send_request(body.clone())), None, "{body:?}"));
-    assert_eq!(rejection(root.send_request(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))), forbidden);
+    assert_eq!(
+        rejection(root.send_request(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))),
+        forbidden
+    );
 }
 
 #[test]

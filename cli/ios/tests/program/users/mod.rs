@@ -52,7 +52,9 @@ fn protected(members: u8) -> (Cluster, u8) {
     let leader = cluster.leader();
     as_root(&cluster, &["auth", "enable"]);
     for id in 0..cluster.client_addresses().len() as u8 {
-        eventually("the member checks its callers", || send_request(cluster.http_address(id), "GET /metrics", "", b"").0 == 401);
+        eventually("the member checks its callers", || {
+            send_request(cluster.http_address(id), "GET /metrics", "", b"").0 == 401
+        });
     }
     (cluster, leader)
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::HeaderValue;
-use iosdb_core::{LeaseId, Revision, Nanos};
+use iosdb_core::{LeaseId, Nanos, Revision};
 use prost::{DecodeError, Message};
 use std::{
     cell::Cell,

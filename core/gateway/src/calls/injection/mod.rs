@@ -14,7 +14,7 @@ use crate::faults::{Decider, Fault, Kind, LOG_TARGET};
 use bytes::Bytes;
 use http::HeaderValue;
 use iosdb_core::{
-    ConnectionId, LeaseId, Revision, Nanos, Time,
+    ConnectionId, LeaseId, Nanos, Revision, Time,
     client::ExecutionMode,
     message::{ClientResponse, ReadMode, RequestKey},
 };

@@ -10,7 +10,7 @@ use crate::{
     grpc::CallOptions,
 };
 use iosdb_core::{
-    Caller, ConnectionId, Revision, Nanos, Time,
+    Caller, ConnectionId, Nanos, Revision, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Rejection, RequestKey},
 };
 use iosdb_store::{List, Operation};

@@ -3,8 +3,8 @@
 use crate::{Gateway, Limits, MemberStatus, PasswordJob, PasswordResult, client as etcd};
 use bytes::Bytes;
 use iosdb_core::{
-    Addresses, Caller, Configuration, ConnectionId, Credentials, Envelope, Input, NodeId, NodeStep, Options, Output,
-    RamCluster, Nanos, StepObserver, Time,
+    Addresses, Caller, Configuration, ConnectionId, Credentials, Envelope, Input, Nanos, NodeId, NodeStep, Options,
+    Output, RamCluster, StepObserver, Time,
     client::{self, ClientInput, ClientOptions, ClientOutput, EndpointId},
     message::{ClientResponse, ReportedRole, Storage},
     service::{Costs, Permissions, Watchable},

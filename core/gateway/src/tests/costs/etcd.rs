@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{ConnectionId, NodeId, Nanos, Time, message::ReadMode};
+use iosdb_core::{ConnectionId, Nanos, NodeId, Time, message::ReadMode};
 use iosdb_store::auth::ROOT;
 use prost::Message;
 use std::task::Poll;

@@ -10,7 +10,7 @@ mod native;
 use crate::messages::etcdserverpb as pb;
 use cluster::{Cluster, Delays};
 use etcd::Etcd;
-use iosdb_core::{Configuration, ConfigurationSpec, Lease, NodeId, Options, Nanos, Time, message::ReadMode};
+use iosdb_core::{Configuration, ConfigurationSpec, Lease, Nanos, NodeId, Options, Time, message::ReadMode};
 use native::Native;
 
 /// Added to the pause before each repetition, so that the operation meets the timers at different moments.

@@ -165,7 +165,8 @@ impl World {
     /// Submits operations: many with short deadlines while the cluster is hostile, and fewer with long ones afterwards.
     fn submit(&mut self) {
         let is_calm = self.now >= HOSTILE_UNTIL;
-        if self.now > HOSTILE_UNTIL + Nanos::millis(700) || random_below(&mut self.rng, if is_calm { 12 } else { 3 }) > 0
+        if self.now > HOSTILE_UNTIL + Nanos::millis(700)
+            || random_below(&mut self.rng, if is_calm { 12 } else { 3 }) > 0
         {
             return;
         }

@@ -7,11 +7,11 @@ use super::{
         record::{Header, RECORD_MAGIC, SLOT_BYTES},
         segment::{data_offset, slot_offset},
     },
+    corruption_model::check_recovered,
     crash::{
         Action, CachedDisk, Granularity, basic_workload, continue_snapshot, half_seal_interval, rollover_workload,
         segment_reuse_workload,
     },
-    corruption_model::check_recovered,
     *,
 };
 

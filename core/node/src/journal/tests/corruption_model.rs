@@ -79,7 +79,10 @@ pub(super) fn check_recovered(
     ensure(corrupted.identity == clean.identity, "the identity survives any single fault")?;
     ensure(corrupted.divergence.is_none(), "no divergence")?;
     ensure(corrupted.commit_index <= clean.commit_index, "the commit index does not grow")?;
-    ensure(corrupted.commit_index == clean.commit_index || corrupted.has_loss(), "a commit index is not lost silently")?;
+    ensure(
+        corrupted.commit_index == clean.commit_index || corrupted.has_loss(),
+        "a commit index is not lost silently",
+    )?;
     for entry in &corrupted.entries {
         let was_written = |(_, found): &(View, Batch)| written.contains(&(entry.index, found.clone()));
         ensure(entry.accepted.as_ref().is_none_or(was_written), "every recovered batch was written")?;

@@ -330,7 +330,11 @@ impl Watches {
         };
         // `has_capacity` asks whether one more byte fits, so count all but one byte of the new watch as already used.
         let all_but_one_byte = watch.memory_bytes() - 1;
-        if !has_capacity(self.bytes.of(tenant) + all_but_one_byte, self.bytes.total() + all_but_one_byte, self.bytes_max) {
+        if !has_capacity(
+            self.bytes.of(tenant) + all_but_one_byte,
+            self.bytes.total() + all_but_one_byte,
+            self.bytes_max,
+        ) {
             return Err(Rejection::OVERLOADED);
         }
         if self.watches.is_empty() {

@@ -4,7 +4,7 @@
 use super::*;
 use crate::caller::{CallerRef, permissions::Denial};
 use crate::service::{
-    Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Permissions, Timed, Watchable,
+    Access, ApplyContext, Captured, Costs, Integrity, KeyRange, Permissions, RequestError, Timed, Watchable,
 };
 use alloc::{collections::BTreeSet, vec};
 use core::cell::Cell;
@@ -220,7 +220,10 @@ impl World {
                     self.clients.get_mut(&(connection, tag)).unwrap().next = next;
                     self.counts[usize::from(payload.is_empty())] += 1;
                 }
-                ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::Compacted { oldest } } => {
+                ClientResponse::Rejected {
+                    request: RequestKey::Tag(tag),
+                    rejection: Rejection::Compacted { oldest },
+                } => {
                     let client = self.clients.remove(&(connection, tag)).unwrap();
                     assert!(client.next < oldest && oldest == self.service.oldest());
                     self.counts[2] += 1;

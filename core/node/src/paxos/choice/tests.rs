@@ -71,7 +71,10 @@ fn only_complete_responses_of_members_count() {
 #[test]
 fn chosen_index_is_never_filled_with_a_noop() {
     assert_eq!(decision([empty(), PromiseReply { commit_index: K, ..empty() }]), Decision::Wait);
-    assert_eq!(decision([empty(), empty(), PromiseReply { compacted_through: K, ..empty() }]), Decision::Install(NodeId(2)));
+    assert_eq!(
+        decision([empty(), empty(), PromiseReply { compacted_through: K, ..empty() }]),
+        Decision::Install(NodeId(2))
+    );
     let when_known_chosen = |first| pick(K, &quorums(), Phase1Quorum, K, &by_member([first, empty()]), None);
     assert_eq!(when_known_chosen(empty()), Decision::Wait);
     assert_eq!(when_known_chosen(accepted(1)), Decision::Committed(batch(1)));
@@ -83,7 +86,10 @@ fn nothing_is_proposed_while_a_quorum_may_hide_an_acceptance() {
         (unknown(3, 3, false), Decision::Wait),
         (unknown(2, 3, false), Decision::Propose(batch(2))),
         (PromiseReply { lost_through: Index::MAX, ..accepted(1) }, Decision::Wait),
-        (PromiseReply { lost_through: Index::MAX, ..answer(|entry| entry.certain = true) }, Decision::Propose(batch(2))),
+        (
+            PromiseReply { lost_through: Index::MAX, ..answer(|entry| entry.certain = true) },
+            Decision::Propose(batch(2)),
+        ),
         (PromiseReply { compacted_through: K, ..empty() }, Decision::Install(NodeId(1))),
         (PromiseReply { compacted_through: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
     ] {

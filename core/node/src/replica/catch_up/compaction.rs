@@ -65,7 +65,8 @@ impl CatchUp {
     fn needs_disk_space(&self, context: &StepContext, member: &Member, applied: Index) -> bool {
         let Some(limit) = member.options.journal.log_bytes else { return false };
         let is_copied = self.is_pinned(member) || self.is_client_copying(member, context.now);
-        context.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && context.journal.can_shorten_log(applied)
+        context.journal.log_bytes() >= if is_copied { limit } else { limit / 2 }
+            && context.journal.can_shorten_log(applied)
     }
 
     /// Whether the snapshot and the log are kept for a peer.
@@ -209,7 +210,8 @@ pub(crate) fn is_gap_too_large(member: &Member, index: Index) -> bool {
 /// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
 /// closed. If no room is left, only a peer's snapshot can free the disk.
 pub(super) fn capacity_for_gap(context: &StepContext, member: &Member) -> usize {
-    let room = if is_gap_too_large(member, member.log().last()) { context.journal.free_log_capacity() } else { u64::MAX };
+    let room =
+        if is_gap_too_large(member, member.log().last()) { context.journal.free_log_capacity() } else { u64::MAX };
     let can_make_room = context.journal.can_shorten_log(member.commit_index());
     usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
 }

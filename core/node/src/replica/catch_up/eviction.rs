@@ -33,9 +33,9 @@
 //! proposal.
 
 use super::{
-    CatchUp, response_limits,
+    CatchUp,
     compaction::{is_gap_too_large, spare_bytes},
-    send_entries,
+    response_limits, send_entries,
 };
 use crate::{
     batch::Batch,
@@ -110,7 +110,8 @@ impl CatchUp {
         let excess = member.log().memory_bytes().saturating_sub(2 * member.options.limits.log_memory_bytes as u64);
         let is_full = member.log().spilled_bytes() + excess >= spare_bytes(member);
         is_full && index > member.commit_index().plus(2 * member.paxos.configuration().window())
-            || is_gap_too_large(member, index) && (!self.is_catching_up_by_snapshot() || context.journal.free_log_capacity() == 0)
+            || is_gap_too_large(member, index)
+                && (!self.is_catching_up_by_snapshot() || context.journal.free_log_capacity() == 0)
     }
 
     pub(super) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
@@ -157,7 +158,8 @@ impl Replica {
             && let index = self.member.log().last_evicted().next()
             && index <= applied
             && !self.catch_up.compact_if_in_snapshot(index)
-            && let Some(location) = context.journal.take_location(index, self.member.log().accepted_batch(index).digest())
+            && let Some(location) =
+                context.journal.take_location(index, self.member.log().accepted_batch(index).digest())
         {
             context.at_limit(Limit::LogMemoryBytes, true);
             self.member.paxos.storage().evict(location);

@@ -144,7 +144,10 @@ impl CatchUp {
         let needs_repair_target = member.paxos.needs_repair_target();
         let needs_fetch = last > member.commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
-        if self.fetches.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || is_backlogged(context, member)
+        if self.fetches.awaited.is_some()
+            || !needs_fetch
+            || self.is_snapshot_arriving()
+            || is_backlogged(context, member)
         {
             return;
         }
@@ -169,11 +172,14 @@ impl CatchUp {
             }
             None => member.log().committed(Index(*at)).is_some_and(Batch::is_large),
         };
-        let chunks_max =
-            transfer_bytes_max(member).min(capacity_for_gap(context, member)).div_ceil(member.options.limits.fetch_bytes);
+        let chunks_max = transfer_bytes_max(member)
+            .min(capacity_for_gap(context, member))
+            .div_ceil(member.options.limits.fetch_bytes);
         let chunks = self.fetches.chunks.unwrap_or(1).min(chunks_max) as u8;
-        let to =
-            (from.0..=to.0).take(response_limits(member, chunks).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
+        let to = (from.0..=to.0)
+            .take(response_limits(member, chunks).0)
+            .find(has_large_batch)
+            .map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
         let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
@@ -446,7 +452,13 @@ fn response_limits(member: &Member, chunks: u8) -> (usize, usize) {
     (chunks * limits.fetch_entries, (chunks * limits.fetch_bytes).min(transfer_bytes_max(member)))
 }
 
-fn send_entries(context: &mut StepContext, member: &Member, to: NodeId, nonce: (Incarnation, u64), entries: Vec<(Index, Batch)>) {
+fn send_entries(
+    context: &mut StepContext,
+    member: &Member,
+    to: NodeId,
+    nonce: (Incarnation, u64),
+    entries: Vec<(Index, Batch)>,
+) {
     let is_committed = |index| index <= member.commit_index() || member.log().at(index).committed;
     assert!(entries.iter().all(|(index, _)| is_committed(*index)), "sender_committed: the receiver commits these");
     let leading = member.paxos.answer_repair().map(Box::new);

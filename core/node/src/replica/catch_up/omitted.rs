@@ -166,7 +166,13 @@ impl Replica {
 
     // ---- The acceptor.
 
-    pub(crate) fn batches_requested(&mut self, context: &mut StepContext, from: NodeId, view: View, wanted: &[(Index, Digest)]) {
+    pub(crate) fn batches_requested(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        view: View,
+        wanted: &[(Index, Digest)],
+    ) {
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }

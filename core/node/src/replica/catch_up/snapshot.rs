@@ -303,7 +303,14 @@ impl CatchUp {
     }
 
     /// Sends a block that the disk has read to the peer that requested it. After a failed read the peer asks again.
-    pub fn send_block(&mut self, context: &mut StepContext, member: &Member, meta: SnapshotMeta, number: u64, read: BlockRead) {
+    pub fn send_block(
+        &mut self,
+        context: &mut StepContext,
+        member: &Member,
+        meta: SnapshotMeta,
+        number: u64,
+        read: BlockRead,
+    ) {
         let mut requests = self.snapshots.block_requests.iter_mut();
         let Some((&to, requests)) = requests.find(|(_, it)| it.front() == Some(&(meta, number))) else { return };
         requests.pop_front();
@@ -367,8 +374,13 @@ impl Replica {
         number: u64,
         data: Bytes,
     ) {
-        let Some(receiving) = &mut self.catch_up.snapshots.receiving else { return context.ignore(Ignored::Unsolicited) };
-        if receiving.from != from && number == 0 && receiving.search.record_sample(&self.member, context.now, from, meta) {
+        let Some(receiving) = &mut self.catch_up.snapshots.receiving else {
+            return context.ignore(Ignored::Unsolicited);
+        };
+        if receiving.from != from
+            && number == 0
+            && receiving.search.record_sample(&self.member, context.now, from, meta)
+        {
             return;
         }
         if receiving.meta != meta || receiving.from != from {

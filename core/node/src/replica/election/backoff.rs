@@ -83,7 +83,9 @@ mod tests {
     #[test]
     fn staying_in_office_or_giving_way_to_a_better_role_is_no_failure() {
         let mut backoff = HandoverBackoff::new(Nanos::secs(30));
-        for (leader, role) in [(VOTER, ConfiguredRole::Voter), (VOTER, ConfiguredRole::Voter), (PREFERRED, ConfiguredRole::Preferred)] {
+        for (leader, role) in
+            [(VOTER, ConfiguredRole::Voter), (VOTER, ConfiguredRole::Voter), (PREFERRED, ConfiguredRole::Preferred)]
+        {
             backoff.observe_leader(at(0), leader, role);
         }
         assert!(backoff.allows(at(0), VOTER) && backoff.allows(at(0), PREFERRED));

@@ -215,8 +215,10 @@ pub fn is_disk_stalled(context: &StepContext, member: &Member, catch_up: &CatchU
         return true;
     }
     let full_since = context.journal.full_since().filter(|_| catch_up.is_log_full(member));
-    let write_expected_at =
-        context.journal.waiting_since().map(|since| since + context.journal.transfer_time().min(member.bulk_grace_period()));
+    let write_expected_at = context
+        .journal
+        .waiting_since()
+        .map(|since| since + context.journal.transfer_time().min(member.bulk_grace_period()));
     Time::earlier(write_expected_at, full_since).is_some_and(|since| context.now.since(since) >= member.vote_timeout())
 }
 

@@ -160,7 +160,13 @@ impl Replica {
         self.conclude_pre_vote(context);
     }
 
-    pub(super) fn pre_vote_received(&mut self, context: &mut StepContext, from: NodeId, view: View, commit_index: Index) {
+    pub(super) fn pre_vote_received(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        view: View,
+        commit_index: Index,
+    ) {
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }

@@ -196,7 +196,14 @@ impl Replica {
         );
     }
 
-    pub(crate) fn pong_received(&mut self, context: &mut StepContext, from: NodeId, ping: Ping, pause: Nanos, sync: Option<Nanos>) {
+    pub(crate) fn pong_received(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        ping: Ping,
+        pause: Nanos,
+        sync: Option<Nanos>,
+    ) {
         let (round_trip, timeout) = (context.now.since(ping.sent).max(pause), self.member.options.election_timeout);
         let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
         let is_own = ping.incarnation == self.member.incarnation && ping.sent <= self.member.paces.pinged_at;

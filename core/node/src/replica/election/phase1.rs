@@ -113,7 +113,8 @@ impl Replica {
             Outcome::Fetch(wanted) => self.catch_up.fetch_omitted(context, &self.member, wanted),
             Outcome::Elected(voters) => {
                 let is_followed = self.member.quorums().has_phase2_quorum(voters);
-                self.member.role = Role::Leader(Box::new(Leader::new(self.member.promised(), is_followed, context.now)));
+                self.member.role =
+                    Role::Leader(Box::new(Leader::new(self.member.promised(), is_followed, context.now)));
                 self.member.followed_leader = Some(self.member.id);
                 self.catch_up.candidacy_ended();
                 self.end_election(context);

@@ -242,7 +242,11 @@ impl Replica {
 }
 
 /// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
-pub(crate) fn respond(context: &mut StepContext, (connection, tag): (ConnectionId, u64), result: Result<(), Rejection>) {
+pub(crate) fn respond(
+    context: &mut StepContext,
+    (connection, tag): (ConnectionId, u64),
+    result: Result<(), Rejection>,
+) {
     let response = match result {
         Ok(()) => ClientResponse::Done { tag },
         Err(rejection) => ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection },

@@ -344,7 +344,8 @@ impl Forwards {
         }
         self.waiting += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
-        let (nonce, batch) = ((member.sender_incarnation(), number), batch.finish(Timestamp::without_leader(Time::ZERO)));
+        let (nonce, batch) =
+            ((member.sender_incarnation(), number), batch.finish(Timestamp::without_leader(Time::ZERO)));
         let view = if member.votes() { member.promised() } else { self.observed_view };
         let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
         context.send_to(leader, PeerMessage::Forward { nonce, batch, forward_options });
@@ -467,7 +468,12 @@ impl Forwards {
 
     /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
     /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
-    pub fn take_forwarded_waiters(&mut self, context: &mut StepContext, member: &Member, index: Index) -> Vec<(usize, Waiter)> {
+    pub fn take_forwarded_waiters(
+        &mut self,
+        context: &mut StepContext,
+        member: &Member,
+        index: Index,
+    ) -> Vec<(usize, Waiter)> {
         self.applied = index;
         if member.log().committed(index).is_some_and(Batch::is_large) {
             self.bulk_activity_at = context.now;
@@ -518,7 +524,8 @@ impl Replica {
         batch: &Batch,
         forward_options: &ForwardOptions,
     ) {
-        let reply = |context: &mut StepContext, outcome| context.send_to(from, PeerMessage::Forwarded { nonce, outcome });
+        let reply =
+            |context: &mut StepContext, outcome| context.send_to(from, PeerMessage::Forwarded { nonce, outcome });
         let latest_nonce = match &mut self.member.role {
             Role::Leader(leader)
                 if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
@@ -534,7 +541,8 @@ impl Replica {
         *latest_nonce = nonce;
         context.emit_event(NodeEvent::ForwardQueued { from, commands: batch.len() as u32 });
         let backlog = &self.requests.backlog;
-        let will_wait = backlog.is_congested(context.now) || backlog.send_window().base() > backlog.send_window().target();
+        let will_wait =
+            backlog.is_congested(context.now) || backlog.send_window().base() > backlog.send_window().target();
         for ((position, (caller, command)), timeout) in
             (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
         {

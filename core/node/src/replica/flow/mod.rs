@@ -72,7 +72,11 @@ impl Replica {
         if leader.is_disk_stalled {
             // Without a pause, the follower's client would send its large value across the link again and again.
             if waiter.connection().is_none() && request.size() >= LARGE_PAYLOAD_BYTES {
-                return reject(context, waiter, Rejection::Overloaded { retry_after: self.member.options.election_timeout });
+                return reject(
+                    context,
+                    waiter,
+                    Rejection::Overloaded { retry_after: self.member.options.election_timeout },
+                );
             }
             return reject(context, waiter, Rejection::NoStorage);
         }

@@ -172,7 +172,9 @@ impl RequestQueue {
     pub(super) fn take_over(&mut self, context: &mut StepContext, me: NodeId, request: &Request) -> bool {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
         let queued = self.backlog.replace_with_retry(write, request);
-        let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(context, write, request)) else { return false };
+        let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(context, write, request)) else {
+            return false;
+        };
         // The old attempt is refused, unless both attempts came on the same connection. There the client could not tell
         // two answers apart, so one answer serves both attempts.
         if old_waiter.connection().is_none() || old_waiter.connection() != request.waiter.connection() {
@@ -182,7 +184,12 @@ impl RequestQueue {
     }
 
     #[cold]
-    fn take_over_proposal(&mut self, context: &mut StepContext, write: RequestKey, request: &Request) -> Option<Waiter> {
+    fn take_over_proposal(
+        &mut self,
+        context: &mut StepContext,
+        write: RequestKey,
+        request: &Request,
+    ) -> Option<Waiter> {
         let mut first_waiter = 0;
         for ProposedBatch { index, batch, .. } in &self.proposed_batches {
             let has_same_user = |at| {
@@ -192,7 +199,12 @@ impl RequestQueue {
             if let Some(at) =
                 (0..batch.len()).find(|at| self.waiters[first_waiter + at].write() == Some(write) && has_same_user(*at))
             {
-                forwarding::report_positions(context, (*index, batch.digest()), at as u32, [&request.waiter].into_iter());
+                forwarding::report_positions(
+                    context,
+                    (*index, batch.digest()),
+                    at as u32,
+                    [&request.waiter].into_iter(),
+                );
                 return Some(core::mem::replace(&mut self.waiters[first_waiter + at], request.waiter));
             }
             first_waiter += batch.len();
@@ -206,7 +218,12 @@ impl RequestQueue {
     ///   follower that forwarded the commands of this batch.
     /// - Otherwise the origin is a follower that must get the `Accept` from the leader, even with delegates or in
     ///   thrifty mode: see [`needs_index_first`].
-    pub(super) fn cut(&mut self, context: &mut StepContext, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
+    pub(super) fn cut(
+        &mut self,
+        context: &mut StepContext,
+        options: &Options,
+        inputs: &BatchInputs,
+    ) -> (Batch, Option<NodeId>) {
         let is_ordinary_permitted = self.ordinary_permitted_at(context.now).is_some_and(|at| at <= context.now);
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first_waiter) = (context.now, inputs.index, waiters.len());

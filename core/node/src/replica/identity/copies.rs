@@ -104,7 +104,13 @@ impl PeerEvidence {
         }
     }
 
-    pub(crate) fn progress_received(&mut self, context: &mut StepContext, member: &Member, from: NodeId, seen: Sighting) {
+    pub(crate) fn progress_received(
+        &mut self,
+        context: &mut StepContext,
+        member: &Member,
+        from: NodeId,
+        seen: Sighting,
+    ) {
         // A disk reports only its own votes. A learner under a voter's id could otherwise make that voter an old copy.
         if seen.node != from || member.links.linked_start(from) != Some((seen.disk, seen.start)) {
             return context.ignore(Ignored::OtherIncarnation);
@@ -174,7 +180,8 @@ impl PeerEvidence {
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
             let (node, disk, start) = (member.id, member.links.nonce(), own_start(context, member));
-            context.send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
+            context
+                .send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
         }
     }
 
@@ -244,8 +251,10 @@ impl Replica {
         if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
             return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, why });
         }
-        let (with_loss, lineage) =
-            (RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copies.recovered }, &context.journal.identity().lineage);
+        let (with_loss, lineage) = (
+            RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copies.recovered },
+            &context.journal.identity().lineage,
+        );
         let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
         let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
         if lacks_more || !context.journal.was_torn || self.member.is_leader_or_candidate() {
@@ -284,7 +293,9 @@ mod tests {
         let mut restarted = original.clone();
         restarted.stop(NodeId(1));
         restarted.start(NodeId(1)).unwrap();
-        let hello = restarted.take(1).with_test_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, true));
+        let hello = restarted
+            .take(1)
+            .with_test_context(|replica, context| replica.peer_evidence.hello(context, &replica.member, true));
         original.take(0).with_test_context(|Replica { peer_evidence, member, .. }, context| {
             let retries = member.options.election_timeout.times(CHALLENGE_TIMEOUTS).0 / member.retry_interval().0;
             for retry in 0..=retries {

@@ -115,7 +115,13 @@ impl Replica {
 
     /// Handles the leader's report that this replica's state after `index` differs from that of the leader and a
     /// majority.
-    pub(crate) fn divergence_reported(&mut self, context: &mut StepContext, from: NodeId, index: Index, state_hash: u64) {
+    pub(crate) fn divergence_reported(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        index: Index,
+        state_hash: u64,
+    ) {
         if self.member.followed_leader != Some(from) || self.member.paxos.is_leader() {
             return context.ignore(Ignored::OldView);
         }
@@ -138,7 +144,9 @@ mod tests {
     #[test]
     fn only_the_newest_checkpoints_are_kept() {
         let (mut peer_evidence, last) = (PeerEvidence::new(RecoveredVotes::NONE), CHECKPOINTS_MAX as u64 + 1);
-        let hashes = |peer_evidence: &PeerEvidence| [1, 2, last, last + 1].map(|index| peer_evidence.checkpoints.at(Index(index)));
+        let hashes = |peer_evidence: &PeerEvidence| {
+            [1, 2, last, last + 1].map(|index| peer_evidence.checkpoints.at(Index(index)))
+        };
         (0..=last).for_each(|index| peer_evidence.record_state_hash(Index(index), index));
         assert_eq!(hashes(&peer_evidence), [None, Some(2), Some(last), None]);
         // A snapshot skips indexes.

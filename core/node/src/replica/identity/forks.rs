@@ -67,8 +67,9 @@ impl Replica {
         if let PeerMessage::Heartbeat { view, .. } = message {
             let has_no_other_leader =
                 self.member.followed_leader == Some(from) || self.election.misses_leader(&self.member, context.now);
-            let is_led_by_other_side =
-                self.peer_evidence.forked_voters.contains(from) && *view >= self.member.promised() && has_no_other_leader;
+            let is_led_by_other_side = self.peer_evidence.forked_voters.contains(from)
+                && *view >= self.member.promised()
+                && has_no_other_leader;
             if is_led_by_other_side || self.is_outvoted(context) {
                 self.retire(Quarantine::Forked);
             }
@@ -87,7 +88,9 @@ impl Replica {
                 self.peer_evidence.unverified_forks.insert(from);
                 self.peer_evidence.known_forks.insert(from);
             }
-            PeerMessage::Heartbeat { .. } if self.peer_evidence.unverified_forks.contains(from) && self.is_outvoted(context) => {
+            PeerMessage::Heartbeat { .. }
+                if self.peer_evidence.unverified_forks.contains(from) && self.is_outvoted(context) =>
+            {
                 self.retire(Quarantine::Forked)
             }
             _ => {}
@@ -96,7 +99,11 @@ impl Replica {
 
     fn is_outvoted(&self, context: &StepContext) -> bool {
         self.election.misses_leader(&self.member, context.now)
-            && prevents_election(self.member.quorums(), self.peer_evidence.forked_voters, self.peer_evidence.unverified_forks)
+            && prevents_election(
+                self.member.quorums(),
+                self.peer_evidence.forked_voters,
+                self.peer_evidence.unverified_forks,
+            )
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     batch::Batch,
-    configuration::{Configuration, ConfigurationSpec, binary::BinaryInfo, role::ConfiguredRole, membership::Edit},
+    configuration::{Configuration, ConfigurationSpec, binary::BinaryInfo, membership::Edit, role::ConfiguredRole},
     ids::{ClusterId, DataDirectoryId, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Input, Output},
     journal::{JournalOptions, SnapshotMeta},

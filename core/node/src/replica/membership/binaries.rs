@@ -55,7 +55,11 @@ impl Replica {
     /// Refuses the newly queued commands that fail `check`. A leader waits with that until it has executed the entries
     /// of earlier leaders, and proposes no command before.
     #[inline]
-    pub(crate) fn check_queued(&mut self, context: &mut StepContext, check: impl Fn(&Request, &MemberBinaries) -> Result<(), Rejection>) {
+    pub(crate) fn check_queued(
+        &mut self,
+        context: &mut StepContext,
+        check: impl Fn(&Request, &MemberBinaries) -> Result<(), Rejection>,
+    ) {
         if self.member.links.program.is_some()
             && self.member.paxos.has_recovered()
             && self.requests.backlog.has_unchecked()

@@ -74,7 +74,12 @@ fn leave_out_small_voters(member: &Member, mut capacities: Capacities) -> Capaci
 
 /// Checks that a learner has room for the state. One that is as large as the smallest voter always passes, so
 /// that a cluster above its quota can still replace its members.
-pub(super) fn check_capacity(member: &Member, leader: &Leader, id: NodeId, disk: DataDirectoryId) -> Result<(), String> {
+pub(super) fn check_capacity(
+    member: &Member,
+    leader: &Leader,
+    id: NodeId,
+    disk: DataDirectoryId,
+) -> Result<(), String> {
     let size = leader.state_bytes;
     let needed = leader.capacities.lowest().map_or(size, |cluster| cluster.quota_bytes.min(size));
     match member.links.capacity(id, disk).map(|capacity| capacity.quota_bytes) {

@@ -61,7 +61,9 @@ impl Forwards {
         rejection: Option<Box<str>>,
     ) {
         match self.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
-            Some(sent) => respond(context, sent.client, rejection.map_or(Ok(()), |why| Err(Rejection::NoChange(why.into())))),
+            Some(sent) => {
+                respond(context, sent.client, rejection.map_or(Ok(()), |why| Err(Rejection::NoChange(why.into()))))
+            }
             None => context.ignore(Ignored::Unsolicited),
         }
     }
@@ -80,7 +82,9 @@ impl Replica {
         force: bool,
     ) {
         let result = match self.member.forwards_to().filter(|_| self.member.forwards_for(client.0)) {
-            _ if self.member.paxos.is_leader() => self.queue_change(context, &change, force).map_err(Rejection::NoChange),
+            _ if self.member.paxos.is_leader() => {
+                self.queue_change(context, &change, force).map_err(Rejection::NoChange)
+            }
             None => Err(self.member.not_leader()),
             Some(_) if !self.member.votes() => Err(self.member.not_leader()),
             Some(_) if self.forwards.change.is_some() => Err(Rejection::NoChange(CHANGE_IN_PROGRESS.to_string())),
@@ -110,12 +114,21 @@ impl Replica {
         }
         *latest_nonce = nonce;
         let rejection = self.queue_change(context, &change, force).err().map(String::into_boxed_str);
-        context.emit_event(NodeEvent::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
+        context.emit_event(NodeEvent::Admin {
+            caller,
+            request: Box::new(Admin::ChangeMembers { change, force }),
+            client: None,
+        });
         context.send_to(from, PeerMessage::ChangeReply { nonce, rejection });
     }
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
-    pub(super) fn queue_change(&mut self, context: &mut StepContext, change: &Change, force: bool) -> Result<(), String> {
+    pub(super) fn queue_change(
+        &mut self,
+        context: &mut StepContext,
+        change: &Change,
+        force: bool,
+    ) -> Result<(), String> {
         let epoch_config = self.member.log().history().epoch_after(self.member.commit_index());
         if change.epoch == self.member.paxos.epoch() && epoch_config.is_result_of(change) {
             // A repeated request: this change is committed already.
@@ -224,7 +237,13 @@ fn is_lagging(member: &Member, leader: &Leader, id: NodeId) -> bool {
 
 /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
 /// longer responds.
-fn check_new_disk(member: &Member, now: Time, leader: &Leader, id: NodeId, disk: DataDirectoryId) -> Result<(), String> {
+fn check_new_disk(
+    member: &Member,
+    now: Time,
+    leader: &Leader,
+    id: NodeId,
+    disk: DataDirectoryId,
+) -> Result<(), String> {
     if member.links.learners().all(|learner| learner != (id, disk)) {
         return Err(format!("disk {disk} is not connected as {id}"));
     }

@@ -266,7 +266,8 @@ impl Reads {
 
     /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
     pub(super) fn confirm_by_heartbeat(&mut self, context: &mut StepContext, member: &Member, number: u64) {
-        if !context.at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
+        if !context
+            .at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
         {
             self.lease.heartbeat_sent(number, context.now);
         }

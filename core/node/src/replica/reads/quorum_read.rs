@@ -170,7 +170,12 @@ impl Replica {
     }
 }
 
-pub(crate) fn high_water_requested(context: &mut StepContext, member: &Member, from: NodeId, nonce: (Incarnation, u64)) {
+pub(crate) fn high_water_requested(
+    context: &mut StepContext,
+    member: &Member,
+    from: NodeId,
+    nonce: (Incarnation, u64),
+) {
     let Some(high) = member.paxos.report_high_water() else { return context.ignore(Ignored::Incomplete) };
     let (commit_index, view) = (member.paxos.known_commit_index(), member.promised());
     context.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });

@@ -119,7 +119,14 @@ impl ReadIndexRequests {
     }
 }
 
-fn respond(context: &mut StepContext, to: NodeId, nonce: (Incarnation, u64), confirmed: Confirmed, time: Time, prefix: Prefix) {
+fn respond(
+    context: &mut StepContext,
+    to: NodeId,
+    nonce: (Incarnation, u64),
+    confirmed: Confirmed,
+    time: Time,
+    prefix: Prefix,
+) {
     let index = confirmed.index();
     context.emit_event(NodeEvent::ReadIndexServed { to, index });
     context.send_to(to, PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });

@@ -76,7 +76,14 @@ impl Replica {
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
-    fn decline_proposal(&mut self, context: &mut StepContext, from: NodeId, view: View, index: Index, commit_index: Index) {
+    fn decline_proposal(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        view: View,
+        index: Index,
+        commit_index: Index,
+    ) {
         if view < self.member.promised() {
             return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
@@ -118,7 +125,14 @@ impl Replica {
     }
 
     /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
-    pub(super) fn store(&mut self, context: &mut StepContext, view: View, index: Index, batch: Batch, coordinator: NodeId) {
+    pub(super) fn store(
+        &mut self,
+        context: &mut StepContext,
+        view: View,
+        index: Index,
+        batch: Batch,
+        coordinator: NodeId,
+    ) {
         let acceptance = match self.member.paxos.accept(context, view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.

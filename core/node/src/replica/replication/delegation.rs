@@ -76,7 +76,13 @@ impl Replication {
     }
 
     /// If the late proposal at `index` is with a delegate, gives it to another one or to the leader, and returns whom.
-    pub(super) fn reassign(&mut self, context: &mut StepContext, member: &Member, index: Index, batch: &Batch) -> Option<NodeId> {
+    pub(super) fn reassign(
+        &mut self,
+        context: &mut StepContext,
+        member: &Member,
+        index: Index,
+        batch: &Batch,
+    ) -> Option<NodeId> {
         let flight = self.proposals.get_mut(index).filter(|flight| flight.coordinator != member.id)?;
         let (late, tried) = (flight.coordinator, flight.late_delegates.with(flight.coordinator));
         self.latency.batch_took(flight.sent, context.now, &member.options);
@@ -193,7 +199,8 @@ impl Replica {
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
         let retry_timeout = self.replication.latency.retry_timeout(&self.member.options);
-        self.replication.overdue_at = send_times.map(|sent| sent + retry_timeout).filter(|due| *due > context.now).min();
+        self.replication.overdue_at =
+            send_times.map(|sent| sent + retry_timeout).filter(|due| *due > context.now).min();
     }
 
     pub(crate) fn delegation_received(&mut self, context: &mut StepContext, from: NodeId, accept: Accept) {
@@ -221,7 +228,8 @@ impl Replica {
             self.replication.arm_overdue_timer(&self.member, context.now);
         }
         let acceptors = targets.unwrap_or(self.member.others().difference(holders));
-        context.send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
+        context
+            .send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
         self.store(context, view, index, batch, me);
         self.learn_commit_index(context, view, commit_index);
     }

@@ -32,7 +32,8 @@ mod latency;
 mod proposals;
 
 use super::{
-    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, member::Member, step_context::StepContext,
+    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, member::Member,
+    step_context::StepContext,
 };
 use crate::{
     audit::AuditResult,

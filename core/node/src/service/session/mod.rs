@@ -293,7 +293,8 @@ impl<S: Service> Machine<S> {
         self.sessions.expire(self.log_time, |session| out.push(Output::Event(NodeEvent::Expired { session })));
         if timestamp.time_of_day.is_known() {
             Output::put_event(out, NodeEvent::Timed { batch: batch.clone() });
-            self.service.set_time_of_day(timestamp.time_of_day, timestamp.has_stepped.then(|| self.log_time.since(previous)));
+            self.service
+                .set_time_of_day(timestamp.time_of_day, timestamp.has_stepped.then(|| self.log_time.since(previous)));
         }
         self.service.advance(&ApplyContext {
             index,
@@ -444,7 +445,11 @@ impl<S: Service> Machine<S> {
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
                     if let Some(what) = self.service.describe(payload, reply) {
-                        out.push(Output::Event(NodeEvent::Audit { index, caller: caller.to_caller(), what: what.into() }));
+                        out.push(Output::Event(NodeEvent::Audit {
+                            index,
+                            caller: caller.to_caller(),
+                            what: what.into(),
+                        }));
                     }
                     let room = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
                     session.insert(sequence, revision, reply, room, |brief| {
@@ -649,7 +654,8 @@ impl<S: Service> Machine<S> {
         };
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(highest_session_index) };
         // View numbers restart in the new cluster, so an old view must not decide which stamps count.
-        let (applied, log_time, timestamp_filter) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, TimestampFilter::ZERO);
+        let (applied, log_time, timestamp_filter) =
+            (Index(self.applied.0 + RESTORE_GAP), self.log_time, TimestampFilter::ZERO);
         Self {
             applied,
             log_time,

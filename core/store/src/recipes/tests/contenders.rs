@@ -38,7 +38,14 @@ fn retry_keeps_the_place_until_it_is_cancelled_itself() {
 #[test]
 fn retry_queues_again_if_the_cleanup_overtakes_its_write() {
     let mut harness = held_lock();
-    harness.start(contender()).respond_to_all(0).release(0).start(contender()).respond(1).respond_to_all(0).respond_to_all(1);
+    harness
+        .start(contender())
+        .respond_to_all(0)
+        .release(0)
+        .start(contender())
+        .respond(1)
+        .respond_to_all(0)
+        .respond_to_all(1);
     assert_eq!(harness.keys(), ["m/7", "m/holder"]);
 }
 

@@ -432,7 +432,10 @@ fn refresh_resolves_unknown_outcome_of_grant() {
 #[test]
 fn key_without_lease_is_reported_as_error() {
     let mut harness = Harness::new();
-    harness.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
+    harness
+        .change(Operation::put(b"lock/forgotten", b""))
+        .start(claim(Some(Target::lock("lock")), 1))
+        .respond_to_all(0);
     assert_eq!(harness.keys(), ["lock/forgotten"]);
     harness.check(expect![[r#"
         > a starts
@@ -489,8 +492,11 @@ fn waiter_requeues_after_lease_expiry() {
 fn wait_times_out_and_leaves_no_key() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
-    let options =
-        LockRequestOptions { target: Some(Target::lock("lock")), ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(2) };
+    let options = LockRequestOptions {
+        target: Some(Target::lock("lock")),
+        ttl: TTL,
+        acquire_deadline: Time::ZERO + Nanos::secs(2),
+    };
     harness.start(LockRequest::new(options, 2)).respond_to_all(1).clear();
     harness.wake(1).respond_to_all(1).check(expect![[r#"
         > b wakes at 2s
@@ -564,7 +570,8 @@ fn an_observer_reports_leaders_and_their_values() {
     let mut harness = Harness::new();
     harness.start(Observer::new(b"election")).respond_to_all(0);
     harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(1).clear();
-    harness.events(0).respond_to_all(0).release(1).respond_to_all(1).events(0).respond_to_all(0).release(0).check(expect![[r#"
+    harness.events(0).respond_to_all(0).release(1).respond_to_all(1).events(0).respond_to_all(0).release(0).check(
+        expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 1 of election/..election0
         > a gets an answer
@@ -587,7 +594,8 @@ fn an_observer_reports_leaders_and_their_values() {
           Ended(Released)
           end the watch
           finished
-    "#]]);
+    "#]],
+    );
 }
 
 #[test]
@@ -596,7 +604,14 @@ fn delayed_retry_does_not_restore_old_leader_value() {
     harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
     harness.proclaim(0, "two");
     let delayed_request = harness.clients[0].requests[0].2.clone();
-    harness.lose_response(0, false).wake(0).respond_to_all(0).proclaim(0, "three").lose_response(0, true).wake(0).respond_to_all(0);
+    harness
+        .lose_response(0, false)
+        .wake(0)
+        .respond_to_all(0)
+        .proclaim(0, "three")
+        .lose_response(0, true)
+        .wake(0)
+        .respond_to_all(0);
     harness.execute(&delayed_request);
     assert_eq!(harness.store.iter().next().unwrap().value, b"three");
     harness.check(expect![[r#"

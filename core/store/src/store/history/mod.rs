@@ -343,7 +343,14 @@ impl History {
     }
 
     /// Adds a change. `before` is the entry that the change replaced or deleted.
-    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool, timestamp: PackedTimestamp) {
+    pub fn push(
+        &mut self,
+        revision: Revision,
+        key: Key,
+        before: Option<Entry>,
+        is_deletion: bool,
+        timestamp: PackedTimestamp,
+    ) {
         let previous = match &before {
             Some(entry) => entry.change,
             None => self.deleted_keys.remove(&key).unwrap_or(Position::NONE),

@@ -4,8 +4,8 @@ use crate::{BackupFilter, Keys, Operation, Store, request::encode};
 use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::slice;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Configuration, ConfigurationSpec, ConfigurationHistory, Index, LeaseId, Node,
-    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Nanos, Timestamp, Time,
+    Batch, BatchBuilder, Command, Configuration, ConfigurationHistory, ConfigurationSpec, Index, LeaseId, Nanos, Node,
+    NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Time, Timestamp,
     backup::*,
     service::{CommandResult, Machine, Restorer, Snapshotter, Timed, Watchable},
 };

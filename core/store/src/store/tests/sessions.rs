@@ -4,7 +4,7 @@ use crate::Store;
 use alloc::{format, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
-    BatchBuilder, Command, Index, Sequence, Nanos, Timestamp, Time,
+    BatchBuilder, Command, Index, Nanos, Sequence, Time, Timestamp,
     service::{CommandResult, Machine},
 };
 

@@ -3,8 +3,8 @@
 use crate::{Operation, Store, request::encode};
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
-    Batch, BatchBuilder, Command, Configuration, ConfigurationSpec, ConfigurationHistory, Index, NodeId, Sequence,
-    SessionId, Nanos, Timestamp, Time, View,
+    Batch, BatchBuilder, Command, Configuration, ConfigurationHistory, ConfigurationSpec, Index, Nanos, NodeId,
+    Sequence, SessionId, Time, Timestamp, View,
     service::{CommandResult, Machine, Service, *},
 };
 use rand_chacha::{

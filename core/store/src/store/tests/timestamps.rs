@@ -48,7 +48,10 @@ fn changes_have_authors_and_monotonic_times() {
     run(store, 20, &client(2, "ada"), put(b"k", b"1"));
     run(store, 10, &ada, Operation::Grant { lease: LeaseId(7), ttl: TTL_MIN });
     run(store, 10, &ada, Operation::put_with_lease(b"k", b"2", LeaseId(7)));
-    assert_eq!(store.lease_timestamp(LeaseId(7)), ChangeTimestamp { time: UnixTime(20), author: Author::of(ada.borrowed()) });
+    assert_eq!(
+        store.lease_timestamp(LeaseId(7)),
+        ChangeTimestamp { time: UnixTime(20), author: Author::of(ada.borrowed()) }
+    );
     run(store, 500, &ada, GET);
     let expected = "k=@0.5.0 at 500 by (lease expired), k=2@2.4.3^7 at 20 by ada, \
                     k=1@2.3.2 at 20 by 10.0.0.2 \"ada\" (unverified), k=0@2.2.1 at 0 by (unknown)";

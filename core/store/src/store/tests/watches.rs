@@ -53,7 +53,8 @@ fn watches_do_not_scan_the_writes_of_other_keys() {
 #[test]
 fn watches_do_not_scan_a_large_deletion_revocation_or_expiry() {
     let delete = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
-    for (operation, wait) in [(delete, Nanos::ZERO), (Operation::Revoke { lease: LEASE }, Nanos::ZERO), (GET, TTL_MIN)] {
+    for (operation, wait) in [(delete, Nanos::ZERO), (Operation::Revoke { lease: LEASE }, Nanos::ZERO), (GET, TTL_MIN)]
+    {
         let mut harness = Harness { log_time: Time::ZERO + wait, ..filled(KEYS.into()) };
         harness.run(&[operation]);
         assert_cheap_watches(&mut harness.store, Revision(3), true);

@@ -17,7 +17,7 @@ use alloc::{collections::BTreeSet, format, vec::Vec};
 use core::{cell::OnceCell, fmt, num::NonZeroU64};
 use iosdb_core::{
     CallerRef, LeaseId, Principal,
-    permissions::{Action, Denial, ClusterPermission},
+    permissions::{Action, ClusterPermission, Denial},
     service::{Access, KeyRange},
     work::{self, Meter, Work},
 };

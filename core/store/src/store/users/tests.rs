@@ -11,9 +11,9 @@ use crate::{
 };
 use alloc::{string::ToString, vec, vec::Vec};
 use iosdb_core::{
-    Caller, Index, LeaseId, Revision, Nanos, Time, UnixTime,
+    Caller, Index, LeaseId, Nanos, Revision, Time, UnixTime,
     backup::RestoredLeases,
-    permissions::{Action, Denial, ClusterPermission, UserLimits},
+    permissions::{Action, ClusterPermission, Denial, UserLimits},
     service::{Access, ApplyContext, Captured, Costs, Integrity, Permissions, Service, Timed, Watchable},
 };
 use rand_chacha::{
@@ -113,7 +113,8 @@ fn a_role_that_does_not_exist_cannot_be_granted() {
 fn password_change_invalidates_logins_and_tokens() {
     let mut it = Harness::new();
     let ada = Caller::ANONYMOUS.logged_in("ada", 4).unwrap();
-    let check = |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(ClusterPermission::User));
+    let check =
+        |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(ClusterPermission::User));
     assert_eq!(check(&it, &Caller::ANONYMOUS), Err(Denial::NoUser));
     assert_eq!(check(&it, &user("root").rejected()), Err(Denial::Credentials));
     assert_eq!(check(&it, &user("eve")).unwrap_err().kind(), Denial::Forbidden);

@@ -68,11 +68,16 @@ pub(super) struct OpenFile {
 impl Files {
     /// The files of the directory at `root`.
     pub fn new(root: &Path, persistence: Persistence) -> io::Result<Self> {
-        DirectoryHandle::open(root).map(|directory_handle| Self::in_directory(directory_handle, persistence, BTreeSet::new()))
+        DirectoryHandle::open(root)
+            .map(|directory_handle| Self::in_directory(directory_handle, persistence, BTreeSet::new()))
     }
 
     /// The files of a data directory. `expected_files` lists the files that already exist.
-    pub(crate) fn in_directory(directory_handle: DirectoryHandle, persistence: Persistence, expected_files: BTreeSet<FileId>) -> Self {
+    pub(crate) fn in_directory(
+        directory_handle: DirectoryHandle,
+        persistence: Persistence,
+        expected_files: BTreeSet<FileId>,
+    ) -> Self {
         Self { directory_handle, persistence, health: Arc::new(DiskHealth::new(expected_files)) }
     }
 

@@ -103,8 +103,9 @@ impl Watcher {
         let has_missing_files = self.report_missing_files();
         let gone = describe_lost_file(&self.directory_handle, &self.health)
             .or_else(|| describe_lost_directory(&self.path, self.directory_handle.handle()));
-        let is_read_only =
-            || fstatvfs(self.directory_handle.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY));
+        let is_read_only = || {
+            fstatvfs(self.directory_handle.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY))
+        };
         let block_reason = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
         self.health.record_check(self.clock.now(), block_reason) || has_missing_files
     }

@@ -105,7 +105,8 @@ fn probes_write_only_once_in_ten_minutes() {
     let Fixture { root: _root, path, directory_handle, files } = fixture();
     let (health, long_ago) = (files.health().clone(), std::time::UNIX_EPOCH);
     directory_handle.handle().set_modified(long_ago).unwrap();
-    let mut watcher = Watcher { path, directory_handle, health, clock: Clock::default(), check_count: 0, missing: channel().0 };
+    let mut watcher =
+        Watcher { path, directory_handle, health, clock: Clock::default(), check_count: 0, missing: channel().0 };
     let first_write = (1..1000).find(|_| {
         watcher.check();
         fs::metadata(&watcher.path).unwrap().modified().unwrap() != long_ago

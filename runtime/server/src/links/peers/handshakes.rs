@@ -3,8 +3,8 @@
 use super::{HELLO_TIMEOUT, LinkState, Peers, Stage};
 use crate::source::{Source, poll};
 use iosdb_core::{
-    Input, NodeId, NodeSet, Nanos, Time,
-    message::{Handshake, ClusterQueryMessage},
+    Input, Nanos, NodeId, NodeSet, Time,
+    message::{ClusterQueryMessage, Handshake},
 };
 use iosdb_net::{ReadBuffer, clock::Clock, enqueue_once, names::host_of};
 use mio::{Events, Poll};
@@ -41,13 +41,19 @@ impl Peers {
             && let LinkState::Dialing { peer, stage: Stage::Handshaking, .. } = socket.state
             && !socket.stream.pipe.is_handshaking()
         {
-            socket.state = LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::ExchangingHandshakes };
+            socket.state =
+                LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::ExchangingHandshakes };
             self.handshakes.unsent.push((number, peer));
         }
     }
 
     /// Call this after each [`Peers::connect_and_receive`]. Returns whether an introduction has arrived.
-    pub(crate) fn exchange_handshake(&mut self, now: Time, greeter: &mut dyn Greeter, inputs: &mut VecDeque<Input>) -> bool {
+    pub(crate) fn exchange_handshake(
+        &mut self,
+        now: Time,
+        greeter: &mut dyn Greeter,
+        inputs: &mut VecDeque<Input>,
+    ) -> bool {
         while let Some((number, peer)) = self.handshakes.unsent.pop() {
             self.send_handshake(number, greeter.greet(peer));
         }

@@ -35,10 +35,10 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Addresses, Input, NodeId, NodeSet, Options, Reservation, Membership, Nanos, Start, Time,
+    Addresses, Input, Membership, Nanos, NodeId, NodeSet, Options, Reservation, Start, Time,
     fair::{FairQueue, Tenant},
     lifecycle::Route,
-    message::{Hello, PeerMessage, ClusterQueryMessage},
+    message::{ClusterQueryMessage, Hello, PeerMessage},
     wire::{Encoder, FrameError, Kind},
 };
 use iosdb_net::{

@@ -6,9 +6,9 @@ use super::peers::{Greeter, Peers, UNIDENTIFIED_MAX};
 use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
-    DataDirectoryId, Incarnation, Input, NodeId, NodeSet, Options, Nanos, Time, View,
-    message::{Body, ClientRequest, Hello, Handshake, PeerMessage},
-    wire::{Encoder, Framed, Chunk},
+    DataDirectoryId, Incarnation, Input, Nanos, NodeId, NodeSet, Options, Time, View,
+    message::{Body, ClientRequest, Handshake, Hello, PeerMessage},
+    wire::{Chunk, Encoder, Framed},
 };
 use iosdb_net::{Listener, PipeError, ReadBuffer};
 use mio::{Events, Poll, Waker};

@@ -96,7 +96,9 @@ pub(super) fn respond(outcome: &Outcome, reply_format: &ReplyFormat) -> Response
             ReplyFormat::Value => keys::value(reply),
             ReplyFormat::Written => keys::written(*revision, reply),
         },
-        Outcome::NotDone { why: why @ WhyNotDone::Refused(Rejection::Denied(Denial::NoUser | Denial::Credentials)) } => {
+        Outcome::NotDone {
+            why: why @ WhyNotDone::Refused(Rejection::Denied(Denial::NoUser | Denial::Credentials)),
+        } => {
             // Challenge with `Bearer`. After a `Basic` challenge, a browser would cache the password and attach it to
             // all requests to this member, whichever web page makes them.
             Response::text(401, format!("not done: {why}")).with_header("WWW-Authenticate", "Bearer")

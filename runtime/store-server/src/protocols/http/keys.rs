@@ -20,7 +20,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use iosdb_core::{Revision, service::Access};
 use iosdb_gateway::percent_decoded;
-use iosdb_store::{ReplySummary, Operation, OperationReply, Reply, Transaction, encode};
+use iosdb_store::{Operation, OperationReply, Reply, ReplySummary, Transaction, encode};
 
 /// The path prefix that precedes a key's name.
 pub(super) const PREFIX: &str = "/keys/";
@@ -85,9 +85,8 @@ pub(super) fn value(reply: &Bytes) -> Response {
 /// The response to a write: 200 with `revision`, or 412 if the precondition failed.
 pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
     let is_written = match (Reply::decode(reply), first_outcome(reply)) {
-        (Ok(Reply::Summary(ReplySummary::Done { succeeded })), _) | (_, Some(OperationReply::Branch { succeeded, .. })) => {
-            succeeded
-        }
+        (Ok(Reply::Summary(ReplySummary::Done { succeeded })), _)
+        | (_, Some(OperationReply::Branch { succeeded, .. })) => succeeded,
         (_, Some(OperationReply::Written { .. } | OperationReply::Deleted(_))) => true,
         _ => return unexpected(),
     };

@@ -7,7 +7,7 @@ use iosdb_core::{
 };
 use iosdb_server::{
     Silence,
-    overview::{OverviewReply, Load, Loads, Overview, Rate},
+    overview::{Load, Loads, Overview, OverviewReply, Rate},
 };
 use serde_json::{Map, Value, json};
 

@@ -2,7 +2,7 @@
 
 use super::fixture_with_connections;
 use iosdb_core::{
-    Input, NodeEvent, Nanos,
+    Input, Nanos, NodeEvent,
     message::{Body, ClientRequest, ReadMode, ReportedRole, Storage},
 };
 use iosdb_server::{

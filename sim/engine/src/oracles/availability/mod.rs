@@ -27,19 +27,19 @@
 use super::{Event, Kind, Verdict, view::is_gateway};
 use crate::{
     coverage::sometimes,
+    describe::cited,
     oracle::{Oracle, Violation},
     rate::limits_resources,
     scenario::{Action, Scenario, faults::Component},
     system_under_test::AnyService,
-    describe::cited,
 };
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, DiskError, DiskResult, Epoch, Index, Input,
-    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, NodeEvent, Options, SYNTHETIC_FEATURE_LEVEL, Nanos, Time, View,
+    LARGE_PAYLOAD_BYTES, Nanos, Node, NodeEvent, NodeId, NodeSet, Options, SYNTHETIC_FEATURE_LEVEL, Time, View,
     journal::DISK_FULL_RETRY_INTERVAL,
     message::{
-        Admin, Body, ClientRequest, ClientResponse, LinkRejection, PeerMessage, ReadMode, Rejection, RequestKey, ReportedRole,
-        Status,
+        Admin, Body, ClientRequest, ClientResponse, LinkRejection, PeerMessage, ReadMode, Rejection, ReportedRole,
+        RequestKey, Status,
     },
     service::Costs,
 };
@@ -305,7 +305,9 @@ impl Availability {
             NodeEvent::SnapshotTaken { .. } | NodeEvent::Receiving { .. } => *is_taking_snapshot = false,
             NodeEvent::HandingOver { .. } => (0..self.nodes as u8).for_each(|id| self.disturb(NodeId(id), now)),
             NodeEvent::Opened { loss, .. } => self.may_fill_window |= loss,
-            NodeEvent::Admin { request, .. } => self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. }),
+            NodeEvent::Admin { request, .. } => {
+                self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. })
+            }
             NodeEvent::Applied { digest, .. } => self.on_execute(id, *digest, now),
             _ => {}
         }
@@ -317,7 +319,8 @@ impl Availability {
         // asks about the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
-            let may_use_log = matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::RequestOffer));
+            let may_use_log =
+                matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::RequestOffer));
             let should_go_elsewhere = self.is_far_behind(event, id) && !is_renewal(event, id, request);
             let waiting = PendingRequest {
                 connection,
@@ -619,7 +622,8 @@ impl Availability {
             let is_halted = process.paused && paused_for > self.tolerance.pause;
             let status = process.node.filter(|_| !is_halted).map(|node| node.status());
             // Nobody is elected before the cluster is bootstrapped.
-            let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != ReportedRole::Bootstrapping;
+            let is_bootstrapped =
+                |status: &Status| status.view > View::ZERO && status.role != ReportedRole::Bootstrapping;
             let is_complete =
                 |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
@@ -645,7 +649,8 @@ impl Availability {
             let follows = |status: &&Status| (status.view, status.leader) == (leader.view, Some(leader.node));
             running.iter().filter(follows).map(|status| status.node).collect()
         };
-        let has_quorum = |status: &&Status| status.role == ReportedRole::Leader && quorums.has_phase2_quorum(followers(status));
+        let has_quorum =
+            |status: &&Status| status.role == ReportedRole::Leader && quorums.has_phase2_quorum(followers(status));
         if let Some(leader) = running.iter().find(has_quorum) {
             self.last_leader = (Some(leader.node), now);
             for id in followers(leader).iter() {

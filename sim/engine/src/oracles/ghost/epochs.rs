@@ -4,7 +4,7 @@
 
 use super::{PropertyViolation, quorum::Quorums};
 use crate::oracle::Oracle;
-use iosdb_core::{Batch, Change, Configuration, ConfigurationSpec, Digest, DataDirectoryId, Epoch, Index, Lease};
+use iosdb_core::{Batch, Change, Configuration, ConfigurationSpec, DataDirectoryId, Digest, Epoch, Index, Lease};
 use std::collections::BTreeMap;
 
 /// Epoch 0, and every later epoch that a chosen change begins, even if no member has entered that epoch yet.

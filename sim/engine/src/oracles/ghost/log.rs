@@ -196,7 +196,13 @@ impl Log {
     }
 
     /// Records that `node` holds this acceptance durably. Returns whether the acceptance is new.
-    pub fn accept(&mut self, node: NodeId, view: View, index: Index, digest: Digest) -> Result<bool, PropertyViolation> {
+    pub fn accept(
+        &mut self,
+        node: NodeId,
+        view: View,
+        index: Index,
+        digest: Digest,
+    ) -> Result<bool, PropertyViolation> {
         self.epochs.checked_range(view.epoch(), index)?;
         let proposal = self.proposal(view, index, digest)?;
         if proposal.is_held_by(node) {

@@ -5,7 +5,7 @@
 //! index of its log, because it may have accepted higher ones. It must also report the loss in every promise. These
 //! rules apply until all indexes that the member may have accepted before its restart are committed.
 
-use super::{PropertyViolation, Ghost, messages::VIEW_MAX};
+use super::{Ghost, PropertyViolation, messages::VIEW_MAX};
 use crate::oracle::Oracle;
 use iosdb_core::{Index, NodeId};
 use std::collections::BTreeMap;
@@ -68,7 +68,12 @@ impl Ghost {
 
     /// Checks that the log of `node` is complete, because `action` requires the node to know everything that it has
     /// accepted.
-    pub(super) fn check_log_complete(&mut self, node: NodeId, oracle: Oracle, action: &str) -> Result<(), PropertyViolation> {
+    pub(super) fn check_log_complete(
+        &mut self,
+        node: NodeId,
+        oracle: Oracle,
+        action: &str,
+    ) -> Result<(), PropertyViolation> {
         if self.losses.is_incomplete(node) {
             return Err((oracle, format!("{node} {action} although it has lost records that it cannot identify")));
         }
@@ -76,7 +81,12 @@ impl Ghost {
     }
 
     /// Checks that `node` has not lost its state, because `action` requires that state.
-    pub(super) fn check_state_present(&mut self, node: NodeId, oracle: Oracle, action: &str) -> Result<(), PropertyViolation> {
+    pub(super) fn check_state_present(
+        &mut self,
+        node: NodeId,
+        oracle: Oracle,
+        action: &str,
+    ) -> Result<(), PropertyViolation> {
         let applied = self.member(node).volatile.applied;
         match self.losses.stateless.get(&node) {
             Some(lost_up_to) if applied < *lost_up_to => {

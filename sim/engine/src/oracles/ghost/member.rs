@@ -5,7 +5,7 @@
 use super::PropertyViolation;
 use crate::oracle::Oracle;
 use iosdb_core::{
-    ConnectionId, Digest, DataDirectoryId, Epoch, Incarnation, Index, NodeId, SessionId, View,
+    ConnectionId, DataDirectoryId, Digest, Epoch, Incarnation, Index, NodeId, SessionId, View,
     message::{ReadMode, Unknown},
 };
 use std::collections::BTreeMap;
@@ -212,7 +212,10 @@ impl MemberModel {
     /// response is matched to its request only by this number and an incarnation, and incarnations start over on each
     /// new disk. A learner may repeat numbers, under a value that is too high to count starts and that no earlier disk
     /// has used.
-    pub fn record_request_number(&mut self, (incarnation, number): (Incarnation, u64)) -> Result<(), PropertyViolation> {
+    pub fn record_request_number(
+        &mut self,
+        (incarnation, number): (Incarnation, u64),
+    ) -> Result<(), PropertyViolation> {
         if incarnation.0 > u64::from(u32::MAX) {
             let is_own = *self.aliases.entry(incarnation).or_insert(true);
             let reused =

@@ -1,7 +1,7 @@
 //! Checks of everything that leaves a node: messages to peers and replies to clients.
 
 use super::{
-    PropertyViolation, Ghost,
+    Ghost, PropertyViolation,
     member::{DurableEntry, PendingRead, ReportedEntry, Volatile, describe},
 };
 use crate::oracle::Oracle;
@@ -35,7 +35,12 @@ pub(super) struct ReportScope {
 
 impl Ghost {
     #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
-    pub(super) fn check_message(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Result<(), PropertyViolation> {
+    pub(super) fn check_message(
+        &mut self,
+        node: NodeId,
+        to: NodeSet,
+        message: &PeerMessage,
+    ) -> Result<(), PropertyViolation> {
         self.event_count += 1;
         if to.contains(node) {
             return Err((Oracle::Bounds, format!("{node} sends to itself")));
@@ -199,7 +204,13 @@ impl Ghost {
     }
 
     /// Checks and records a batch that a node sends for acceptance.
-    fn check_proposed_batch(&mut self, node: NodeId, view: View, index: Index, batch: &Batch) -> Result<(), PropertyViolation> {
+    fn check_proposed_batch(
+        &mut self,
+        node: NodeId,
+        view: View,
+        index: Index,
+        batch: &Batch,
+    ) -> Result<(), PropertyViolation> {
         self.check_batch_size(node, batch)?;
         self.checks.count(Oracle::Proposal);
         self.log.record_proposal(view, index, batch.digest())?;
@@ -322,7 +333,12 @@ impl Ghost {
 
     /// Checks that a forwarded change gets only one answer in the whole cluster. Otherwise a refusal would not be
     /// final.
-    fn check_change_response(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), PropertyViolation> {
+    fn check_change_response(
+        &mut self,
+        node: NodeId,
+        to: NodeSet,
+        nonce: (Incarnation, u64),
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Proposal);
         if to.difference(self.rejected_members).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
             return Ok(());
@@ -546,7 +562,12 @@ impl Ghost {
 
     /// A confirmed read index covers what was `executed` before the read. The last index of the leader's epoch is
     /// enough, because a read that waits for it is confirmed again.
-    pub(super) fn check_index_is_current(&self, node: NodeId, index: Index, executed: Index) -> Result<(), PropertyViolation> {
+    pub(super) fn check_index_is_current(
+        &self,
+        node: NodeId,
+        index: Index,
+        executed: Index,
+    ) -> Result<(), PropertyViolation> {
         let last = self.log.epochs().range_of(self.promised(node).epoch())?.last;
         if index >= executed || Some(index) == last {
             return Ok(());

@@ -44,8 +44,8 @@ use crate::{
     outcome::StepCounts,
 };
 use iosdb_core::{
-    Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, NodeId, NodeSet, NodeEvent, Options,
-    Output, Revision, Sequence, SessionId, Nanos, Time, View,
+    Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, Nanos, NodeEvent, NodeId, NodeSet,
+    Options, Output, Revision, Sequence, SessionId, Time, View,
     journal::{Fact, Recovered, SnapshotMeta},
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
 };

@@ -1,8 +1,8 @@
 //! Checks of the trace events that a node reports. The ghost verifies them and never takes them on trust.
 
-use super::{Effect, ExecutedRequest, PropertyViolation, Ghost, Outcome};
+use super::{Effect, ExecutedRequest, Ghost, Outcome, PropertyViolation};
 use crate::oracle::Oracle;
-use iosdb_core::{Digest, Incarnation, Index, NodeId, NodeSet, NodeEvent, Sequence, SessionId, Time, View};
+use iosdb_core::{Digest, Incarnation, Index, NodeEvent, NodeId, NodeSet, Sequence, SessionId, Time, View};
 
 impl Ghost {
     fn check_committed(&mut self, node: NodeId, index: Index, digest: Digest) -> Result<(), PropertyViolation> {
@@ -12,9 +12,16 @@ impl Ghost {
         self.check_chosen(node, "commits", index, digest)
     }
 
-    pub(super) fn check_node_event(&mut self, now: Time, node: NodeId, node_event: &NodeEvent) -> Result<(), PropertyViolation> {
+    pub(super) fn check_node_event(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        node_event: &NodeEvent,
+    ) -> Result<(), PropertyViolation> {
         match *node_event {
-            NodeEvent::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
+            NodeEvent::Opened { incarnation, promised, loss, .. } => {
+                self.check_opened(node, promised, incarnation, loss)
+            }
             NodeEvent::PreVoteStarted { .. } => self.check_eligible(node),
             NodeEvent::Verified { peer, incarnation } => self.check_verified(node, peer, incarnation),
             NodeEvent::Candidate { view } => {
@@ -122,7 +129,12 @@ impl Ghost {
     /// A member must not accept an earlier incarnation of a peer after a later one, because the earlier incarnation may
     /// run on an old copy of the peer's disk, which lacks the peer's latest promises. Incarnations start over on a new
     /// disk, so the check skips a peer whose disk joined after the bootstrap.
-    fn check_verified(&mut self, node: NodeId, peer: NodeId, incarnation: Incarnation) -> Result<(), PropertyViolation> {
+    fn check_verified(
+        &mut self,
+        node: NodeId,
+        peer: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         let last = self.member(node).volatile.verified_incarnations.insert(peer, incarnation);
         match last.filter(|last| incarnation < *last && !self.has_joined(peer)) {
@@ -133,7 +145,12 @@ impl Ghost {
         }
     }
 
-    fn check_duplicate(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), PropertyViolation> {
+    fn check_duplicate(
+        &mut self,
+        node: NodeId,
+        session: SessionId,
+        sequence: Sequence,
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Once);
         self.check_not_closed(node, session)?;
         match self.effects.get(&(session, sequence)) {
@@ -145,7 +162,13 @@ impl Ghost {
         }
     }
 
-    fn check_applied(&mut self, now: Time, node: NodeId, index: Index, outcome: Outcome) -> Result<(), PropertyViolation> {
+    fn check_applied(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        index: Index,
+        outcome: Outcome,
+    ) -> Result<(), PropertyViolation> {
         self.check_chosen(node, "executes", index, outcome.digest)?;
         self.checks.count(Oracle::Application);
         self.member(node).apply(index)?;

@@ -1,7 +1,7 @@
 //! An independent implementation of the quorum systems, derived from their definitions. If the ghost used the code in
 //! `core/`, it would share the mistakes of that code.
 
-use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec, ConfiguredRole};
+use iosdb_core::{Configuration, ConfiguredRole, NodeId, NodeSet, QuorumSpec};
 
 /// The phase 1 and phase 2 quorums of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,10 +2,10 @@
 //!
 //! A parameter named `action` is the verb for that description, such as "acknowledges".
 
-use super::{PropertyViolation, Ghost, epochs::EpochRange};
+use super::{Ghost, PropertyViolation, epochs::EpochRange};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Nanos, View,
+    Digest, Epoch, Incarnation, Index, Lease, Nanos, NodeId, NodeSet, View,
     journal::{EnteredEpoch, Identity, SnapshotMeta},
 };
 
@@ -42,7 +42,12 @@ impl Ghost {
 
     /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent. `what` is the
     /// kind of the message.
-    pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), PropertyViolation> {
+    pub(super) fn check_promise_durable(
+        &mut self,
+        node: NodeId,
+        view: View,
+        what: &str,
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         if !self.is_voter(node, view.epoch())? {
             return Err((
@@ -140,7 +145,12 @@ impl Ghost {
     }
 
     /// Checks that `commit_index` is within the chosen prefix. `what` says where `node` uses it, for the error text.
-    pub(super) fn check_commit_index(&mut self, node: NodeId, what: &str, commit_index: Index) -> Result<(), PropertyViolation> {
+    pub(super) fn check_commit_index(
+        &mut self,
+        node: NodeId,
+        what: &str,
+        commit_index: Index,
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Floor);
         let prefix = self.log.prefix();
         if commit_index <= prefix {
@@ -200,7 +210,12 @@ impl Ghost {
     }
 
     /// Checks a snapshot up to `index` that `node` relies on. The snapshot must be durable.
-    pub(super) fn check_snapshot_durable(&mut self, node: NodeId, action: &str, index: Index) -> Result<(), PropertyViolation> {
+    pub(super) fn check_snapshot_durable(
+        &mut self,
+        node: NodeId,
+        action: &str,
+        index: Index,
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Durability);
         let durable = self.member(node).snapshot;
         if index <= durable {
@@ -279,7 +294,11 @@ impl Ghost {
     }
 
     /// Checks that the incarnation in which `node` sends a message is durable.
-    pub(super) fn check_incarnation(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), PropertyViolation> {
+    pub(super) fn check_incarnation(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         let durable = self.member(node).incarnation;
         if incarnation <= durable {
@@ -288,7 +307,13 @@ impl Ghost {
         Err((Oracle::Promise, format!("{node} sends as incarnation {incarnation}; only {durable} is durable")))
     }
 
-    pub(super) fn check_bound(&mut self, node: NodeId, name: &str, length: usize, limit: usize) -> Result<(), PropertyViolation> {
+    pub(super) fn check_bound(
+        &mut self,
+        node: NodeId,
+        name: &str,
+        length: usize,
+        limit: usize,
+    ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Bounds);
         if length <= limit {
             return Ok(());

@@ -5,9 +5,9 @@
 //! might start from another time, or add a long pause to log time all at once. The replicas would still agree, so
 //! comparing them does not reveal such a bug.
 
-use super::{PropertyViolation, Ghost, log::Outcome};
+use super::{Ghost, PropertyViolation, log::Outcome};
 use crate::oracle::Oracle;
-use iosdb_core::{Batch, Index, NodeId, TIMESTAMP_STEP_MAX, SessionId, Nanos, Time, View};
+use iosdb_core::{Batch, Index, Nanos, NodeId, SessionId, TIMESTAMP_STEP_MAX, Time, View};
 use std::collections::BTreeMap;
 
 /// Slack for log time. A node's clock never returns the same time twice, so each repeated reading adds a nanosecond.
@@ -110,7 +110,9 @@ impl Ghost {
         };
         if let Some(start_time) = start_time {
             let (last, baseline) = ((commit_index, start_time), (start_time, Nanos::ZERO));
-            self.timestamps.views.insert(view, ViewTimestamps { last, baseline, worked_at: self.now, ..ViewTimestamps::default() });
+            self.timestamps
+                .views
+                .insert(view, ViewTimestamps { last, baseline, worked_at: self.now, ..ViewTimestamps::default() });
         }
     }
 
@@ -143,14 +145,19 @@ impl Ghost {
         let Some(timestamps) = self.timestamps.views.get(&view) else { return };
         let step = self.step_max().max(timestamps.slow_step);
         let total = timestamps.working_time + self.max_clock_advance(self.now.since(timestamps.worked_at)).min(step);
-        self.timestamps.views.entry(view).and_modify(|timestamps| (timestamps.worked_at, timestamps.working_time) = (self.now, total));
+        self.timestamps
+            .views
+            .entry(view)
+            .and_modify(|timestamps| (timestamps.worked_at, timestamps.working_time) = (self.now, total));
     }
 
     /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below an earlier
     /// stamp, and may exceed it by the working time between them, and one step.
     pub(super) fn check_timestamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), PropertyViolation> {
         let step = self.step_max();
-        let (Some(timestamp), Some(timestamps)) = (batch.timestamp(), self.timestamps.views.get_mut(&view)) else { return Ok(()) };
+        let (Some(timestamp), Some(timestamps)) = (batch.timestamp(), self.timestamps.views.get_mut(&view)) else {
+            return Ok(());
+        };
         let (timestamp, (last_index, last_time)) = (timestamp.time, timestamps.last);
         if index <= last_index {
             return Ok(());
@@ -213,7 +220,8 @@ impl Ghost {
     /// The most that any clock of the cluster can advance during the real time `real`.
     pub fn max_clock_advance(&self, real: Nanos) -> Nanos {
         let drift = u128::from(real.0) * u128::from(self.max_drift_ppm) / 1_000_000;
-        let limit = u128::from(real.0) + drift + u128::from(self.total_clock_jump.0) + u128::from(TIMESTAMP_SLACK_NANOS);
+        let limit =
+            u128::from(real.0) + drift + u128::from(self.total_clock_jump.0) + u128::from(TIMESTAMP_SLACK_NANOS);
         Nanos(u64::try_from(limit).unwrap_or(u64::MAX))
     }
 
@@ -233,8 +241,12 @@ impl Ghost {
         let expired = self.timestamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
-            let last_active_index =
-                self.timestamps.last_activity.get(&session).copied().unwrap_or(self.timestamps.registration_index(session));
+            let last_active_index = self
+                .timestamps
+                .last_activity
+                .get(&session)
+                .copied()
+                .unwrap_or(self.timestamps.registration_index(session));
             let Some(outcome) = self.log.outcome(last_active_index) else { continue };
             let proposed_at = self.log.proposed_at(last_active_index, outcome.digest).unwrap_or(Time::ZERO);
             let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed_at));

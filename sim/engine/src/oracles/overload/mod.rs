@@ -26,8 +26,9 @@ use crate::{
     scenario::{Action, GATEWAY_REQUEST_TIMEOUT, Links, Order, Reach, Scenario, faults::Writes},
 };
 use iosdb_core::{
-    Batch, Command, Digest, Index, Limits, NodeId, NodeSet, NodeEvent, Sequence, SessionId, Nanos, StepDown, Time, View,
-    client::{ClientInput, ClientEvent, ClientOutput, EndpointId},
+    Batch, Command, Digest, Index, Limits, Nanos, NodeEvent, NodeId, NodeSet, Sequence, SessionId, StepDown, Time,
+    View,
+    client::{ClientEvent, ClientInput, ClientOutput, EndpointId},
     message::{Admin, Body, PeerMessage, ReportedRole},
 };
 use iosdb_store::recipes::End;
@@ -428,7 +429,8 @@ impl Overload {
             {
                 self.observe_disturbance(event);
             }
-            NodeEvent::Candidate { view } | NodeEvent::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
+            NodeEvent::Candidate { view }
+            | NodeEvent::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
                 self.check_election(event, id, node_event, *view)?;
             }
             _ => {}
@@ -684,7 +686,9 @@ impl Overload {
         let is_throttled = event.members().any(|item| item.link_throttle + item.disk_throttle > 0);
         let running: NodeSet = event
             .members()
-            .filter(|item| item.node.is_some_and(|node| node.votes() && node.status().role != ReportedRole::Bootstrapping))
+            .filter(|item| {
+                item.node.is_some_and(|node| node.votes() && node.status().role != ReportedRole::Bootstrapping)
+            })
             .map(|item| item.id)
             .collect();
         let quorums = event.availability().latest_configuration().quorums();

@@ -5,9 +5,9 @@ use crate::scenario::{
     argument::{Argument, Keyword},
     check,
     fields::{Record, Value},
-    parse::{Tokens, node, record, duration, unknown_token},
+    parse::{Tokens, duration, node, record, unknown_token},
 };
-use iosdb_core::{NodeId, NodeSet, Nanos, View};
+use iosdb_core::{Nanos, NodeId, NodeSet, View};
 use std::fmt;
 
 /// True if the whole machine loses power, which may lose unsynced writes. False if only the process dies; the page

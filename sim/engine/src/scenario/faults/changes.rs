@@ -8,7 +8,7 @@ use crate::scenario::{
     fields::Value,
     parse::{Tokens, unknown_token},
 };
-use iosdb_core::{Configuration, ConfigurationSpec, Epoch, Setting, Nanos};
+use iosdb_core::{Configuration, ConfigurationSpec, Epoch, Nanos, Setting};
 use std::fmt;
 
 /// `KEY=VALUE ...`: the settings that a change modifies, and the compatibility level to which it raises the cluster.
@@ -81,8 +81,16 @@ impl Argument for Settings {
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
         check::require(
-            self.level.is_none_or(|level| (iosdb_core::FIRST_FEATURE_LEVEL..=iosdb_core::SYNTHETIC_FEATURE_LEVEL).contains(&level)),
-            || format!("the level must be within {} to {}", iosdb_core::FIRST_FEATURE_LEVEL, iosdb_core::SYNTHETIC_FEATURE_LEVEL),
+            self.level.is_none_or(|level| {
+                (iosdb_core::FIRST_FEATURE_LEVEL..=iosdb_core::SYNTHETIC_FEATURE_LEVEL).contains(&level)
+            }),
+            || {
+                format!(
+                    "the level must be within {} to {}",
+                    iosdb_core::FIRST_FEATURE_LEVEL,
+                    iosdb_core::SYNTHETIC_FEATURE_LEVEL
+                )
+            },
         )?;
         self.roles.iter().flat_map(Roles::keys).try_for_each(|id| check::member(scenario, *id))?;
         let configuration = self.applied_to(&scenario.cluster)?;

@@ -9,7 +9,7 @@ mod changes;
 mod command_line;
 mod rules;
 
-pub use arguments::{Blocked, Component, Corruption, Party, Power, Ppm, Rate, BitRotPart, Round, Shift, Sides, Writes};
+pub use arguments::{BitRotPart, Blocked, Component, Corruption, Party, Power, Ppm, Rate, Round, Shift, Sides, Writes};
 pub use changes::{Retry, Settings};
 pub use command_line::{CommandLine, Mode};
 
@@ -22,7 +22,7 @@ use super::{
     parse::{Tokens, unknown_token},
 };
 use bytes::Bytes;
-use iosdb_core::{Index, NodeId, NodeSet, Nanos};
+use iosdb_core::{Index, Nanos, NodeId, NodeSet};
 use std::fmt;
 
 macro_rules! faults {
@@ -315,7 +315,8 @@ impl Action {
         };
         let one_word_names = || NAMES.iter().filter(|name| !name.contains(' '));
         let found = NAMES.iter().find(matches_both_words).or_else(|| one_word_names().find(|name| **name == first));
-        let name = found.ok_or_else(|| unknown_token("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
+        let name =
+            found.ok_or_else(|| unknown_token("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
         if name.split_once(' ').is_some_and(|(_, object)| object == second) {
             rest.take(second);
         }

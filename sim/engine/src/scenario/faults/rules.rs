@@ -1,6 +1,6 @@
 //! What each fault requires of its scenario, beyond valid individual arguments.
 
-use super::{Action, Corruption, Jump, Replace, Rerank, Rot, BitRotPart, WipeDisk};
+use super::{Action, BitRotPart, Corruption, Jump, Replace, Rerank, Rot, WipeDisk};
 use crate::scenario::{Liveness, Order, Scenario, Target, check};
 
 pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> {

@@ -3,8 +3,8 @@
 use super::rejected;
 use crate::{
     Oracle, Scenario,
-    shrink::{SHRINK_BUDGET_EVENTS, shrink},
     explanation::narrate,
+    shrink::{SHRINK_BUDGET_EVENTS, shrink},
     world::{World, run},
 };
 use iosdb_store::text;

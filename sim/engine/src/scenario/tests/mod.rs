@@ -268,7 +268,10 @@ fn contradictory_settings_are_rejected_at_their_line() {
 #[test]
 fn impossible_plans_are_rejected_at_their_line() {
     rejected("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
-    rejected("at 1ms c2 get k\ncluster clients=2", "line 2: there is no c2: the cluster has 2 clients, counted from c0");
+    rejected(
+        "at 1ms c2 get k\ncluster clients=2",
+        "line 2: there is no c2: the cluster has 2 clients, counted from c0",
+    );
     rejected(
         "at 1ms crash it power",
         "line 2: \"it\" names the node of a triggering event, so it needs \"when\" or \"before\"",
@@ -284,7 +287,10 @@ fn impossible_plans_are_rejected_at_their_line() {
         "line 2: a repeated fault needs for=TIME and gap=TIME above zero",
     );
     rejected("at 1ms reconfigure until=1 every=0s", "line 2: every=0s is shorter than 1ms");
-    rejected("at 1ms reconfigure until=0 every=1ms", "line 2: a cluster begins in epoch 0, so until must be at least 1");
+    rejected(
+        "at 1ms reconfigure until=0 every=1ms",
+        "line 2: a cluster begins in epoch 0, so until must be at least 1",
+    );
     rejected("network queue=0", "line 2: queue=0 is not within 1 to 4096");
     rejected("order slow-link n0>n7 1ms", "line 2: there is no n7: the cluster has 3 nodes, counted from n0");
     rejected("order slow-link n0>n0 1ms", "line 2: n0 has no link to itself");
@@ -318,7 +324,10 @@ fn impossible_plans_are_rejected_at_their_line() {
         "line 2: the stable members {n0} (liveness core=...) must contain a phase 1 and a phase 2 quorum",
     );
     rejected("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 nodes, counted from n0");
-    rejected("run 2h", "line 2: \"2h\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns");
+    rejected(
+        "run 2h",
+        "line 2: \"2h\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
+    );
     rejected("run 9999s", "line 2: 9999s exceeds the maximum for a time in a scenario, 3600s");
 }
 
@@ -346,8 +355,9 @@ fn workload_is_deterministic_and_within_bounds() {
     assert_eq!(workload.operation_count(0, 0), 0);
     let operations: Vec<Operation> = (1..=400).map(|number| workload.operation(choose, 1, number)).collect();
     assert_eq!(operations[0], workload.operation(choose, 1, 1));
-    let count =
-        |test: &dyn Fn(&StoreCommand) -> bool| operations.iter().flat_map(|op| &op.commands).filter(|verb| test(verb)).count();
+    let count = |test: &dyn Fn(&StoreCommand) -> bool| {
+        operations.iter().flat_map(|op| &op.commands).filter(|verb| test(verb)).count()
+    };
     assert!(count(&|verb| matches!(verb, StoreCommand::Get(_))) > 50);
     assert!(count(&|verb| matches!(verb, StoreCommand::Put(..))) > 100);
     assert!(count(&|verb| matches!(verb, StoreCommand::Cas(..))) > 10);

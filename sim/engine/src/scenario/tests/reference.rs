@@ -5,7 +5,7 @@ use crate::scenario::{
     Cluster, Disk, EventKind, Links, MessageKind, Processor, Scenario, Workload,
     argument::Keyword,
     directives::DIRECTIVES,
-    faults::{self, Corruption, BitRotPart},
+    faults::{self, BitRotPart, Corruption},
     fields::Record,
 };
 use crate::{

@@ -9,15 +9,15 @@
 
 use crate::{
     coverage::CoveragePoint,
+    describe::cited,
     oracle::{Oracle, Violation},
     oracles::Event,
     store_model::State,
     system_under_test::{AnyService, Random},
-    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ClusterId, Index, Revision, Nanos, UnixTime,
+    ClusterId, Index, Nanos, Revision, UnixTime,
     audit::{self, AuditResult, Inconsistency},
     backup::RestoredLeases,
     service::{Machine, Restorer},

@@ -26,7 +26,7 @@ use iosdb_core::{
 };
 use iosdb_store::{
     BackupFilter, Operation,
-    archive::{BackupRequest, Done, FollowOptions, ArchiveWriter, Object, Task, Verdict},
+    archive::{ArchiveWriter, BackupRequest, Done, FollowOptions, Object, Task, Verdict},
     encode_list,
 };
 use std::{collections::BTreeMap, mem};

@@ -11,7 +11,7 @@ use crate::{
     system_under_test::{AnyService, Random},
 };
 use iosdb_core::{
-    Index, LeaseId, NodeId, Nanos,
+    Index, LeaseId, Nanos, NodeId,
     audit::{self, AuditResult, Inconsistency},
     message::DurableSnapshot,
     service::{Costs, Machine, Restorer, Service},

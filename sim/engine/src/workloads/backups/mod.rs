@@ -18,7 +18,7 @@ use archive_oracle::{ArchiveCheck, ArchiveEvent};
 use archiver::Archiver;
 use copy_oracle::CopyCheck;
 use iosdb_core::{
-    Index, NodeId, Nanos, Time,
+    Index, Nanos, NodeId, Time,
     client::ClientOutput,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Rejection, RequestKey},
 };

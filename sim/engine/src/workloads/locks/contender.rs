@@ -3,13 +3,15 @@
 //! itself, so the same checks apply to both. After a timeout, it cancels the contender, and starts another one with
 //! the same lease.
 
-use super::{LOCK_NAME, ID_RANGE_SIZE};
+use super::{ID_RANGE_SIZE, LOCK_NAME};
 use bytes::Bytes;
 use iosdb_core::{
     Nanos, Time,
     client::{OperationId, WatchId},
 };
-use iosdb_store::recipes::{LockRequest, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
+use iosdb_store::recipes::{
+    Contender, ContenderState, Holding, LockRequest, Recipe, RecipeInput, RecipeOutput, Report,
+};
 
 /// The requests and watches of contenders are numbered from here. The requests of the claim that keeps the lease alive
 /// have lower numbers.

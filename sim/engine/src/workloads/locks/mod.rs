@@ -28,7 +28,7 @@ use crate::{
 use bytes::Bytes;
 use contender::LeasedContender;
 use iosdb_core::{
-    NodeId, Nanos, Time,
+    Nanos, NodeId, Time,
     client::{
         ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
     },
@@ -36,9 +36,12 @@ use iosdb_core::{
 };
 use iosdb_store::{
     ExecutionError, List, Operation, Reply, Transaction, encode_list,
-    recipes::{LockRequest, LockRequestOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
+    recipes::{
+        End, Fence, Holding, LockRequest, LockRequestOptions, Observer, Recipe, RecipeInput, RecipeOutput, Report,
+        Target,
+    },
 };
-use oracle::{LOCK_NAME, LockEvent, LockLog, GUARDED_KEY, QUEUE_PREFIX, lock_request_noun, describe_leader};
+use oracle::{GUARDED_KEY, LOCK_NAME, LockEvent, LockLog, QUEUE_PREFIX, describe_leader, lock_request_noun};
 use std::{collections::BTreeMap, fmt::Debug};
 use waits::RequestLog;
 
@@ -427,7 +430,8 @@ impl Driver<'_> {
                 &[rng_key[0], rng_key[1], rng_key[2], salt],
             )
         };
-        let timeout = if choose.chance(250_000, Stream::LockRequest, &rng_key) { draw(1, 500, 0) } else { Nanos::secs(600) };
+        let timeout =
+            if choose.chance(250_000, Stream::LockRequest, &rng_key) { draw(1, 500, 0) } else { Nanos::secs(600) };
         let (ttl, hold_time) = match workload.lease {
             Nanos::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
             ttl => (ttl, self.world.scenario.run),
@@ -441,7 +445,10 @@ impl Driver<'_> {
         let is_fast = choose.chance(250_000, Stream::LockRequest, &[rng_key[0]]);
         let skew = i64::from(workload.claim_faults) * if is_fast { CLIENT_SKEW_PPM } else { -CLIENT_SKEW_PPM };
         let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.world.now()) + timeout;
-        let recipe = LockRequest::new(LockRequestOptions { target, ttl, acquire_deadline }, choose.u64(Stream::LockRequest, &rng_key));
+        let recipe = LockRequest::new(
+            LockRequestOptions { target, ttl, acquire_deadline },
+            choose.u64(Stream::LockRequest, &rng_key),
+        );
         let running = match workload.claim {
             LockRequestKind::Contender => {
                 let timeout = if workload.claim_faults { draw(10, 200, 3) } else { Nanos::FOREVER };
@@ -472,7 +479,11 @@ impl Driver<'_> {
                 let longest = self.world.scenario.client_network.delay.1.times(2);
                 recipe_deadline.min(
                     self.world.now()
-                        + self.world.choose.duration((Nanos(1), longest + Nanos(1)), Stream::LockRequest, &rng_key[..4]),
+                        + self.world.choose.duration(
+                            (Nanos(1), longest + Nanos(1)),
+                            Stream::LockRequest,
+                            &rng_key[..4],
+                        ),
                 )
             }
             Some(1 | 2) if is_proclamation(&payload) => {
@@ -483,7 +494,8 @@ impl Driver<'_> {
             // Delay the write, so that later writes can overtake it. That can happen in practice: a session keeps its
             // writes in order, but a driver may use several sessions.
             Some(3) if execution_mode == ExecutionMode::Write => {
-                let delay = self.world.choose.duration((Nanos::ZERO, Nanos::millis(200)), Stream::LockRequest, &rng_key[..4]);
+                let delay =
+                    self.world.choose.duration((Nanos::ZERO, Nanos::millis(200)), Stream::LockRequest, &rng_key[..4]);
                 self.schedule_lock_request_step(client_id, delay, LockStep::LateWrite(payload));
                 let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
                 self.pass_to_lock_request(client_id, &ClientOutput::Complete { operation, outcome });
@@ -527,20 +539,26 @@ impl Driver<'_> {
                 {
                     claim.failures = claim.failures.saturating_add(1);
                     if claim.failures == FAILURES_MAX {
-                        self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
+                        self.schedule_lock_request_step(
+                            client_id,
+                            Nanos::ZERO,
+                            LockStep::Input(id, RecipeInput::Release),
+                        );
                     }
                 }
             }
             Report::Proclaimed { revision } => {
                 self.world.outcome.coverage.insert(CoveragePoint::Proclaimed);
-                self.world
-                    .trace_client_action(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
+                self.world.trace_client_action(client_id, "proclaims", || {
+                    format!("has proclaimed a value at revision {revision}")
+                });
             }
             Report::NotProclaimed { .. } => self.world.outcome.coverage.insert(CoveragePoint::ProclamationRefused),
             Report::Leader(leader) => {
                 let leader = leader.as_ref();
                 if self.report(LockEvent::LeaderObserved { client: client_id, leader }) {
-                    self.world.trace_client_action(client_id, "observes", || format!("observes {}", describe_leader(leader)));
+                    self.world
+                        .trace_client_action(client_id, "observes", || format!("observes {}", describe_leader(leader)));
                 }
             }
             Report::Waiting { .. } => {}
@@ -561,7 +579,8 @@ impl Driver<'_> {
             claim.fence = fence;
             self.schedule_lock_request_step(client_id, hold_time, LockStep::Input(id, RecipeInput::Release));
             let choose = self.world.choose;
-            let time_during_hold = |rng_key: &[u64]| choose.duration((Nanos::ZERO, hold_time), Stream::LockRequest, rng_key);
+            let time_during_hold =
+                |rng_key: &[u64]| choose.duration((Nanos::ZERO, hold_time), Stream::LockRequest, rng_key);
             if let Some(fence) = exclusive_fence.clone() {
                 // If the cluster does not answer this write, the client retries it, even after the lock is lost.
                 self.schedule_lock_request_step(
@@ -578,7 +597,11 @@ impl Driver<'_> {
                 times.sort_unstable();
                 for (value, after) in (1_u8..).zip(times) {
                     let value = Bytes::from(value.to_string());
-                    self.schedule_lock_request_step(client_id, after, LockStep::Input(id, RecipeInput::Proclaim { value }));
+                    self.schedule_lock_request_step(
+                        client_id,
+                        after,
+                        LockStep::Input(id, RecipeInput::Proclaim { value }),
+                    );
                 }
             }
         }
@@ -595,7 +618,9 @@ impl Driver<'_> {
             && let Some(Fence { token, .. }) = holding.fence
         {
             let lock_request_noun = lock_request_noun(self.world.scenario.workload.claim);
-            self.world.trace_client_action(client_id, "holds", || format!("gets {lock_request_noun}, with the token {token}"));
+            self.world.trace_client_action(client_id, "holds", || {
+                format!("gets {lock_request_noun}, with the token {token}")
+            });
         }
         is_new
     }
@@ -652,7 +677,8 @@ impl Driver<'_> {
     /// too, because a dead holder's lease could outlast the run. Waiters also give up if the cluster is too slow to
     /// refresh all their leases.
     fn release_lock_requests(&mut self) {
-        let do_waiters_give_up = self.world.scenario.workload.lease > Nanos::ZERO || self.do_refreshes_exceed_capacity();
+        let do_waiters_give_up =
+            self.world.scenario.workload.lease > Nanos::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.world.scenario.cluster.clients {
             self.drop_planned_locks(client_id);
             let should_release = do_waiters_give_up || self.state().log.holding(client_id).is_some();
@@ -676,7 +702,9 @@ impl Driver<'_> {
 fn is_final_rejection(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Done { reply, .. } => matches!(Reply::decode(reply), Ok(Reply::Rejected(ExecutionError::TooLarge))),
-        _ => matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(_) | Rejection::Alarm(_)) }),
+        _ => {
+            matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(_) | Rejection::Alarm(_)) })
+        }
     }
 }
 

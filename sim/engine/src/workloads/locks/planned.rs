@@ -1,13 +1,13 @@
 //! The lines `cX lock NAME` and `cX unlock NAME`. Each counts as one operation of its client.
 
-use super::{LockStep, Driver, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
+use super::{Driver, ID_RANGE_SIZE, LockStep, OBSERVER_ID, RunningRecipe};
 use crate::{
     choice::Stream,
     oracle::Oracle,
     scenario::{assertion::Expected, operation::LockAction, tokens::token_of},
 };
 use iosdb_core::{Nanos, Time};
-use iosdb_store::recipes::{LockRequest, LockRequestOptions, End, RecipeInput, RecipeOutput, Report, Target};
+use iosdb_store::recipes::{End, LockRequest, LockRequestOptions, RecipeInput, RecipeOutput, Report, Target};
 use std::mem;
 
 /// The start of the id range for the first line of the plan.
@@ -38,7 +38,8 @@ impl Driver<'_> {
                 let (id, name) = (FIRST_ID + line as u64 * ID_RANGE_SIZE, request.name.clone());
                 let acquire_deadline = self.world.now() + self.world.time_limit(Some(line));
                 let options = LockRequestOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
-                let running = RunningRecipe::new(LockRequest::new(options, self.world.choose.u64(Stream::LockRequest, &[id])), 0);
+                let running =
+                    RunningRecipe::new(LockRequest::new(options, self.world.choose.u64(Stream::LockRequest, &[id])), 0);
                 let state = State::Acquiring { operation: self.world.begin_unrecorded(line, client, request, false) };
                 self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
                 self.schedule_lock_request_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Wake));

@@ -70,7 +70,8 @@ impl Recipes {
     }
 
     fn has_waiter(&self) -> bool {
-        self.observer.is_some() || self.waiting_lock_request().is_some_and(|claim| claim.running.requests.queue_key.is_some())
+        self.observer.is_some()
+            || self.waiting_lock_request().is_some_and(|claim| claim.running.requests.queue_key.is_some())
     }
 
     fn is_refreshing(&self) -> bool {
@@ -80,8 +81,10 @@ impl Recipes {
     pub(super) fn add_waits(&self, client_id: u8, claims: &LockLog, permits: u8, client: &mut ClientWaits) {
         let claim = self.waiting_lock_request().and_then(|SimLockRequest { running, id, .. }| {
             let is_its_turn = claims.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
-            is_its_turn
-                .then_some(RecipeWait::LockRequest { id: *id, attempts_ended: running.requests.attempts_ended_if_idle()? })
+            is_its_turn.then_some(RecipeWait::LockRequest {
+                id: *id,
+                attempts_ended: running.requests.attempts_ended_if_idle()?,
+            })
         });
         let observer = self.observer.as_ref().filter(|_| claims.is_stale_observer(client_id));
         let attempts_ended = observer.and_then(|running| running.requests.attempts_ended_if_idle());

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    ConnectionId, LeaseId, Revision, Nanos,
+    ConnectionId, LeaseId, Nanos, Revision,
     client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
     message::ReadMode,
     service::Access,

@@ -6,10 +6,10 @@
 
 use crate::{
     coverage::{CoveragePoint, sometimes},
+    describe::cited,
     oracle::Oracle,
     oracles::{Event, Kind, Verdict, model_check::Execution},
     store_model::{Change, StoreModel},
-    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision};

@@ -15,7 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Index, Sequence, Nanos,
+    Index, Nanos, Sequence,
     message::{Admin, Body, ClientRequest},
     permissions::{Action, ClusterPermission, UserLimits},
 };
@@ -162,11 +162,13 @@ impl Driver<'_> {
         let connections = self.world.clients[usize::from(client_id)].endpoints.iter().filter_map(|it| it.connection);
         let mut logins =
             connections.clone().filter_map(|connection| self.world.connections[connection.0 as usize].caller.as_ref());
-        let is_logged_out = logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(ClusterPermission::User)).is_err());
+        let is_logged_out =
+            logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(ClusterPermission::User)).is_err());
         match (random.below(8), connections.max()) {
             (0..2, _) if is_logged_out => self.world.disconnect_client(client_id, true),
             (2, Some(connection)) => {
-                let requests = [Admin::Status, Admin::Report, Admin::Membership, Admin::Snapshot { above: Index::ZERO }];
+                let requests =
+                    [Admin::Status, Admin::Report, Admin::Membership, Admin::Snapshot { above: Index::ZERO }];
                 self.world
                     .send_request(connection, ClientRequest::new(FIRST_TAG + number, random.pick(&requests).clone()));
             }

@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Revision, Nanos,
+    Nanos, Revision,
     client::{ClientInput, ClientOutput, WatchEnd, WatchId},
     message::Rejection,
 };
@@ -172,7 +172,11 @@ impl Driver<'_> {
         for number in 0..self.world.scenario.workload.watches {
             let rng_key = [u64::from(client_id), u64::from(incarnation), u64::from(number)];
             let at = self.world.now()
-                + self.world.choose.duration((Nanos::ZERO, Nanos(self.world.scenario.run.0 / 2)), Stream::Watch, &rng_key);
+                + self.world.choose.duration(
+                    (Nanos::ZERO, Nanos(self.world.scenario.run.0 / 2)),
+                    Stream::Watch,
+                    &rng_key,
+                );
             // Some watches begin at the first revision, some later, and some wait for a revision that does not exist
             // yet.
             let from =
@@ -235,7 +239,8 @@ impl Driver<'_> {
             false if payload.is_empty() => return,
             false => WatchStep::Consume { watch, bytes: payload.len() },
         };
-        let at = self.world.now() + self.world.choose.duration((Nanos::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
+        let at =
+            self.world.now() + self.world.choose.duration((Nanos::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
         self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
     }
 

@@ -6,12 +6,12 @@
 //! report goes beyond an undelivered event.
 
 use crate::{
+    describe::cited,
     oracle::Oracle,
     oracles::{Event, Verdict, model_check::ModelCheck},
     outcome::Counter,
     scenario::Scenario,
     store_model::Change,
-    describe::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -117,7 +117,9 @@ impl WatchCheck {
         // the cluster has started.
         let oldest_available = event.model().model.state().oldest.max(Revision(1));
         match why {
-            WatchEnd::Rejected(Rejection::Compacted { oldest }) if *oldest > next && *oldest <= oldest_available => Ok(()),
+            WatchEnd::Rejected(Rejection::Compacted { oldest }) if *oldest > next && *oldest <= oldest_available => {
+                Ok(())
+            }
             WatchEnd::Rejected(Rejection::Denied(_)) if may_be_denied => Ok(()),
             WatchEnd::Closed => Ok(()),
             WatchEnd::Rejected(rejection) => {

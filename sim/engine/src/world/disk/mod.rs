@@ -28,7 +28,7 @@ mod file;
 use super::extents::Extents;
 use bytes::Bytes;
 use file::{CachedWrite, DirEntry, File};
-use iosdb_core::{DiskAction, DiskError, FileId, OpId, ReadDisk, Nanos};
+use iosdb_core::{DiskAction, DiskError, FileId, Nanos, OpId, ReadDisk};
 
 /// A disk writes whole sectors, so writes tear at sector boundaries.
 pub const SECTOR: u64 = 512;

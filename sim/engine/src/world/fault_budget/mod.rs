@@ -87,7 +87,7 @@ use crate::{
     choice::{Chooser, Stream},
     scenario::{
         Action, Scenario,
-        faults::{Corruption, BitRotPart},
+        faults::{BitRotPart, Corruption},
     },
 };
 use iosdb_core::{
@@ -212,8 +212,11 @@ impl FaultBudget {
         if self.configurations.iter().any(|known| known.quorums() == quorums) {
             return true;
         }
-        let clean =
-            if self.needs_clean_quorum() { self.stable_members.difference(self.corrupted) } else { self.stable_members };
+        let clean = if self.needs_clean_quorum() {
+            self.stable_members.difference(self.corrupted)
+        } else {
+            self.stable_members
+        };
         let is_admitted = self.is_unsafe
             || quorums.has_phase1_quorum(clean)
                 && quorums.has_phase2_quorum(clean)
@@ -521,7 +524,9 @@ impl FaultBudget {
             };
         }
         let is_undetectable = |file: FileId| {
-            damage == Corruption::Older && part != BitRotPart::Body && disk.records.last().is_some_and(|it| it.file == file)
+            damage == Corruption::Older
+                && part != BitRotPart::Body
+                && disk.records.last().is_some_and(|it| it.file == file)
         };
         if part == BitRotPart::Segment {
             let mut files: Vec<FileId> = disk.records.iter().map(|location| location.file).collect();
@@ -583,7 +588,10 @@ impl FaultBudget {
             }
             BitRotPart::Segment => Vec::new(),
             BitRotPart::Snapshot => {
-                vec![(target.0.saturating_sub(SNAPSHOT_BIT_ROT_BYTES).max(SNAPSHOT_HEADER_BYTES), SNAPSHOT_BIT_ROT_BYTES)]
+                vec![(
+                    target.0.saturating_sub(SNAPSHOT_BIT_ROT_BYTES).max(SNAPSHOT_HEADER_BYTES),
+                    SNAPSHOT_BIT_ROT_BYTES,
+                )]
             }
         };
         let others: Vec<(u64, u64)> = all.into_iter().filter(|other| other.0 != target.0).collect();

@@ -4,7 +4,7 @@
 use super::*;
 use crate::scenario::Liveness;
 use iosdb_core::{
-    Batch, ConfigurationSpec, DataDirectoryId, DiskResult, JournalOptions, OpId, Output, QuorumSpec, Nanos, Time,
+    Batch, ConfigurationSpec, DataDirectoryId, DiskResult, JournalOptions, Nanos, OpId, Output, QuorumSpec, Time,
     journal::{self, Journal, Record},
 };
 
@@ -94,7 +94,7 @@ fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
 
 #[test]
 fn stable_members_keep_a_clean_phase1_quorum() {
-    use {Corruption::Bit, QuorumSpec::*, BitRotPart::Body};
+    use {BitRotPart::Body, Corruption::Bit, QuorumSpec::*};
     for (quorum, core, allowed_rots) in
         [(Majority, &[0, 1, 2][..], 1), (AllIn, &[], 2), (OneIn, &[], 0), (Majority, &[1, 2], 1), (Fixed(1), &[], 0)]
     {
@@ -118,7 +118,11 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
     budget.record_wipe(N0);
     assert!(budget.may_reject_to_start(N0) && !budget.may_reject_to_start(NodeId(1)));
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "stable members must stay clean");
+    assert_eq!(
+        try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
+        "forbidden",
+        "stable members must stay clean"
+    );
 }
 
 #[test]
@@ -160,7 +164,11 @@ fn complete_recovery_marks_the_disk_clean() {
     assert_eq!(try_rot(&mut budget, 0, BitRotPart::Slot, Corruption::Bit), "done");
     assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
     assert!(budget.record_recovery(N0, &recovered_state(true), false));
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "n0 knows that it lost something");
+    assert_eq!(
+        try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
+        "forbidden",
+        "n0 knows that it lost something"
+    );
     assert!(budget.record_recovery(N0, &recovered_state(false), false));
     assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "done");
 }
@@ -170,7 +178,11 @@ fn reported_repair_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
     budget.record_repair(N0);
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "n0 has not noticed the damage yet");
+    assert_eq!(
+        try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
+        "forbidden",
+        "n0 has not noticed the damage yet"
+    );
     assert!(budget.record_recovery(N0, &recovered_state(true), false) && budget.is_repairing(N0));
     budget.record_repair(N0);
     assert!(!budget.is_repairing(N0) && !budget.relies_on_repairs());

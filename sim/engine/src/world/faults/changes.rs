@@ -12,7 +12,7 @@ use crate::{
     world::{World, scheduled::Scheduled},
 };
 use iosdb_core::{
-    Configuration, Edit, Epoch, NodeId, Membership,
+    Configuration, Edit, Epoch, Membership, NodeId,
     message::{Admin, ClientRequest},
 };
 

@@ -4,7 +4,9 @@
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{Component, CopyDisk, FailDisk, FillDisk, Lie, MakeReadable, RestoreDisk, Rot, SlowDown, WipeDisk},
+    scenario::faults::{
+        Component, CopyDisk, FailDisk, FillDisk, Lie, MakeReadable, RestoreDisk, Rot, SlowDown, WipeDisk,
+    },
     world::{
         World,
         event_queue::Class,
@@ -12,7 +14,7 @@ use crate::{
         trace_event::{FaultText, TraceEvent},
     },
 };
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 use std::mem;
 
 impl Fault for SlowDown {

@@ -6,10 +6,10 @@
 
 use super::{Fault, Occurrence};
 use crate::{
+    describe::clock,
     oracles::Kind,
     outcome::Counter,
     scenario::{MessageKind, faults::Echo},
-    describe::clock,
     world::{
         Phase, World,
         event_queue::Class,

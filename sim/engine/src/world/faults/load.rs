@@ -10,7 +10,7 @@ use crate::{
     },
     world::{World, client::Origin, scheduled::Scheduled, trace_event::FaultText},
 };
-use iosdb_core::{NodeId, Nanos};
+use iosdb_core::{Nanos, NodeId};
 
 /// The number of distinct keys that a `Load` fault writes.
 const KEY_COUNT: u32 = 4;

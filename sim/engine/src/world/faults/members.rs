@@ -11,7 +11,7 @@ use crate::{
     },
     world::{World, lying_disk::DiskVersion, scheduled::Scheduled, trace_event::FaultText},
 };
-use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Membership, Setting, Nanos, journal};
+use iosdb_core::{Edit, Epoch, Membership, Nanos, NodeId, NodeSet, QuorumSpec, Setting, journal};
 
 /// How long a machine with an empty disk takes to start.
 const JOIN_DELAY: Nanos = Nanos::millis(10);
@@ -88,7 +88,8 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
         (process.copied_in, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
-        let word = |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half, u64::from(process.incarnation)]);
+        let word =
+            |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half, u64::from(process.incarnation)]);
         let nonce_bits = u128::from(word(0)) << 64 | u128::from(word(1));
         self.budget.record_join(id);
         self.processes[usize::from(id.0)].has_joined = true;

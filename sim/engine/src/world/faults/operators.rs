@@ -12,7 +12,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    Index, Input, NodeId, Sequence, SessionId, Nanos,
+    Index, Input, Nanos, NodeId, Sequence, SessionId,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Rejection, RequestKey},
 };
 use iosdb_store::Operation;
@@ -107,7 +107,13 @@ impl World {
             let (session, sequence) = (*key)?;
             Some(ClientRequest::new(
                 0,
-                Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload: request.clone() },
+                Body::Write {
+                    session,
+                    sequence,
+                    acked: Sequence(0),
+                    timeout: Nanos::FOREVER,
+                    payload: request.clone(),
+                },
             ))
         });
         let first = writes.next();

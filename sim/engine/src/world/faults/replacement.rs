@@ -9,7 +9,7 @@ use crate::{
     scenario::{Action, Target, faults::AutoReplace},
     world::{World, client::SimClient, trace_event::FaultText},
 };
-use iosdb_core::{Edit, NodeId, NodeSet, Nanos, Time, message::VoteRequest};
+use iosdb_core::{Edit, Nanos, NodeId, NodeSet, Time, message::VoteRequest};
 
 /// A disk that waits for its vote.
 #[derive(Debug)]

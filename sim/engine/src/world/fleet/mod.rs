@@ -35,7 +35,7 @@ use crate::{
     system_under_test::AnyService,
 };
 use iosdb_core::{
-    Addresses, Input, Node, NodeId, NodeSet, Nanos, Time, UnixTime,
+    Addresses, Input, Nanos, Node, NodeId, NodeSet, Time, UnixTime,
     lifecycle::{Gate, Metadata},
     recover::identity_in,
     service,

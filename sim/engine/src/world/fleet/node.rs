@@ -14,8 +14,8 @@ use crate::{
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    ConnectionId, DiskAction, DiskResult, Input, Node, NodeId, NodeSet, NodeEvent, OpId, Output, ReadDisk, Sequence, Nanos,
-    Time,
+    ConnectionId, DiskAction, DiskResult, Input, Nanos, Node, NodeEvent, NodeId, NodeSet, OpId, Output, ReadDisk,
+    Sequence, Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode},
 };
 use iosdb_store::{Operation, encode_list};

@@ -19,7 +19,7 @@ use crate::{
     world::{Phase, World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    ClusterId, ConnectionId, Edit, NodeId, NodeSet, Reservation, Membership, MembershipEntry, Nanos, Time, View,
+    ClusterId, ConnectionId, Edit, Membership, MembershipEntry, Nanos, NodeId, NodeSet, Reservation, Time, View,
     message::{Admin, LinkRejection, Quarantine, Report, ReportedRole},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,8 @@ impl World {
     fn gather(&mut self, operator: &mut Operator, reports: &Reports, leader: NodeId, since: Time) -> bool {
         let membership = self.node_at(leader).expect("it has reported").membership();
         for (at, Report { status, .. }) in reports {
-            let is_elsewhere = |disk: &MembershipEntry| disk.nonce == self.disk_at(*at) && id_at(&membership, *at).is_none();
+            let is_elsewhere =
+                |disk: &MembershipEntry| disk.nonce == self.disk_at(*at) && id_at(&membership, *at).is_none();
             if membership.voters.get(&status.node).is_some_and(is_elsewhere) {
                 let edit = Edit { moves: [(status.node, addresses_of(*at))].into(), ..Edit::default() };
                 self.edit_members(leader, &edit, &format!("move member {} to {at}", status.node.0));
@@ -109,8 +110,11 @@ impl World {
         let is_forked =
             |it: &Report| it.forks.contains(&membership.node) || reports[&leader].forks.contains(&it.status.node);
         for (at, report) in reports.iter().filter(|(_, it)| it.quarantine.is_none() && is_forked(it)) {
-            let task =
-                if report.status.role == ReportedRole::Learner { "stop a forked learner" } else { "stop a forked voter" };
+            let task = if report.status.role == ReportedRole::Learner {
+                "stop a forked learner"
+            } else {
+                "stop a forked voter"
+            };
             if report.status.cluster == operator.kept && operator.done.insert((task, *at, operator.kept)) {
                 self.advise(format!("stops {at}, so that no new disk copies its side of the fork"));
                 self.kill(*at, false, None);
@@ -127,7 +131,8 @@ impl World {
             let listed = reports.get(&at).filter(fits).and_then(|it| membership.voters.get(&it.status.node));
             let votes = listed.is_some_and(|disk| disk.nonce == self.disk_at(at));
             is_done &= votes && self.driver(at).observed.served_at > since;
-            let is_rejected = reports.get(&at).is_some_and(|it| it.rejection.is_some_and(|(by, _)| by == membership.node));
+            let is_rejected =
+                reports.get(&at).is_some_and(|it| it.rejection.is_some_and(|(by, _)| by == membership.node));
             if votes && !is_rejected {
                 continue;
             }
@@ -168,7 +173,8 @@ impl World {
         let membership = self.node_at(leader).expect("a leader runs").membership();
         let is_free = |id: &NodeId| !membership.voters.contains_key(id) && !membership.reservations.contains_key(id);
         let free = (at.0..).map(NodeId).find(is_free).expect("there are more ids than machines");
-        let reservation = Reservation { addresses: addresses_of(at), promotes: true, role: iosdb_core::ConfiguredRole::Voter };
+        let reservation =
+            Reservation { addresses: addresses_of(at), promotes: true, role: iosdb_core::ConfiguredRole::Voter };
         let (edit, text) = match id_at(&membership, at) {
             Some(id) => (Edit { remove: NodeSet::only(id), ..Edit::default() }, "remove the member"),
             None => (Edit { reserve: [(free, reservation)].into(), ..Edit::default() }, "expect a member"),
@@ -177,7 +183,9 @@ impl World {
     }
 
     fn edit_members(&mut self, leader: NodeId, edit: &Edit, text: &str) -> bool {
-        let Some(Ok(Some(change))) = self.node_at(leader).map(|node| node.membership().edited(edit)) else { return false };
+        let Some(Ok(Some(change))) = self.node_at(leader).map(|node| node.membership().edited(edit)) else {
+            return false;
+        };
         self.tell(leader, "members", || format!("is asked to {text}"));
         self.request(leader, ConnectionId(0), Admin::ChangeMembers { change: Box::new(change), force: true });
         true
@@ -247,7 +255,8 @@ impl World {
 
 /// A running member does not believe a peer that has restarted, because that may be a clone.
 fn is_superseded(report: &Report) -> bool {
-    report.quarantine.is_none() && matches!(report.rejection, Some((_, LinkRejection::Incarnation | LinkRejection::OldCopy)))
+    report.quarantine.is_none()
+        && matches!(report.rejection, Some((_, LinkRejection::Incarnation | LinkRejection::OldCopy)))
 }
 
 fn id_at(membership: &Membership, at: NodeId) -> Option<NodeId> {

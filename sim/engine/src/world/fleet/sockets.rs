@@ -11,9 +11,9 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Input, Node, NodeId, Nanos, Start, Time,
+    Input, Nanos, Node, NodeId, Start, Time,
     lifecycle::{Gate, Route},
-    message::{Hello, Handshake, PeerMessage},
+    message::{Handshake, Hello, PeerMessage},
 };
 use std::mem;
 

@@ -10,7 +10,8 @@ use crate::{
     world::{World, trace_event::TraceEvent},
 };
 use iosdb_core::{
-    Configuration, ConfigurationSpec, DiskAction, DataDirectoryId, Input, Node, NodeConfig, NodeId, Options, Membership, Nanos,
+    Configuration, ConfigurationSpec, DataDirectoryId, DiskAction, Input, Membership, Nanos, Node, NodeConfig, NodeId,
+    Options,
     backup::{Restoration, RestoredLeases},
     journal::{self, UnsealedDisk},
     lifecycle::{Contents, Gate, Intent, Joiner, Metadata, Startup, Step, Survivor, WhenEmpty},
@@ -198,7 +199,8 @@ impl World {
         let nodes: Vec<_> = asked.filter_map(|other| Some((other, self.active_node(other)?))).collect();
         let memberships: Vec<Membership> = nodes.iter().map(|(_, node)| node.membership()).collect();
         let own = addresses_of(image.address);
-        let listed = memberships.iter().flat_map(|it| &it.voters).find(|(_, disk)| disk.addresses.shares_peer_with(&own));
+        let listed =
+            memberships.iter().flat_map(|it| &it.voters).find(|(_, disk)| disk.addresses.shares_peer_with(&own));
         let joiner = match listed.filter(|_| image.command.mode == Mode::Auto) {
             Some((&id, _)) => {
                 Joiner::Id { id, is_linked: nodes.iter().any(|(_, node)| node.status().reachable.contains(&id)) }

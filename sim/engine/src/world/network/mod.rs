@@ -22,7 +22,7 @@ use crate::{
         order::RANKS,
     },
 };
-use iosdb_core::{Index, NodeId, NodeSet, Nanos, Time, View};
+use iosdb_core::{Index, Nanos, NodeId, NodeSet, Time, View};
 
 /// The size of the hash table that counts repetitions of equal messages. A collision is harmless: it only correlates
 /// two random decisions.
@@ -445,7 +445,8 @@ impl Network {
         if late_delay.is_some() {
             counters.count(Counter::MessagesLate);
         }
-        arrivals.damage = chance(settings.damage, Stream::Corruption).then(|| choose.u64(Stream::Corruption, &[key, 1]));
+        arrivals.damage =
+            chance(settings.damage, Stream::Corruption).then(|| choose.u64(Stream::Corruption, &[key, 1]));
         if is_stream {
             first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Nanos::ZERO));
             arrivals.times[0] = Some(first_arrival);

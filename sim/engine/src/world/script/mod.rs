@@ -8,7 +8,7 @@ use crate::{
     oracle::Oracle,
     outcome::{Counter, first_ineffective_line},
     scenario::{
-        Action, Condition, Endpoint, Line, Operation, Target, StoreCommand,
+        Action, Condition, Endpoint, Line, Operation, StoreCommand, Target,
         assertion::{Expected, Leaders, Observed},
         check::TIME_MAX,
         faults::{Jump, Party, SetDate},
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::{self, Outcome};
-use iosdb_core::{NodeId, Nanos, Time};
+use iosdb_core::{Nanos, NodeId, Time};
 use std::{collections::BTreeSet, mem};
 
 /// How long a line without a condition waits for a leader, or the end for a watch, in election timeouts.
@@ -205,7 +205,8 @@ impl World {
     /// How long a line waits for its request.
     pub fn time_limit(&self, line: Option<usize>) -> Nanos {
         let Some(line) = line else {
-            return self.timeouts(ELECTION_TIMEOUTS) + self.scenario.cluster.lease.map_or(Nanos::ZERO, |it| it.duration);
+            return self.timeouts(ELECTION_TIMEOUTS)
+                + self.scenario.cluster.lease.map_or(Nanos::ZERO, |it| it.duration);
         };
         let within = self.scenario.plan[line].action.expectation().and_then(|it| it.within);
         within.unwrap_or(self.scenario.cluster.client_deadline)
@@ -375,9 +376,10 @@ impl World {
             operation.request.iter().zip(answers).find(|(verb, answer)| verb.key() == Some(key) && answer.changed())
         })?;
         match (write, expected) {
-            (history::StoreCommand::Put { value, .. } | history::StoreCommand::Cas { value, .. }, Expected::Value(expected)) => {
-                (value.0 == *expected).then(|| StoreCommand::Put(key.0.to_vec(), expected.clone()))
-            }
+            (
+                history::StoreCommand::Put { value, .. } | history::StoreCommand::Cas { value, .. },
+                Expected::Value(expected),
+            ) => (value.0 == *expected).then(|| StoreCommand::Put(key.0.to_vec(), expected.clone())),
             (history::StoreCommand::Delete { .. }, Expected::Missing) => Some(StoreCommand::Delete(key.0.to_vec())),
             _ => None,
         }

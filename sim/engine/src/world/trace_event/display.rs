@@ -2,12 +2,12 @@
 
 use super::{DiskWork, Loss, MessageId, TraceEvent};
 use crate::{
-    scenario::argument::Keyword,
     describe::{summarize, with_short_indexes},
+    scenario::argument::Keyword,
     world::disk::CrashCorruption,
 };
 use iosdb_checker::history::{CommandReply, Outcome};
-use iosdb_core::{NodeEvent, Nanos, journal::Fact};
+use iosdb_core::{Nanos, NodeEvent, journal::Fact};
 use std::fmt;
 
 fn short(text: &dyn fmt::Display) -> String {

@@ -26,7 +26,7 @@ use crate::{
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
-    Digest, DiskError, Fault, FileId, Index, NodeId, NodeSet, NodeEvent, OpId, Nanos, Time, View, client::ClientEvent,
+    Digest, DiskError, Fault, FileId, Index, Nanos, NodeEvent, NodeId, NodeSet, OpId, Time, View, client::ClientEvent,
     journal::Fact,
 };
 

@@ -362,7 +362,13 @@ impl Backlog {
     /// Queues a request, or refuses it. `other_commands` is the number of commands outside this queue that also count
     /// against [`Options::queue_max`].
     #[inline]
-    pub(super) fn admit(&mut self, context: &mut StepContext, options: &Options, other_commands: usize, mut request: Request) {
+    pub(super) fn admit(
+        &mut self,
+        context: &mut StepContext,
+        options: &Options,
+        other_commands: usize,
+        mut request: Request,
+    ) {
         let (size, connection, tenant) =
             (request.size(), request.waiter.connection(), request.caller.borrowed().tenant());
         if !request.is_urgent
@@ -376,7 +382,9 @@ impl Backlog {
             && connection
                 .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
                 .is_none_or(|used| !context.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
-        if let Some(retry_after) = self.retry_after_if_overloaded(context.now, options, other_commands, tenant, &request) {
+        if let Some(retry_after) =
+            self.retry_after_if_overloaded(context.now, options, other_commands, tenant, &request)
+        {
             context.at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
             return shed(context, request.waiter, retry_after);
         }
@@ -621,7 +629,12 @@ impl Backlog {
     }
 
     /// Rejects the commands that `is_selected`, and names the leader to their clients.
-    pub(super) fn redirect(&mut self, context: &mut StepContext, leader: Option<NodeId>, is_selected: impl Fn(&Request) -> bool) {
+    pub(super) fn redirect(
+        &mut self,
+        context: &mut StepContext,
+        leader: Option<NodeId>,
+        is_selected: impl Fn(&Request) -> bool,
+    ) {
         self.remove(
             |queued| is_selected(&queued.request),
             |queued| reject(context, queued.request.waiter, Rejection::NotLeader { leader }),

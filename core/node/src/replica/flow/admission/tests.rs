@@ -55,7 +55,9 @@ impl Fixture {
     fn new(requests: impl IntoIterator<Item = Request>) -> Self {
         let (options, mut disk) = (Options::default(), RamDisk::default());
         let configuration = Configuration::new(ConfigurationSpec::default()).unwrap();
-        journal::format(NodeId(0), DataDirectoryId(1), &configuration).iter().for_each(|action| drop(disk.perform(action)));
+        journal::format(NodeId(0), DataDirectoryId(1), &configuration)
+            .iter()
+            .for_each(|action| drop(disk.perform(action)));
         let opened = Journal::open(NodeId(0), configuration.genesis_hash(), options.journal.clone(), &mut disk);
         let mut test = Self { backlog: Backlog::new(&options), options, journal: opened.unwrap().0 };
         requests.into_iter().for_each(|request| assert_eq!(test.admit(0, request), None));

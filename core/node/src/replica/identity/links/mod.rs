@@ -40,12 +40,14 @@
 
 use super::{PeerEvidence, copies::judge_sender};
 use crate::{
-    configuration::{capacity::Capacity, feature_level, binary::BinaryInfo, membership::Addresses},
+    configuration::{binary::BinaryInfo, capacity::Capacity, feature_level, membership::Addresses},
     history::EpochConfiguration,
     ids::{ClusterId, DataDirectoryId, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, NodeEvent},
     journal::Identity,
-    message::{BootstrapInfo, Hello, StartupOptions, LinkRejection, PeerMessage, PeerStatus, Quarantine, lineage::Start},
+    message::{
+        BootstrapInfo, Hello, LinkRejection, PeerMessage, PeerStatus, Quarantine, StartupOptions, lineage::Start,
+    },
     options::NodeConfig,
     paxos::AfterSync,
     replica::{
@@ -439,7 +441,12 @@ impl Links {
     }
 }
 
-pub(super) fn reason_to_reject(context: &StepContext, member: &Member, from: NodeId, hello: &Hello) -> Option<LinkRejection> {
+pub(super) fn reason_to_reject(
+    context: &StepContext,
+    member: &Member,
+    from: NodeId,
+    hello: &Hello,
+) -> Option<LinkRejection> {
     // The journal has the level of a change as soon as this member accepts that change.
     let level_min = context.journal.feature_level().max(member.log().history().feature_level());
     let requirements = (level_min, member.paxos.epoch(), context.now - member.options.heartbeat);
@@ -609,7 +616,12 @@ impl Replica {
 
     /// Stores a peer's start-up settings. The protocol does not depend on them, so a lost message only means that
     /// operators miss some advice.
-    pub(crate) fn startup_options_received(&mut self, context: &mut StepContext, from: NodeId, startup_options: Box<StartupOptions>) {
+    pub(crate) fn startup_options_received(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        startup_options: Box<StartupOptions>,
+    ) {
         if !startup_options.is_printable() {
             return context.ignore(Ignored::OutOfRange);
         }

@@ -1,8 +1,8 @@
 //! When a member may become a candidate, and a candidate the leader.
 
-use super::{EpochRange, PropertyViolation, Process};
+use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::{Epoch, Leadership};
-use iosdb_core::{Index, NodeId, NodeSet, NodeEvent, Output, StepDown, Time, View, message::PeerMessage};
+use iosdb_core::{Index, NodeEvent, NodeId, NodeSet, Output, StepDown, Time, View, message::PeerMessage};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -49,7 +49,12 @@ impl Candidacy {
     }
 
     #[inline]
-    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), PropertyViolation> {
+    pub(super) fn on_output(
+        &mut self,
+        process: &Process,
+        output: &Output,
+        epoch: &EpochRange,
+    ) -> Result<(), PropertyViolation> {
         let Output::Event(node_event) = output else { return Ok(()) };
         let Process { node, now, promised, commit_index, .. } = *process;
         match *node_event {

@@ -1,6 +1,6 @@
 //! A member honours the lease that it has granted, or may have granted before its start (`lease.rs` of the replica).
 
-use super::{EpochRange, PropertyViolation, Process};
+use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::Read;
 use iosdb_core::{NodeEvent, Output, Time, View, message::PeerMessage};
 
@@ -30,7 +30,12 @@ impl Grants {
     }
 
     #[inline]
-    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), PropertyViolation> {
+    pub(super) fn on_output(
+        &mut self,
+        process: &Process,
+        output: &Output,
+        epoch: &EpochRange,
+    ) -> Result<(), PropertyViolation> {
         let (action, view) = match *output {
             Output::Send { message: PeerMessage::HeartbeatAck { view, .. }, .. } => {
                 self.granted = self.heartbeat.filter(|heartbeat| *heartbeat == (view, process.now)).or(self.granted);

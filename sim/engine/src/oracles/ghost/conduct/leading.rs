@@ -1,9 +1,9 @@
 //! What a leader needs to propose, to queue forwarded commands, to confirm reads and to hand over.
 
-use super::{EpochRange, PropertyViolation, Process};
+use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::{self, Leadership, Once, Read, Recovery, Window};
 use iosdb_core::{
-    ConnectionId, Incarnation, Index, NodeId, NodeSet, NodeEvent, Output, Nanos, StepDown, Time, View,
+    ConnectionId, Incarnation, Index, Nanos, NodeEvent, NodeId, NodeSet, Output, StepDown, Time, View,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,12 @@ impl Leading {
     }
 
     #[inline]
-    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), PropertyViolation> {
+    pub(super) fn on_output(
+        &mut self,
+        process: &Process,
+        output: &Output,
+        epoch: &EpochRange,
+    ) -> Result<(), PropertyViolation> {
         match output {
             Output::Event(node_event) => self.on_node_event(process, node_event, epoch),
             Output::Send { to, message } => self.on_send(process, *to, message, epoch),
@@ -79,7 +84,12 @@ impl Leading {
         }
     }
 
-    fn on_node_event(&mut self, process: &Process, node_event: &NodeEvent, epoch: &EpochRange) -> Result<(), PropertyViolation> {
+    fn on_node_event(
+        &mut self,
+        process: &Process,
+        node_event: &NodeEvent,
+        epoch: &EpochRange,
+    ) -> Result<(), PropertyViolation> {
         let commit_index = process.commit_index;
         match *node_event {
             NodeEvent::Leading { view, recovered } => {
@@ -94,7 +104,9 @@ impl Leading {
                 self.stage = Stage::Serving;
             }
             // The last leader of an epoch campaigns in the next one, whoever follows it.
-            NodeEvent::SteppedDown { view, why: StepDown::Renewed } if epoch.last.is_none_or(|last| commit_index < last) => {
+            NodeEvent::SteppedDown { view, why: StepDown::Renewed }
+                if epoch.last.is_none_or(|last| commit_index < last) =>
+            {
                 let followers = self.followers_since(process, Time::ZERO);
                 process.require(epoch.quorums.phase2(followers), Leadership, || {
                     format!("moves above {view} without a pre-vote, but only {followers} have followed it")

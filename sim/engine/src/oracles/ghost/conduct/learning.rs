@@ -1,9 +1,9 @@
 //! What a member needs to count a batch as chosen, and to commit it.
 
-use super::{EpochRange, PropertyViolation, Process};
+use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::Commit;
 use iosdb_core::{
-    Digest, Index, Learned, NodeId, NodeSet, NodeEvent, Output, View, journal::Recovered, message::PeerMessage,
+    Digest, Index, Learned, NodeEvent, NodeId, NodeSet, Output, View, journal::Recovered, message::PeerMessage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +58,12 @@ impl Learning {
     }
 
     #[inline]
-    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), PropertyViolation> {
+    pub(super) fn on_output(
+        &mut self,
+        process: &Process,
+        output: &Output,
+        epoch: &EpochRange,
+    ) -> Result<(), PropertyViolation> {
         let Output::Event(node_event) = output else { return Ok(()) };
         match *node_event {
             NodeEvent::Chosen { index, .. } | NodeEvent::Committed { index, .. } if index <= process.commit_index => {}

@@ -19,7 +19,7 @@ use super::{
 use crate::oracle::Oracle;
 use candidacy::Candidacy;
 use grants::Grants;
-use iosdb_core::{Index, Input, NodeId, NodeEvent, Output, Time, View, journal::Recovered, message::PeerMessage};
+use iosdb_core::{Index, Input, NodeEvent, NodeId, Output, Time, View, journal::Recovered, message::PeerMessage};
 use leading::Leading;
 use learning::Learning;
 use repair::Repair;
@@ -116,7 +116,9 @@ impl Conduct {
             Output::Event(NodeEvent::Committed { index, .. }) if index > process.commit_index.next() => {
                 self.committed.insert(index);
             }
-            Output::Event(NodeEvent::Committed { index, .. } | NodeEvent::Installed { index, .. }) => self.commit_through(index),
+            Output::Event(NodeEvent::Committed { index, .. } | NodeEvent::Installed { index, .. }) => {
+                self.commit_through(index)
+            }
             _ => {}
         }
         Ok(())

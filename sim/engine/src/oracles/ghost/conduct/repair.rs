@@ -1,6 +1,6 @@
 //! A member with an incomplete log admits its loss until it has committed all that it may have lost.
 
-use super::{EpochRange, Epochs, PropertyViolation, Process};
+use super::{EpochRange, Epochs, Process, PropertyViolation};
 use crate::oracle::Oracle::Recovery;
 use iosdb_core::{Incarnation, Index, NodeEvent, Output, journal::Recovered, message::PeerMessage};
 
@@ -41,7 +41,12 @@ impl Repair {
     }
 
     #[inline]
-    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), PropertyViolation> {
+    pub(super) fn on_output(
+        &mut self,
+        process: &Process,
+        output: &Output,
+        epoch: &EpochRange,
+    ) -> Result<(), PropertyViolation> {
         match output {
             Output::Event(NodeEvent::WindowOpened { commit_index, .. }) => self.lower_target(*commit_index, epoch),
             Output::Event(NodeEvent::Whole) => {

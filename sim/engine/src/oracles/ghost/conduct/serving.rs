@@ -1,9 +1,9 @@
 //! What a member that does not lead needs to answer a linearizable read, and to call a forwarded write not done.
 
-use super::{EpochRange, Epochs, PropertyViolation, Process};
+use super::{EpochRange, Epochs, Process, PropertyViolation};
 use crate::oracle::Oracle::{Once, Read};
 use iosdb_core::{
-    ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, NodeEvent, Output,
+    ConnectionId, Epoch, Incarnation, Index, NodeEvent, NodeId, NodeSet, Output,
     message::{Body, ClientRequest, ClientResponse, ForwardOutcome, PeerMessage, ReadMode, Rejection, RequestKey},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,12 +76,18 @@ impl Serving {
     ) -> Result<(), PropertyViolation> {
         match *output {
             Output::Event(
-                NodeEvent::Applied { index, .. } | NodeEvent::Installed { index, .. } | NodeEvent::Restored { index, .. },
+                NodeEvent::Applied { index, .. }
+                | NodeEvent::Installed { index, .. }
+                | NodeEvent::Restored { index, .. },
             ) => {
                 self.applied = index;
             }
-            Output::Event(NodeEvent::ReadQueued { .. } | NodeEvent::LeaseRead { .. }) => self.own_reads = self.reads.len(),
-            Output::Event(NodeEvent::QuorumReadConfirmed { .. }) if epoch.quorums.phase1(NodeSet::only(process.node)) => {
+            Output::Event(NodeEvent::ReadQueued { .. } | NodeEvent::LeaseRead { .. }) => {
+                self.own_reads = self.reads.len()
+            }
+            Output::Event(NodeEvent::QuorumReadConfirmed { .. })
+                if epoch.quorums.phase1(NodeSet::only(process.node)) =>
+            {
                 self.own_reads = self.reads.len();
             }
             Output::Send { message: PeerMessage::ReadIndexAsk { nonce, .. }, .. } => self.begin_round((false, nonce)),

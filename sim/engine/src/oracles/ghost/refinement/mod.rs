@@ -21,7 +21,7 @@ pub use model::action_names;
 
 use crate::outcome::StepCounts;
 use iosdb_core::{
-    Change, Configuration, Digest, Epoch, Incarnation, Index, Learned, NodeId, NodeSet, NodeEvent, View,
+    Change, Configuration, Digest, Epoch, Incarnation, Index, Learned, NodeEvent, NodeId, NodeSet, View,
     message::PeerMessage,
 };
 use iosdb_proof::eval::Value;

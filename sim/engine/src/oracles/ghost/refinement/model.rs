@@ -4,7 +4,7 @@
 use super::{Checked, StepCounts};
 use crate::oracles::ghost::epochs::Epochs;
 use iosdb_core::{
-    Change, Configuration, Digest, DataDirectoryId, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
+    Change, Configuration, DataDirectoryId, Digest, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
 };
 use iosdb_proof::{
     eval::{Interpretation, Program, Row, State, Value},

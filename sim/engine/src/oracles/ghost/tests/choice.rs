@@ -166,7 +166,10 @@ fn detects_conflict_with_batch_that_may_still_be_chosen() {
         if promised {
             test.stores_identity(N1, new, 1);
         }
-        test.emit_event(N2, NodeEvent::Proposed { view: new, index: Index(1), digest: digest(number), recovered: true });
+        test.emit_event(
+            N2,
+            NodeEvent::Proposed { view: new, index: Index(1), digest: digest(number), recovered: true },
+        );
         if valid {
             test.assert_ok()
         } else {

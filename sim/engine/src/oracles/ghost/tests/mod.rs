@@ -9,8 +9,8 @@ mod refinement;
 
 use super::*;
 use iosdb_core::{
-    Batch, BatchBuilder, Command, ConfigurationSpec, ConnectionId, Digest, DataDirectoryId, Incarnation, Learned,
-    QuorumSpec, Nanos, Timestamp, StepDown,
+    Batch, BatchBuilder, Command, ConfigurationSpec, ConnectionId, DataDirectoryId, Digest, Incarnation, Learned,
+    Nanos, QuorumSpec, StepDown, Timestamp,
     journal::{Identity, RecoveredEntry},
     message::{Hello, Promise, PromiseEntry, ReadMode, Rejection, RequestKey, Unknown},
 };

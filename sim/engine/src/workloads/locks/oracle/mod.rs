@@ -179,7 +179,8 @@ impl LockLog {
             return event.violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
         } else if has_steady_clocks && holding.until > now && self.keys_before(token) >= usize::from(kind.permits()) {
             // An older key may belong to an etcd client, which is not among `holders`.
-            return event.violation(Oracle::Lock, format!("c{client_id} holds {} out of turn", lock_request_noun(kind)));
+            return event
+                .violation(Oracle::Lock, format!("c{client_id} holds {} out of turn", lock_request_noun(kind)));
         } else if is_new {
             self.last_token = token;
             event.tally().counters.count(Counter::LocksTaken);
@@ -243,7 +244,8 @@ impl LockLog {
             && event.scenario.has_steady_clocks(SKEW_PPM_MAX)
         {
             let lock_request_noun = lock_request_noun(event.scenario.workload.claim);
-            let text = format!("the key of c{client_id} is gone, but c{client_id} holds {lock_request_noun} until {until}");
+            let text =
+                format!("the key of c{client_id} is gone, but c{client_id} holds {lock_request_noun} until {until}");
             return event.violation(Oracle::Lock, text);
         }
         Ok(())
