@@ -128,19 +128,6 @@ impl Trial {
 fn clients_avoid_a_member_that_catches_up_after_a_restart() {
     let mut trial = Trial::start();
     trial.restart_victim_behind_thin_link();
-    trial.await_unready_victim();
-    trial.await_victim_that_knows_its_lag();
-    trial.check_clients_are_served();
-    trial.check_watchers_are_served();
-}
-
-/// This test fails intermittently because of a fault that is not fixed yet: when a restarted member first hears from
-/// the leader, it sometimes considers itself up to date, and forwards writes for up to 2 s. Once that is fixed, this
-/// test replaces the one above.
-#[test]
-fn timed_clients_avoid_a_restarted_member_from_its_first_moment() {
-    let mut trial = Trial::start();
-    trial.restart_victim_behind_thin_link();
     trial.check_clients_are_served();
     trial.check_watchers_are_served();
 }

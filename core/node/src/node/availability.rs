@@ -17,8 +17,9 @@
 use super::Node;
 use crate::{
     batch::Command,
+    ids::{Index, NodeId},
     interface::Output,
-    message::Refusal,
+    message::{PeerMessage, Refusal},
     replica::flow::admission::Request,
     service::Service,
     time::{Span, Time},
@@ -71,7 +72,7 @@ enum Position {
     Follower { progress: Progress, needs_snapshot: bool },
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Availability {
     current: Option<Unavailability>,
     has_served: bool,
@@ -79,12 +80,55 @@ pub(super) struct Availability {
     /// being presumed up to date until it is late.
     must_catch_up: bool,
     is_very_late: bool,
+    /// How far the log was known to be chosen when the member found its leader. A member that must catch up has to
+    /// apply at least this much. The commit index alone is not enough, because the first message from the leader may
+    /// lack it: `Chosen` has none, and a new leader advertises none until it has recovered.
+    catch_up_index: Index,
+    /// The end of each peer's committed log, as last reported by that peer. Indexed by node id.
+    reported_commit_indexes: [Index; NodeId::LIMIT as usize],
 }
 
 impl Availability {
     pub fn starting(now: Time) -> Self {
         let current = Some(Unavailability { reason: Unavailable::Starting, since: now, has_backlog: false });
-        Self { current, has_served: false, must_catch_up: true, is_very_late: false }
+        Self {
+            current,
+            has_served: false,
+            must_catch_up: true,
+            is_very_late: false,
+            catch_up_index: Index::ZERO,
+            reported_commit_indexes: [Index::ZERO; NodeId::LIMIT as usize],
+        }
+    }
+
+    /// Records how far the sender's log is committed, if `message` tells. The sender need not be verified yet, because
+    /// the report is only used once the sender is this member's leader.
+    #[inline]
+    pub fn observe(&mut self, from: NodeId, message: &PeerMessage) {
+        let prefix = match message {
+            PeerMessage::Hello(hello) => &hello.prefix,
+            PeerMessage::Heartbeat { prefix, .. } => prefix,
+            _ => return,
+        };
+        if let Some(reported) = self.reported_commit_indexes.get_mut(usize::from(from.0)) {
+            *reported = prefix.index;
+        }
+    }
+
+    /// Called after each input in which the member has a leader. Returns `progress`, except that the member is not in
+    /// time before it has applied what was chosen when it found the leader.
+    #[inline]
+    fn progress_under(
+        &mut self,
+        leader: NodeId,
+        progress: Progress,
+        applied: Index,
+        highest_chosen: Index,
+    ) -> Progress {
+        if matches!(self.reason(), Some(Unavailable::Starting | Unavailable::NoLeader)) {
+            self.catch_up_index = highest_chosen.max(self.reported_commit_indexes[usize::from(leader.0)]);
+        }
+        if progress == Progress::InTime && applied < self.catch_up_index { Progress::Pending } else { progress }
     }
 
     fn reason(&self) -> Option<Unavailable> {
@@ -148,7 +192,9 @@ impl<S: Service> Node<S> {
             Position::Leaderless { progress }
         } else if member.paxos().is_leader() {
             Position::Leader
-        } else if member.forwards_to().is_some() {
+        } else if let Some(leader) = member.forwards_to() {
+            let highest_chosen = member.paxos().highest_chosen();
+            let progress = self.availability.progress_under(leader, progress, self.applied, highest_chosen);
             Position::Follower { progress, needs_snapshot: self.replica.catch_up.lacks_state(member) }
         } else {
             Position::Leaderless { progress }
