@@ -9,7 +9,7 @@ use crate::fixture::{
     http::{ask, get, serves_no_data},
     unique_loopback_address,
 };
-use crate::{inspect::find, takeover::quoted_command};
+use crate::takeover::quoted_command;
 use iosdb_core::{UnixTime, lifecycle::Metadata};
 use rustix::process::Signal;
 use std::{
@@ -469,12 +469,19 @@ fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
     first.stop(Signal::TERM);
     let disk = hosts.path("m0.etcd/member/ios");
     assert!(!disk.join("log/00000001.seg").exists(), "the log could rebuild the snapshot");
-    for _ in fs::read_dir(disk.join("snap")).unwrap() {
-        let (file, offset) = find(&disk.join("snap"), hosts.peer_url(1).as_bytes());
+    let peer_url = hosts.peer_url(1);
+    let mut corrupted_snapshots = 0;
+    for entry in fs::read_dir(disk.join("snap")).unwrap() {
+        let file = entry.unwrap().path();
         let mut bytes = fs::read(&file).unwrap();
-        bytes[offset..].iter_mut().for_each(|byte| *byte ^= 1);
-        fs::write(file, bytes).unwrap();
+        // The member may have stopped in the middle of a snapshot, before it wrote the addresses to that file.
+        if let Some(offset) = bytes.windows(peer_url.len()).position(|window| window == peer_url.as_bytes()) {
+            bytes[offset..].iter_mut().for_each(|byte| *byte ^= 1);
+            fs::write(file, bytes).unwrap();
+            corrupted_snapshots += 1;
+        }
     }
+    assert!(corrupted_snapshots > 0, "no snapshot contains the addresses");
     let _first = hosts.start(0, &[0], "");
     assert!(hosts.writes(0) >= 100);
     eventually("the member is repaired", || get(hosts.plain(0), "/readyz").0 == 200);
