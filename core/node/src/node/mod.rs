@@ -718,6 +718,7 @@ impl<S: Service> Node<S> {
         {
             self.clocks.receive(self.now, from, reading, self.config.options.durations.clock_comparison, out);
         } else if self.participates() {
+            self.availability.observe(from, &message);
             self.with_context(out, |replica, context| replica.receive(context, from, message));
             self.reply_with_reported_results(out);
         } else {
