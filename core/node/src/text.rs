@@ -38,7 +38,6 @@ macro_rules! display_as_debug {
 display_as_debug!(Ignored, StepDown, Learned);
 
 impl Display for NodeEvent {
-    #[expect(clippy::too_many_lines, reason = "one short arm for each event")]
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             NodeEvent::Opened { incarnation, promised, unknown, loss } => {
@@ -117,7 +116,6 @@ impl Display for NodeEvent {
 }
 
 impl<P: Display> Display for PeerMessage<P> {
-    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             PeerMessage::Hello(hello) => Display::fmt(hello, f),

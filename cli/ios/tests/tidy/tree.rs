@@ -8,6 +8,8 @@ pub struct Tree {
     /// Rust, Markdown and TOML files, scenarios, `.txt` files (such as golden scripts), `.ci/run` and `Cargo.lock` are
     /// stored with their text. All other files are stored as empty strings.
     pub files: BTreeMap<String, String>,
+    /// The text of those other files that are valid UTF-8, such as scripts. Only the rule for retired terms reads it.
+    pub other_texts: BTreeMap<String, String>,
 }
 
 /// Generated directories, which the rules ignore.
@@ -32,6 +34,11 @@ impl Tree {
                     self.read(&entry.path(), &format!("{path}/"));
                 }
             } else {
+                if !is_read(&path)
+                    && let Ok(text) = fs::read_to_string(entry.path())
+                {
+                    self.other_texts.insert(path.clone(), text);
+                }
                 let text = if is_read(&path) { fs::read_to_string(entry.path()) } else { Ok(String::new()) };
                 self.files.insert(path, text.expect("these files are text"));
             }
@@ -40,7 +47,8 @@ impl Tree {
 
     /// A tree built from `(path, text)` pairs.
     pub fn synthetic(files: &[(&str, &str)]) -> Self {
-        Tree { files: files.iter().map(|(path, text)| (path.to_string(), text.to_string())).collect() }
+        let files = files.iter().map(|(path, text)| (path.to_string(), text.to_string())).collect();
+        Tree { files, ..Tree::default() }
     }
 
     /// The files whose path ends with `suffix`.

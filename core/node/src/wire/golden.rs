@@ -344,7 +344,6 @@ fn client_request_encoding_is_stable() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "the lines are the expected bytes")]
 fn client_response_encoding_is_stable() {
     let expected = "
         Welcome b50c030005000000000000005588a874d5771d3a

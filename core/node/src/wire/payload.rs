@@ -106,7 +106,6 @@ fn extract_payload<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> 
 
 impl<P> PeerMessage<P> {
     /// Converts every payload with `convert`, in the order of the fields.
-    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     pub fn try_map_payloads<'m, Q, E>(
         &'m self,
         convert: &mut impl FnMut(&'m P) -> Result<Q, E>,
