@@ -85,6 +85,7 @@ pub use node::{
     histogram::{Histogram, Latencies},
 };
 pub use options::{Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Seal};
+pub use paxos::{Inbox, Received};
 pub use quorum::{MEMBERS_MAX, QuorumError, QuorumSpec, QuorumSystem};
 pub use ram::{
     cluster::{Envelope, NodeStep, RamCluster, RamMember, StepObserver},

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Command, Configuration, ConfigurationHistory, ConfigurationSpec, ConnectionId, DataDirectoryId, DiskResult,
-    EpochConfiguration, Index, Input, Nanos, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk,
+    EpochConfiguration, Inbox, Index, Input, Nanos, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk,
     Replica, Request, Sequence, SessionId, StepContext, StepObserver, Time, Waiter,
     journal::{self, Journal},
     message::{Body, ClientRequest, PeerMessage, ReportedRole, RequestKey},
@@ -36,6 +36,7 @@ fn formatted_disk(node: u8, config: &NodeConfig) -> RamDisk {
 
 struct BenchReplica {
     replica: Replica,
+    inbox: Inbox,
     journal: Journal,
     rng: ChaCha8Rng,
     applied: Index,
@@ -100,8 +101,9 @@ impl ReplicaCluster {
             let mut rng = ChaCha8Rng::seed_from_u64(u64::from(node));
             let genesis = EpochConfiguration::genesis(config.configuration.clone());
             let configurations = (ConfigurationHistory::new(config.configuration.clone()), genesis);
+            let inbox = Inbox::new(&recovered);
             let replica = Replica::new(&config, recovered, configurations, journal.ticket(), Time::ZERO, &mut rng);
-            BenchReplica { replica, journal, rng, applied: Index::ZERO, out: Vec::new() }
+            BenchReplica { replica, inbox, journal, rng, applied: Index::ZERO, out: Vec::new() }
         });
         let mut cluster = Self { members: members.collect(), spare_outputs: Vec::new(), now: Time::ZERO, leader: 0 };
         cluster.elect();
@@ -156,8 +158,9 @@ impl ReplicaCluster {
 
     fn deliver(&mut self, from: usize, to: NodeId, message: PeerMessage) {
         let from = NodeId(from as u8);
-        self.members[usize::from(to.0)]
-            .run_iteration(self.now, |replica, context| replica.receive(context, from, message));
+        let member = &mut self.members[usize::from(to.0)];
+        let received = member.inbox.receive(from, message);
+        member.run_iteration(self.now, |replica, context| replica.receive(context, received));
     }
 
     /// Commits `commits` batches of `batch_size` requests each.

@@ -50,6 +50,7 @@ use crate::{
     message::{Body, Host, InForce, PeerMessage, Quarantine, Report, ReportedRole, Status, Utilization},
     node::{backup::Origin, histogram::Latencies},
     options::{NodeConfig, OptionError},
+    paxos::Inbox,
     replica::{Replica, election::failures::is_disk_stalled, step_context::StepContext},
     service::{
         CommandResult, Machine, Service, hash_words,
@@ -145,6 +146,8 @@ pub struct Node<S> {
     rng: ChaCha8Rng,
     journal: Journal,
     replica: Replica,
+    /// Marks messages as received from peers. The replica must not get it, or its handlers could forge evidence.
+    inbox: Inbox,
     /// The replicated state machine: the service with its sessions.
     machine: Machine<S>,
     memory: MemoryChecks,
@@ -238,12 +241,7 @@ impl<S: Service> Node<S> {
         if replay.is_too_large {
             return Err(OpenError::TooSmall);
         }
-        if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
-            return Err(OpenError::NotAMember(config.node));
-        }
-        if journal.feature_level() > config.options.level {
-            return Err(OpenError::FeatureLevel(journal.feature_level()));
-        }
+        check_config_fits_disk(&config, &recovered, &journal)?;
         observer.into_iter().for_each(|observe| observe(&recovered));
         check_recovered(&recovered)?;
         journal.seed = seed;
@@ -258,6 +256,7 @@ impl<S: Service> Node<S> {
         let epoch_config = voting_configuration(&config.configuration, &recovered, journal.feature_level())
             .ok_or(OpenError::Configuration)?;
         let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
+        let inbox = Inbox::new(&recovered);
         let mut replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
         replica.set_binary(machine.service().program());
@@ -276,6 +275,7 @@ impl<S: Service> Node<S> {
             applied: machine.applied(),
             long_batches: LongBatches::above(replica.member.log().commit_index()),
             replica,
+            inbox,
             is_execution_deferred: false,
             batch_work: 0,
             peak_history_bytes: machine.service().history_size(),
@@ -719,7 +719,8 @@ impl<S: Service> Node<S> {
             self.clocks.receive(self.now, from, reading, self.config.options.durations.clock_comparison, out);
         } else if self.participates() {
             self.availability.observe(from, &message);
-            self.with_context(out, |replica, context| replica.receive(context, from, message));
+            let received = self.inbox.receive(from, message);
+            self.with_context(out, |replica, context| replica.receive(context, received));
             self.reply_with_reported_results(out);
         } else {
             out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)));
@@ -959,6 +960,17 @@ impl<S: Service> Node<S> {
         let Self { now, rng, journal, replica, .. } = self;
         act(replica, &mut StepContext { now: *now, rng, journal, out })
     }
+}
+
+/// Checks that a node with this configuration may use the disk.
+fn check_config_fits_disk(config: &NodeConfig, recovered: &Recovered, journal: &Journal) -> Result<(), OpenError> {
+    if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
+        return Err(OpenError::NotAMember(config.node));
+    }
+    if journal.feature_level() > config.options.level {
+        return Err(OpenError::FeatureLevel(journal.feature_level()));
+    }
+    Ok(())
 }
 
 /// Refuses what no correct node leaves on its disk.

@@ -24,7 +24,7 @@
 //! *intact* if it has no `unknown` either. The promise has six copies, and a disk that has lost them never votes again
 //! (H11, H12).
 
-use super::{Diverged, Paxos, Proposal, Recorder, durable::AfterSync};
+use super::{Acceptance, Diverged, Paxos, Proposal, Recorder, durable::AfterSync};
 use crate::{
     batch::Batch,
     ids::{Index, View},
@@ -142,7 +142,7 @@ impl Paxos {
         view: View,
         index: Index,
         batch: Batch,
-    ) -> Result<AfterSync<Proposal>, Diverged> {
+    ) -> Result<AfterSync<Acceptance>, Diverged> {
         assert!(view == self.promised, "is_promised: a member accepts only in the view that it has promised");
         assert!(index > self.log.base(), "a compacted index cannot show whether the batch is the committed one");
         let digest = batch.digest();
@@ -167,7 +167,8 @@ impl Paxos {
             self.log.put(index, LogEntry::intact(newest, batch.clone(), committed));
             recorder.journal().append(Record::Accepted { view, index, batch });
         }
-        Ok(AfterSync::new(Proposal { view, index, digest }))
+        let ticket = recorder.journal().ticket();
+        Ok(AfterSync::new(Acceptance::new(self.me, Proposal { view, index, digest }, ticket)))
     }
 
     /// For a quorum read: this member has accepted nothing above the result. An incomplete log cannot tell.

@@ -11,7 +11,7 @@
 //! The commit index is the end of the committed entries without a gap. A commit need not be durable: the acceptances
 //! of the quorum are, so a member that forgets a commit learns it again.
 
-use super::{Diverged, Paxos, Proposal, Recorder};
+use super::{Chosen, Diverged, FetchedBatch, LeaderCommit, Paxos, Proposal, Recorder};
 use crate::{
     batch::Batch,
     history::ConfigurationHistory,
@@ -70,9 +70,11 @@ impl Paxos {
         self.record_chosen(commit_index);
     }
 
-    /// Records the [commit index of `view`](Paxos::advertised_commit_index). If it has risen, returns the indexes to
+    /// Records the [commit index of a view](Paxos::advertised_commit_index). If it has risen, returns the indexes to
     /// try with [`Paxos::commit_by_index`].
-    pub fn record_advertised(&mut self, view: View, commit_index: Index) -> Option<RangeInclusive<u64>> {
+    pub fn record_advertised(&mut self, commit: LeaderCommit) -> Option<RangeInclusive<u64>> {
+        let view = commit.view();
+        let commit_index = commit.commit_index();
         let previous = self.commit_index_of(view);
         (commit_index > previous).then(|| {
             self.learner.advertised = (view, commit_index);
@@ -90,9 +92,9 @@ impl Paxos {
     }
 
     /// Commits a proposal for which a quorum was counted, if the log holds it.
-    pub fn commit_chosen(&mut self, recorder: &mut impl Recorder, chosen: Proposal, how: Learned) {
-        if self.holds(chosen) {
-            self.commit_accepted(recorder, chosen.index, how);
+    pub fn commit_chosen(&mut self, recorder: &mut impl Recorder, chosen: Chosen) {
+        if self.holds(chosen.proposal()) {
+            self.commit_accepted(recorder, chosen.proposal().index, chosen.learned());
         }
     }
 
@@ -116,7 +118,9 @@ impl Paxos {
     }
 
     /// Stores a batch that a peer has committed. A leader that it [overtakes](Paxos::is_overtaken_by) resigns first.
-    pub fn fetch(&mut self, recorder: &mut impl Recorder, index: Index, batch: &Batch) -> Result<(), Diverged> {
+    pub fn fetch(&mut self, recorder: &mut impl Recorder, fetched: &FetchedBatch) -> Result<(), Diverged> {
+        let index = fetched.index();
+        let batch = fetched.batch();
         assert!(!self.is_overtaken_by(index, batch.digest()), "not_overtaken: the leader resigns first");
         self.commit_batch(recorder, index, batch, Learned::Fetched)
     }

@@ -2,7 +2,7 @@
 //!
 //! This directory says what *may* happen. It knows no time, no options and no queues of requests. [`crate::replica`]
 //! decides *when* something happens and to whom it is sent, and can change this state only by these functions.
-//! Read this page, then [`acceptor`], [`durable`], [`proposer`], [`choice`] and [`learner`].
+//! Read this page, then [`acceptor`], [`durable`], [`evidence`], [`proposer`], [`choice`] and [`learner`].
 //!
 //! Members may crash. Messages may be lost, late or repeated, but are never false. Disks may damage what they have
 //! synced. A disk that forgets *unnoticed* is outside the proof: [`choice`] says when the cluster survives that too.
@@ -82,6 +82,7 @@
 mod acceptor;
 pub mod choice;
 mod durable;
+mod evidence;
 mod learner;
 mod proposer;
 
@@ -99,6 +100,9 @@ use learner::Learner;
 use proposer::Proposer;
 
 pub use durable::{AfterSync, SyncQueue};
+pub use evidence::{
+    Acceptance, Chosen, Content, DelegatedProposal, FetchedBatch, Inbox, LeaderCommit, PromiseChunk, Received, Vote,
+};
 pub use proposer::{Campaign, Outcome, RecoveredBatch, Tally, Wanted};
 
 /// The state of one member in all three roles of Paxos.

@@ -5,7 +5,7 @@
 //! So a view and an index determine the batch, and the leader may send a proposal before its own disk has synced.
 
 use super::{
-    Diverged, Paxos, Proposal, Recorder,
+    Chosen, DelegatedProposal, Diverged, Paxos, PromiseChunk, Proposal, Recorder, Vote,
     choice::{Decision, PromiseReply, RequiredReports, pick, rules_out_later_entries},
     durable::AfterSync,
 };
@@ -13,7 +13,6 @@ use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, NodeEvent},
-    message::Promise,
 };
 use alloc::collections::{BTreeMap, VecDeque};
 use core::mem;
@@ -116,8 +115,8 @@ impl Tally {
     }
 
     /// Ends the count if a delegate has reported this proposal as `chosen`. Returns whether that is news.
-    pub fn close(&mut self, chosen: Proposal) -> bool {
-        chosen == self.proposal && !mem::replace(&mut self.is_chosen, true)
+    pub fn close(&mut self, chosen: Chosen) -> bool {
+        chosen.proposal() == self.proposal && !mem::replace(&mut self.is_chosen, true)
     }
 }
 
@@ -167,7 +166,9 @@ impl Paxos {
     }
 
     /// Adds the next chunk of a member's report.
-    pub fn collect(&mut self, from: NodeId, promise: Promise) -> Result<(), Ignored> {
+    pub fn collect(&mut self, chunk: PromiseChunk) -> Result<(), Ignored> {
+        let from = chunk.sender();
+        let promise = chunk.into_promise();
         let (true, Proposer::Candidate(candidacy)) = (self.collects(promise.view), &mut self.proposer) else {
             return Err(Ignored::Unsolicited);
         };
@@ -307,24 +308,27 @@ impl Paxos {
         self.leadership_mut().has_delegated = true;
     }
 
-    pub fn count_as_delegate(&self, proposal: Proposal) -> Tally {
+    pub fn count_as_delegate(&self, delegated: DelegatedProposal) -> Tally {
+        let proposal = delegated.proposal();
         assert!(proposal.view == self.promised, "a delegate counts with the quorums of the promised view");
         Tally::new(proposal)
     }
 
-    /// Counts the durable acceptance of `from`. Returns whether it chooses the batch.
+    /// Counts a vote. Returns the evidence that the batch is chosen, if this is the vote that completes a quorum.
     #[inline]
-    pub fn count(&self, recorder: &mut impl Recorder, tally: &mut Tally, from: NodeId, accepted: Proposal) -> bool {
-        if accepted != tally.proposal || !tally.accepted.insert(from) || tally.is_chosen {
+    pub fn count(&self, recorder: &mut impl Recorder, tally: &mut Tally, vote: Vote) -> Option<Chosen> {
+        let accepted = vote.proposal();
+        if accepted != tally.proposal || !tally.accepted.insert(vote.voter()) || tally.is_chosen {
             recorder.emit_event(NodeEvent::Ignored(Ignored::Duplicate));
-            return false;
+            return None;
         }
-        tally.is_chosen = self.configuration.quorums().has_phase2_quorum(tally.accepted);
-        if tally.is_chosen {
-            let Proposal { view, index, digest } = tally.proposal;
-            recorder.emit_event(NodeEvent::Chosen { view, index, digest });
+        if !self.configuration.quorums().has_phase2_quorum(tally.accepted) {
+            return None;
         }
-        tally.is_chosen
+        tally.is_chosen = true;
+        let Proposal { view, index, digest } = tally.proposal;
+        recorder.emit_event(NodeEvent::Chosen { view, index, digest });
+        Some(Chosen::counted(accepted))
     }
 
     // ---- The commit index of the view.

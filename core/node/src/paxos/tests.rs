@@ -4,10 +4,10 @@ use super::*;
 use crate::{
     batch::Batch,
     configuration::ConfigurationSpec,
-    ids::{DataDirectoryId, NodeSet},
-    interface::{Ignored, Learned, Output},
+    ids::{DataDirectoryId, Incarnation, NodeSet},
+    interface::{Ignored, Output},
     journal,
-    message::{Promise, Unknown},
+    message::{PeerMessage, Promise, Unknown},
     options::JournalOptions,
     ram::disk::RamDisk,
     time::Time,
@@ -46,6 +46,7 @@ pub(crate) struct Voter {
     pub(crate) paxos: Paxos,
     pub(crate) journal: Journal,
     disk: RamDisk,
+    inbox: Inbox,
 }
 
 impl Voter {
@@ -61,7 +62,8 @@ impl Voter {
         corruption(&mut recovered);
         let (history, epoch) =
             (ConfigurationHistory::new(configuration()), EpochConfiguration::genesis(configuration()));
-        Self { paxos: Paxos::restart(recovered, history, epoch, journal.ticket()), journal, disk }
+        let inbox = Inbox::new(&recovered);
+        Self { paxos: Paxos::restart(recovered, history, epoch, journal.ticket()), journal, disk, inbox }
     }
 
     fn restart(self, corruption: fn(&mut Recovered)) -> Self {
@@ -94,12 +96,47 @@ impl Voter {
     fn send_request(&mut self, other: &mut Voter) -> Outcome {
         other.paxos.promise(&mut other.journal, self.paxos.promised);
         let (report, _) = other.paxos.report(self.paxos.promised, Index(1), usize::MAX, |_| false);
-        self.paxos.collect(other.paxos.me, other.sync(report)).unwrap();
+        self.collect(other.paxos.me, other.sync(report)).unwrap();
         self.paxos.lead(&mut self.journal, &BTreeMap::new())
     }
 
-    fn accept(&mut self, view: View, number: u64) -> Result<Proposal, Diverged> {
-        self.paxos.accept(&mut self.journal, view, Index(1), batch(number)).map(|accepted| self.sync(accepted))
+    fn accept(&mut self, view: View, number: u64) -> Result<Vote, Diverged> {
+        let acceptance = self.paxos.accept(&mut self.journal, view, Index(1), batch(number))?;
+        Ok(self.sync(acceptance).into_vote(&self.journal))
+    }
+
+    fn receive(&self, from: NodeId, message: PeerMessage) -> Content {
+        self.inbox.receive(from, message).open()
+    }
+
+    fn collect(&mut self, from: NodeId, promise: Promise) -> Result<(), Ignored> {
+        let Content::Promise(chunk) = self.receive(from, PeerMessage::Promise(Box::new(promise))) else {
+            unreachable!()
+        };
+        self.paxos.collect(chunk)
+    }
+
+    /// Receives this batch as the committed one at index 1.
+    fn fetch(&mut self, number: u64) -> Result<(), Diverged> {
+        let entries = Vec::from([(Index(1), batch(number))]);
+        let message = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries };
+        let Content::Entries { entries, .. } = self.receive(NodeId(2), message) else { unreachable!() };
+        self.paxos.fetch(&mut self.journal, &entries[0])
+    }
+
+    /// Receives the news that this batch is chosen at index 1.
+    fn commit_chosen(&mut self, view: View, number: u64) {
+        let message = PeerMessage::Chosen { view, index: Index(1), digest: batch(number).digest() };
+        let Content::Chosen(chosen) = self.receive(view.node, message) else { unreachable!() };
+        self.paxos.commit_chosen(&mut self.journal, chosen);
+    }
+
+    /// Receives a heartbeat whose commit index is 1.
+    fn commit_by_index(&mut self, view: View) {
+        let message = PeerMessage::Heartbeat { view, number: 1, commit_index: Index(1), prefix: Default::default() };
+        let Content::Heartbeat { commit, .. } = self.receive(view.node, message) else { unreachable!() };
+        self.paxos.record_advertised(commit);
+        self.paxos.commit_by_index(&mut self.journal, Index(1));
     }
 
     fn propose(&mut self, number: u64) -> Tally {
@@ -118,9 +155,11 @@ fn chosen() -> [Voter; 3] {
     assert_eq!(n0.send_request(&mut n1), Outcome::Elected(NodeSet::only(NodeId(0)).with(NodeId(1))));
     let mut tally = n0.propose(7);
     let (own, other) = (n0.accept(view(1, 0), 7).unwrap(), n1.accept(view(1, 0), 7).unwrap());
-    let votes = [(0, own), (0, own), (1, Proposal { view: view(0, 1), ..other }), (1, other)];
-    let counts = votes.map(|(from, vote)| n0.paxos.count(&mut n0.journal, &mut tally, NodeId(from), vote));
-    assert_eq!(counts, [false, false, false, true]);
+    let Proposal { index, digest, .. } = other.proposal();
+    let stale = PeerMessage::Accepted { view: view(0, 1), index, digest, incarnation: Incarnation(1) };
+    let Content::Accepted { vote: stale, .. } = n0.receive(NodeId(1), stale) else { unreachable!() };
+    let counts = [own, own, stale, other].map(|vote| n0.paxos.count(&mut n0.journal, &mut tally, vote));
+    assert_eq!(counts.map(|chosen| chosen.is_some()), [false, false, false, true]);
     [n0, n1, n2]
 }
 
@@ -142,22 +181,29 @@ fn candidate_waits_for_another_copy_of_a_corrupted_record() {
     assert_eq!(n2.send_request(&mut n1), Outcome::Wait);
     n2.send_request(&mut n0);
     assert_eq!(n2.picked(), Some(batch(7)));
-    n1.paxos.fetch(&mut n1.journal, Index(1), &batch(7)).unwrap();
+    n1.fetch(7).unwrap();
     n1.paxos.finish_repair(&mut n1.journal);
     assert_eq!(n1.paxos.report_high_water(), Some(Index(1)));
 }
 
 #[test]
 fn news_of_a_later_view_commits_no_older_acceptance() {
-    let [_, Voter { mut paxos, mut journal, .. }, _] = chosen();
-    let later = Proposal { view: view(2, 2), index: Index(1), digest: batch(8).digest() };
-    paxos.commit_chosen(&mut journal, later, Learned::Chosen);
-    for (view, commit_index) in [(later.view, 0), (view(1, 0), 1)] {
-        paxos.record_advertised(view, Index(1));
-        paxos.commit_by_index(&mut journal, Index(1));
-        assert_eq!(paxos.log().commit_index(), Index(commit_index));
+    let [_, mut n1, _] = chosen();
+    n1.commit_chosen(view(2, 2), 8);
+    for (view, commit_index) in [(view(2, 2), 0), (view(1, 0), 1)] {
+        n1.commit_by_index(view);
+        assert_eq!(n1.paxos.log().commit_index(), Index(commit_index));
     }
-    assert_eq!(paxos.fetch(&mut journal, Index(1), &batch(8)), Err(Diverged));
+    assert_eq!(n1.fetch(8), Err(Diverged));
+}
+
+#[test]
+#[should_panic = "quorum_accepted"]
+fn own_acceptance_is_no_vote_before_the_sync() {
+    let mut n1 = Voter::new(1);
+    n1.paxos.promise(&mut n1.journal, view(1, 0));
+    let acceptance = n1.paxos.accept(&mut n1.journal, view(1, 0), Index(1), batch(7)).unwrap();
+    _ = acceptance.map(|acceptance| acceptance.into_vote(&n1.journal));
 }
 
 #[test]
@@ -191,7 +237,7 @@ fn leader_proposes_what_it_has_picked() {
 #[should_panic = "not_overtaken"]
 fn overtaken_leader_commits_nothing() {
     let [mut n0, ..] = chosen();
-    _ = n0.paxos.fetch(&mut n0.journal, Index(1), &batch(8));
+    _ = n0.fetch(8);
 }
 
 #[test]
@@ -210,9 +256,8 @@ fn candidate_accepts_nothing_in_its_own_view() {
 
 #[test]
 fn sync_of_an_earlier_campaign_does_not_start_a_later_one() {
-    let Voter { mut paxos, mut journal, disk } = Voter::new(0);
-    let [earlier, _] = [1, 2].map(|round| paxos.campaign(&mut journal, view(round, 0)));
-    let mut n0 = Voter { paxos, journal, disk };
+    let mut n0 = Voter::new(0);
+    let [earlier, _] = [1, 2].map(|round| n0.paxos.campaign(&mut n0.journal, view(round, 0)));
     let earlier = n0.sync(earlier);
     assert_eq!(n0.paxos.prepare(&mut n0.journal, earlier), None);
 }
@@ -223,7 +268,7 @@ fn candidate_ignores_a_chunk_with_an_entry_outside_its_range() {
     n2.campaign(2);
     n1.paxos.promise(&mut n1.journal, view(2, 2));
     let chunk = n1.paxos.chunk(view(2, 2), Index(1), usize::MAX);
-    assert_eq!(n2.paxos.collect(NodeId(1), Promise { to: Index(1), ..chunk }), Err(Ignored::OutOfRange));
+    assert_eq!(n2.collect(NodeId(1), Promise { to: Index(1), ..chunk }), Err(Ignored::OutOfRange));
 }
 
 #[test]
@@ -233,7 +278,7 @@ fn header_of_a_committed_record_rules_out_every_other_batch() {
         let unknown = Unknown { view: view(1, 0), digest: batch(7).digest(), committed: true };
         (found.entries[0].accepted, found.entries[0].unknown) = (None, Some(unknown));
     });
-    assert_eq!(n1.paxos.fetch(&mut n1.journal, Index(1), &batch(8)), Err(Diverged));
+    assert_eq!(n1.fetch(8), Err(Diverged));
     assert_eq!(n1.accept(view(1, 0), 8), Err(Diverged));
     n1.accept(view(1, 0), 7).unwrap();
     assert_eq!(n1.paxos.log().commit_index(), Index(1));
@@ -266,8 +311,7 @@ fn repeated_proposal_ends_the_doubt_about_its_index() {
 #[test]
 fn commit_of_an_entry_in_doubt_writes_its_batch_again() {
     let mut n1 = in_doubt();
-    let chosen = Proposal { view: view(1, 0), index: Index(1), digest: batch(7).digest() };
-    n1.paxos.commit_chosen(&mut n1.journal, chosen, Learned::Chosen);
+    n1.commit_chosen(view(1, 0), 7);
     n1.sync(AfterSync::new(()));
     assert_eq!(n1.restart(|_| {}).paxos.log().committed(Index(1)), Some(&batch(7)));
 }

@@ -48,7 +48,7 @@ use crate::{
     journal::{Recovered, Ticket},
     message::{PeerMessage, Quarantine, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
-    paxos::{Paxos, Proposal},
+    paxos::{Content, Paxos, Proposal, Received},
     service::Lifetimes,
     time::{Expiries, Nanos, Time},
 };
@@ -68,7 +68,7 @@ use reads::{
     Reads,
     quorum_read::{HighWaterReply, high_water_requested},
 };
-use replication::{Accept, Replication};
+use replication::Replication;
 use step_context::{Effect, StepContext, WithheldEffects};
 
 /// The protocol state of one replica, in memory. The replica hands everything that must be durable to the journal.
@@ -147,15 +147,17 @@ impl Replica {
 
     /// Handles a message from a peer. Until the peer has sent a valid `Hello`, only the messages of the handshake
     /// are processed.
-    pub fn receive(&mut self, context: &mut StepContext, from: NodeId, mut message: PeerMessage) {
+    pub fn receive(&mut self, context: &mut StepContext, mut received: Received) {
+        let from = received.sender();
+        let message = received.message();
         if !self.member.is_peer(from) {
             return context.ignore(Ignored::NotAMember);
         }
         if self.peer_evidence.has_fork_with(from) {
-            return self.receive_across_fork(context, from, &message);
+            return self.receive_across_fork(context, from, message);
         }
-        match message {
-            PeerMessage::Hello(hello) => return self.hello_received(context, from, *hello),
+        match *message {
+            PeerMessage::Hello(ref hello) => return self.hello_received(context, from, hello),
             PeerMessage::Refused { nonce, incarnation, why } => {
                 return self.link_rejection_received(context, from, nonce, incarnation, why);
             }
@@ -165,30 +167,30 @@ impl Replica {
             }
             _ => {}
         }
-        if let Some(why) = reason_to_ignore(&self.member, from, &message) {
+        if let Some(why) = reason_to_ignore(&self.member, from, message) {
             if why == Ignored::Unverified {
-                self.observe_unverified(context, from, &message);
+                self.observe_unverified(context, from, message);
             }
             return context.ignore(why);
         }
-        if let (PeerMessage::HeartbeatAck { view, prefix, .. }, Role::Leader(leader)) =
-            (&message, &mut self.member.role)
+        if let (PeerMessage::HeartbeatAck { view, prefix, .. }, Role::Leader(leader)) = (message, &mut self.member.role)
             && *view == leader.view
         {
             leader.acks.entry(from).or_default().reported_commit_index = prefix.index;
         }
-        if let Some(prefix) = message.take_prefix()
+        if let Some(prefix) = received.take_prefix()
             && self.detect_fork(context, from, self.member.links.linked_disk(from), prefix)
         {
             return;
         }
-        if !self.member.is_accepted_voter(from) && self.contradicts_leader(context.now, &message) {
+        let message = received.message();
+        if !self.member.is_accepted_voter(from) && self.contradicts_leader(context.now, message) {
             return context.ignore(Ignored::Unsolicited);
         }
-        if is_from_later_epoch(&self.member, &message) || !may_process(&self.member, from, &message) {
-            return self.handle_non_voting(context, from, &message);
+        if is_from_later_epoch(&self.member, message) || !may_process(&self.member, from, message) {
+            return self.handle_non_voting(context, from, message);
         }
-        self.dispatch(context, from, message);
+        self.dispatch(context, received);
     }
 
     /// Whether `message` claims that more is committed, although this member is up to date with a working leader. From
@@ -211,13 +213,54 @@ impl Replica {
     }
 
     #[inline(always)]
+    fn dispatch(&mut self, context: &mut StepContext, received: Received) {
+        let from = received.sender();
+        match received.open() {
+            Content::Promise(chunk) => self.promise_received(context, chunk),
+            Content::Accept { commit, index, batch, coordinator } => {
+                self.accept_received(context, from, commit, index, batch, coordinator);
+            }
+            Content::AcceptDigest { commit, index, digest, attempt } => {
+                self.accept_digest_received(context, from, commit, index, digest, attempt);
+            }
+            Content::Delegate { commit, delegated, batch } => {
+                self.delegation_received(context, from, commit, delegated, batch)
+            }
+            Content::Accepted { vote, incarnation } => {
+                if self.member.links.incarnation(from).is_some_and(|known| incarnation > known) {
+                    self.member.links.unverify(from);
+                    return context.ignore(Ignored::Unverified);
+                }
+                let Proposal { view, index, .. } = vote.proposal();
+                self.peer_evidence.observe_acceptance(context, &self.member, (from, incarnation), view, index);
+                self.accepted_received(context, vote);
+            }
+            Content::Chosen(chosen) => self.chosen_received(context, from, chosen),
+            Content::Heartbeat { commit, number } => self.heartbeat_received(context, from, commit, number),
+            Content::Entries { nonce, leading, entries } => {
+                self.entries_received(context, from, nonce, leading, entries)
+            }
+            Content::Other(message) => self.dispatch_other(context, from, message),
+        }
+    }
+
+    /// Handles the messages that carry no evidence for [`crate::paxos`].
+    #[inline(always)]
     #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
-    fn dispatch(&mut self, context: &mut StepContext, from: NodeId, message: PeerMessage) {
+    fn dispatch_other(&mut self, context: &mut StepContext, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
             | PeerMessage::Challenge(_)
-            | PeerMessage::ChallengeAck(_) => unreachable!("the caller handles these"),
+            | PeerMessage::ChallengeAck(_) => unreachable!("`receive` handles these"),
+            PeerMessage::Promise(_)
+            | PeerMessage::Accept { .. }
+            | PeerMessage::AcceptDigest(_)
+            | PeerMessage::Delegate { .. }
+            | PeerMessage::Accepted { .. }
+            | PeerMessage::Chosen { .. }
+            | PeerMessage::Heartbeat { .. }
+            | PeerMessage::Entries { .. } => unreachable!("`Received::open` turns these into evidence"),
             PeerMessage::Progress(seen) => self.peer_evidence.progress_received(context, &self.member, from, *seen),
             PeerMessage::Launched(startup_options) => self.startup_options_received(context, from, startup_options),
             PeerMessage::Standing(status) => self.status_received(context, from, status),
@@ -228,30 +271,11 @@ impl Replica {
                 self.pre_vote_reply_received(context, from, view, (missing_leader, is_far_ahead), promised);
             }
             PeerMessage::Prepare { view, from: first, .. } => self.prepare_received(context, from, view, first),
-            PeerMessage::Promise(promise) => self.promise_received(context, from, *promise),
             PeerMessage::BatchesAsk { view, wanted } => self.batches_requested(context, from, view, &wanted),
             PeerMessage::Batches { batches } => self.batches_received(context, from, batches),
             PeerMessage::Reject { view, promised } => self.reject_received(context, from, view, promised),
-            PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
-                self.accept_received(context, from, Accept { view, index, batch, commit_index, coordinator });
-            }
-            PeerMessage::AcceptDigest(accept) => self.accept_digest_received(context, from, *accept),
             PeerMessage::Missing { view, index, attempt } => {
                 self.replication.missing_received(context, &self.member, from, view, index, attempt)
-            }
-            PeerMessage::Accepted { view, index, digest, incarnation } => {
-                if self.member.links.incarnation(from).is_some_and(|known| incarnation > known) {
-                    self.member.links.unverify(from);
-                    return context.ignore(Ignored::Unverified);
-                }
-                self.peer_evidence.observe_acceptance(context, &self.member, (from, incarnation), view, index);
-                self.accepted_received(context, from, Proposal { view, index, digest });
-            }
-            PeerMessage::Chosen { view, index, digest } => {
-                self.chosen_received(context, from, Proposal { view, index, digest })
-            }
-            PeerMessage::Heartbeat { view, number, commit_index, .. } => {
-                self.heartbeat_received(context, from, view, number, commit_index)
             }
             PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, .. } => {
                 self.heartbeat_acked(
@@ -266,13 +290,6 @@ impl Replica {
             PeerMessage::Diverged { index, state_hash } => self.divergence_reported(context, from, index, state_hash),
             PeerMessage::Fetch { nonce, from: first, to, chunks, .. } => {
                 self.fetch_received(context, from, nonce, (first, to), chunks)
-            }
-            PeerMessage::Entries { nonce, leading, entries } => {
-                self.entries_received(context, from, nonce, leading, entries);
-            }
-            PeerMessage::Delegate { view, index, batch, commit_index } => {
-                let coordinator = self.member.id;
-                self.delegation_received(context, from, Accept { view, index, batch, commit_index, coordinator });
             }
             PeerMessage::Probe(probe) => self.catch_up.probe_received(context, from, probe),
             PeerMessage::ProbeAck(probe) => self.catch_up.probe_acked(context, &self.member, from, probe),
@@ -326,12 +343,14 @@ impl Replica {
                 Effect::Send { to, message } => {
                     context.out.push(Output::Send { to: NodeSet::only(to), message: *message })
                 }
-                Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
+                Effect::Accepted { acceptance, coordinator } => {
+                    let vote = acceptance.into_vote(context.journal);
+                    let Proposal { view, index, digest } = vote.proposal();
                     context.emit_event(NodeEvent::Accepted { view, index, digest });
                     self.peer_evidence.record_own_acceptance(index);
                     self.requests.record_durable(index, context.now);
                     if coordinator == self.member.id {
-                        self.accepted_received(context, self.member.id, proposal);
+                        self.accepted_received(context, vote);
                     } else {
                         let incarnation = self.member.incarnation;
                         let to = NodeSet::only(coordinator);

@@ -7,7 +7,7 @@ use crate::{
     journal::Journal,
     limits::Limit,
     message::PeerMessage,
-    paxos::{Campaign, Proposal, Recorder, SyncQueue},
+    paxos::{Acceptance, Campaign, Recorder, SyncQueue},
     time::Time,
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -90,7 +90,7 @@ pub enum Effect {
     },
     /// Count an acceptance here, or report it to the replica that runs phase 2 for the index.
     Accepted {
-        proposal: Proposal,
+        acceptance: Acceptance,
         /// The replica that runs phase 2: the leader or its delegate.
         coordinator: NodeId,
     },
@@ -109,14 +109,17 @@ pub type WithheldEffects = SyncQueue<Effect>;
 impl WithheldEffects {
     /// Whether an acceptance at or below `index` waits for the disk.
     pub fn holds_acceptance(&self, index: Index) -> bool {
-        self.any(|effect| matches!(effect, Effect::Accepted { proposal, .. } if proposal.index <= index))
+        self.any(|effect| matches!(effect, Effect::Accepted { acceptance, .. } if acceptance.proposal().index <= index))
     }
 
     /// Whether an outdated acceptance still waits for the disk. An acceptance is outdated if its view is lower than
     /// `current`, or if its index is at or below `committed`.
     pub fn holds_outdated_acceptance(&self, current: View, committed: Index) -> bool {
         self.any(|effect| match effect {
-            Effect::Accepted { proposal, .. } => proposal.view < current || proposal.index <= committed,
+            Effect::Accepted { acceptance, .. } => {
+                let proposal = acceptance.proposal();
+                proposal.view < current || proposal.index <= committed
+            }
             _ => false,
         })
     }

@@ -29,7 +29,7 @@ use crate::{
     interface::{Ignored, NodeEvent, StepDown},
     limits::Limit,
     message::{PeerMessage, Quarantine},
-    paxos::Diverged,
+    paxos::{Diverged, FetchedBatch},
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -294,8 +294,8 @@ impl CatchUp {
         self.fetches.has_reload_failed = false;
     }
 
-    fn adapt_fetch_size(&mut self, member: &Member, entries: &[(Index, Batch)], round_trip: Nanos, latency: Nanos) {
-        let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
+    fn adapt_fetch_size(&mut self, member: &Member, entries: &[FetchedBatch], round_trip: Nanos, latency: Nanos) {
+        let bytes: usize = entries.iter().map(|entry| entry.batch().bytes().len()).sum();
         let chunks =
             (entries.len() / member.options.limits.fetch_entries).max(bytes / member.options.limits.fetch_bytes);
         self.fetches.chunks =
@@ -364,7 +364,7 @@ impl Replica {
         from: NodeId,
         nonce: (Incarnation, u64),
         leading: Option<Box<(View, Index)>>,
-        entries: Vec<(Index, Batch)>,
+        entries: Vec<FetchedBatch>,
     ) {
         let Fetches { unanswered, awaited, fetch_timeout, .. } = &self.catch_up.fetches;
         let Some(fetch) = unanswered.get(&from).filter(|fetch| nonce == (self.member.incarnation, fetch.counter))
@@ -379,22 +379,23 @@ impl Replica {
             return context.ignore(Ignored::Duplicate);
         }
         let round_trip = self.catch_up.on_fetch_response(&self.member, context.now, from).expect("checked above");
-        if entries.iter().any(|(index, batch)| self.member.paxos.is_overtaken_by(*index, batch.digest())) {
+        if entries.iter().any(|entry| self.member.paxos.is_overtaken_by(entry.index(), entry.batch().digest())) {
             self.become_follower(context, StepDown::Overtaken);
         }
         let old_commit_index = self.member.commit_index();
-        for (index, batch) in &entries {
-            let was_committed = *index <= old_commit_index || self.member.log().committed(*index).is_some();
-            if self.member.log().is_within_gap(*index, self.member.options.limits.log_gap_entries)
-                && let Err(Diverged) = self.member.paxos.fetch(context, *index, batch)
+        for entry in &entries {
+            let index = entry.index();
+            let was_committed = index <= old_commit_index || self.member.log().committed(index).is_some();
+            if self.member.log().is_within_gap(index, self.member.options.limits.log_gap_entries)
+                && let Err(Diverged) = self.member.paxos.fetch(context, entry)
             {
                 if self.member.is_accepted_voter(from) {
                     self.retire(Quarantine::Forked);
                 }
                 break;
             }
-            if !was_committed && self.member.log().committed(*index).is_some() {
-                self.execution_delay.fetched(*index);
+            if !was_committed && self.member.log().committed(index).is_some() {
+                self.execution_delay.fetched(index);
             }
         }
         if let Some((view, commit_index)) = leading.as_deref().copied()

@@ -7,7 +7,7 @@ use crate::{
     interface::{Ignored, StepDown},
     message::PeerMessage,
     options::Delegate,
-    paxos::AfterSync,
+    paxos::{AfterSync, LeaderCommit},
     replica::{
         Replica,
         member::Role,
@@ -73,10 +73,10 @@ impl Replica {
         &mut self,
         context: &mut StepContext,
         from: NodeId,
-        view: View,
+        commit: LeaderCommit,
         number: u64,
-        commit_index: Index,
     ) {
+        let view = commit.view();
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }
@@ -84,15 +84,15 @@ impl Replica {
             return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
         if self.election.ignores_leader(&self.member, view, context.now) {
-            return self.learn_commit_index(context, view, commit_index);
+            return self.learn_commit_index(context, commit);
         }
         self.adopt_view(context, view, Some(view.node));
         self.election.backoff.observe_leader(context.now, from, self.member.role_of(from));
         if self.election.has_given_up_leader(context, &self.member, &self.catch_up) {
-            return self.learn_commit_index(context, view, commit_index);
+            return self.learn_commit_index(context, commit);
         }
         self.reads.grant(from, context.now);
-        self.learn_commit_index(context, view, commit_index);
+        self.learn_commit_index(context, commit);
         let (lacks_state, prefix) = (self.catch_up.lacks_state(&self.member), self.member.log().prefix());
         let incomplete_until = if lacks_state { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
         let checkpoint = self.peer_evidence.checkpoint().map(Box::new);

@@ -15,8 +15,8 @@ use crate::{
     ids::{Index, NodeId, View},
     interface::{Ignored, NodeEvent, StepDown},
     limits::{Limit, Limits},
-    message::{PeerMessage, Promise},
-    paxos::{Campaign, Outcome, Paxos},
+    message::PeerMessage,
+    paxos::{Campaign, Outcome, Paxos, PromiseChunk},
     replica::{
         Replica,
         leader::Leader,
@@ -77,7 +77,9 @@ impl Replica {
         self.catch_up.retry_omitted(context, &self.member);
     }
 
-    pub(crate) fn promise_received(&mut self, context: &mut StepContext, from: NodeId, promise: Promise) {
+    pub(crate) fn promise_received(&mut self, context: &mut StepContext, chunk: PromiseChunk) {
+        let from = chunk.sender();
+        let promise = chunk.promise();
         let storable_until = self.member.log().last().plus(self.member.options.limits.log_gap_entries as u64);
         let view = promise.view;
         if !self.member.paxos.collects(view) {
@@ -93,7 +95,7 @@ impl Replica {
             }
             return context.ignore(Ignored::OutOfRange);
         }
-        if let Err(why) = self.member.paxos.collect(from, promise) {
+        if let Err(why) = self.member.paxos.collect(chunk) {
             return context.ignore(why);
         }
         let Some(next) = self.member.paxos.unreported(from) else { return self.conclude_promises(context) };

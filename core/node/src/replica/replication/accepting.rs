@@ -1,13 +1,12 @@
 //! Whether a member has room for a proposal, and what it does with one that it cannot accept.
 
-use super::Accept;
 use crate::{
     batch::Batch,
-    ids::{Index, NodeId, View},
+    ids::{Digest, Index, NodeId, View},
     interface::Ignored,
     limits::Limit,
-    message::{AcceptDigest, PeerMessage, Quarantine},
-    paxos::{AfterSync, Diverged},
+    message::{PeerMessage, Quarantine},
+    paxos::{AfterSync, Diverged, LeaderCommit},
     replica::{
         Replica,
         catch_up::{compaction::is_gap_too_large, snapshot::offer_snapshot},
@@ -18,21 +17,37 @@ use crate::{
 use alloc::boxed::Box;
 
 impl Replica {
-    pub(crate) fn accept_received(&mut self, context: &mut StepContext, from: NodeId, accept: Accept) {
-        let Accept { view, index, batch, commit_index, coordinator } = accept;
+    pub(crate) fn accept_received(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        commit: LeaderCommit,
+        index: Index,
+        batch: Batch,
+        coordinator: NodeId,
+    ) {
+        let view = commit.view();
         if coordinator != from {
             return context.ignore(Ignored::Impostor);
         }
-        if self.admit_proposal(context, from, view, index, commit_index) {
+        if self.admit_proposal(context, from, commit, index) {
             self.election.detect_unheard_acceptance(context, &self.member, &self.withheld, from, view, index);
             self.store(context, view, index, batch, coordinator);
-            self.learn_commit_index(context, view, commit_index);
+            self.learn_commit_index(context, commit);
         }
     }
 
-    pub(crate) fn accept_digest_received(&mut self, context: &mut StepContext, from: NodeId, accept: AcceptDigest) {
-        let AcceptDigest { view, index, digest, commit_index, attempt } = accept;
-        if !self.admit_proposal(context, from, view, index, commit_index) {
+    pub(crate) fn accept_digest_received(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        commit: LeaderCommit,
+        index: Index,
+        digest: Digest,
+        attempt: u32,
+    ) {
+        let view = commit.view();
+        if !self.admit_proposal(context, from, commit, index) {
             return;
         }
         self.election.detect_unheard_acceptance(context, &self.member, &self.withheld, from, view, index);
@@ -45,28 +60,28 @@ impl Replica {
                 self.withheld.push(context.journal, AfterSync::new(Effect::Send { to: from, message }));
             }
         }
-        self.learn_commit_index(context, view, commit_index);
+        self.learn_commit_index(context, commit);
     }
 
-    /// Whether a proposal of `view`, sent by `from`, may be accepted now.
+    /// Whether a proposal in the view of `commit`, sent by `from`, may be accepted now.
     #[inline]
     pub(super) fn admit_proposal(
         &mut self,
         context: &mut StepContext,
         from: NodeId,
-        view: View,
+        commit: LeaderCommit,
         index: Index,
-        commit_index: Index,
     ) -> bool {
+        let view = commit.view();
         let is_within_gap = self.member.log().is_within_gap(index, self.catch_up.gap_max(&self.member));
         let is_in_range = is_within_gap
             && index > self.member.log().base()
             && !self.catch_up.is_too_far_behind(context, &self.member, index);
         if self.member.paxos.check_view(view).is_err()
             || !is_in_range
-            || is_disk_behind(context, &self.member, &self.withheld, view, index, commit_index)
+            || is_disk_behind(context, &self.member, &self.withheld, view, index, commit.commit_index())
         {
-            self.decline_proposal(context, from, view, index, commit_index);
+            self.decline_proposal(context, from, commit, index);
             return false;
         }
         self.observe_view(context, from, view);
@@ -76,14 +91,8 @@ impl Replica {
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
-    fn decline_proposal(
-        &mut self,
-        context: &mut StepContext,
-        from: NodeId,
-        view: View,
-        index: Index,
-        commit_index: Index,
-    ) {
+    fn decline_proposal(&mut self, context: &mut StepContext, from: NodeId, commit: LeaderCommit, index: Index) {
+        let view = commit.view();
         if view < self.member.promised() {
             return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
@@ -95,7 +104,7 @@ impl Replica {
             index > self.member.log().base() && self.catch_up.is_too_far_behind(context, &self.member, index);
         if context.at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap)) || is_too_far_behind {
             self.observe_view(context, from, view);
-            self.learn_commit_index(context, view, commit_index);
+            self.learn_commit_index(context, commit);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
             // is wider than `gap`, so every index up to `index - gap` is chosen.
             let window = if is_too_far_behind { self.member.paxos.configuration().window() } else { gap as u64 };
@@ -148,7 +157,7 @@ impl Replica {
         self.commit_if_covered(context, index);
         self.retire_proposals(context.now);
         self.member.paxos.finish_repair(context);
-        self.withheld.push(context.journal, acceptance.map(|proposal| Effect::Accepted { proposal, coordinator }));
+        self.withheld.push(context.journal, acceptance.map(|acceptance| Effect::Accepted { acceptance, coordinator }));
     }
 }
 

@@ -2,16 +2,16 @@
 //! what that commits, and the rest is [fetched](crate::replica::catch_up).
 
 use crate::{
-    ids::{Index, NodeId, View},
-    interface::{Ignored, Learned},
-    paxos::Proposal,
+    ids::{Index, NodeId},
+    interface::Ignored,
+    paxos::{Chosen, LeaderCommit, Proposal},
     replica::{Replica, step_context::StepContext},
     time::Time,
 };
 
 impl Replica {
-    pub(crate) fn chosen_received(&mut self, context: &mut StepContext, from: NodeId, chosen: Proposal) {
-        let Proposal { view, index, .. } = chosen;
+    pub(crate) fn chosen_received(&mut self, context: &mut StepContext, from: NodeId, chosen: Chosen) {
+        let Proposal { view, index, .. } = chosen.proposal();
         if index == Index::ZERO {
             return context.ignore(Ignored::OutOfRange);
         }
@@ -30,26 +30,26 @@ impl Replica {
             return context.ignore(Ignored::Duplicate);
         }
         self.member.paxos.record_chosen(index);
-        if self.member.paxos.holds(chosen) {
-            self.commit_chosen(context, chosen, Learned::Chosen);
+        if self.member.paxos.holds(chosen.proposal()) {
+            self.commit_chosen(context, chosen);
         } else {
             self.catch_up.fetch_if_missing(context, &self.member, from);
         }
     }
 
-    pub(super) fn commit_chosen(&mut self, context: &mut StepContext, chosen: Proposal, how: Learned) {
-        if !self.catch_up.defers_commit(&self.member, chosen.index) {
-            self.member.paxos.commit_chosen(context, chosen, how);
+    pub(super) fn commit_chosen(&mut self, context: &mut StepContext, chosen: Chosen) {
+        if !self.catch_up.defers_commit(&self.member, chosen.proposal().index) {
+            self.member.paxos.commit_chosen(context, chosen);
         }
         self.after_commit(context);
     }
 
-    /// Learns from the commit index in a message of `view`.
-    pub(crate) fn learn_commit_index(&mut self, context: &mut StepContext, view: View, commit_index: Index) {
-        let Some(covered) = self.member.paxos.record_advertised(view, commit_index) else { return };
+    /// Learns from the commit index in a message of a leader or a delegate.
+    pub(crate) fn learn_commit_index(&mut self, context: &mut StepContext, commit: LeaderCommit) {
+        let Some(covered) = self.member.paxos.record_advertised(commit) else { return };
         covered.for_each(|index| self.commit_if_covered(context, Index(index)));
         self.after_commit(context);
-        self.catch_up.fetch_if_missing(context, &self.member, view.node);
+        self.catch_up.fetch_if_missing(context, &self.member, commit.view().node);
     }
 
     /// Commits the batch at `index`, if a commit index that has arrived covers it.

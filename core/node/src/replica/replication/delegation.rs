@@ -16,15 +16,15 @@
 //! ([`super::latency`]). From the first retry on, every member is asked. A member that was left out learns from the
 //! commit index that it lacks an entry, and fetches that entry.
 
-use super::{Accept, Replication, latency::SUSPECTED, proposals::Flight};
+use super::{Replication, latency::SUSPECTED, proposals::Flight};
 use crate::{
     batch::Batch,
     configuration::WINDOW_MAX,
     ids::{Index, NodeId, NodeSet},
-    interface::{Ignored, Learned, NodeEvent},
+    interface::{Ignored, NodeEvent},
     message::PeerMessage,
     options::{Delegate, Participant},
-    paxos::Proposal,
+    paxos::{DelegatedProposal, LeaderCommit, Proposal, Vote},
     quorum::MEMBERS_MAX,
     replica::{
         Replica,
@@ -203,23 +203,32 @@ impl Replica {
             send_times.map(|sent| sent + retry_timeout).filter(|due| *due > context.now).min();
     }
 
-    pub(crate) fn delegation_received(&mut self, context: &mut StepContext, from: NodeId, accept: Accept) {
-        let Accept { view, index, batch, commit_index, .. } = accept;
+    pub(crate) fn delegation_received(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        commit: LeaderCommit,
+        delegated: DelegatedProposal,
+        batch: Batch,
+    ) {
+        let proposal = delegated.proposal();
+        let Proposal { view, index, .. } = proposal;
+        let commit_index = commit.commit_index();
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }
-        if !self.admit_proposal(context, from, view, index, commit_index) {
+        if !self.admit_proposal(context, from, commit, index) {
             return;
         }
-        let (me, proposal, running) =
-            (self.member.id, Proposal { view, index, digest: batch.digest() }, &self.replication.delegations);
+        let me = self.member.id;
+        let running = &self.replication.delegations;
         if running.len() as u64 >= WINDOW_MAX && !running.contains_key(&index) {
             return context.ignore(Ignored::OutOfRange);
         }
         // If the leader has sent this proposal before, some acceptances may have been counted already.
         let earlier =
             running.get(&index).map(|running| &running.flight.tally).filter(|tally| tally.proposal() == proposal);
-        let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.count_as_delegate(proposal));
+        let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.count_as_delegate(delegated));
         let holders = tally.accepted().with(me).with(from);
         let targets = self.replication.initial_acceptors(&self.member, &self.requests, context.now, holders);
         let flight = Flight::new(tally, context.now, me, targets);
@@ -231,12 +240,12 @@ impl Replica {
         context
             .send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
         self.store(context, view, index, batch, me);
-        self.learn_commit_index(context, view, commit_index);
+        self.learn_commit_index(context, commit);
     }
 
     /// Counts an acceptance of a proposal that this replica runs as a delegate.
-    pub(super) fn delegated_accepted(&mut self, context: &mut StepContext, from: NodeId, proposal: Proposal) {
-        let Proposal { view, index, digest } = proposal;
+    pub(super) fn delegated_accepted(&mut self, context: &mut StepContext, vote: Vote) {
+        let Proposal { view, index, digest } = vote.proposal();
         if view != self.member.promised() {
             return context.ignore(Ignored::OldView);
         }
@@ -244,15 +253,13 @@ impl Replica {
         let Some(flight) = flight.filter(|flight| flight.tally.proposal().digest == digest) else {
             return context.ignore(Ignored::NotProposed);
         };
-        if !self.member.paxos.count(context, &mut flight.tally, from, proposal) {
-            return;
-        }
+        let Some(chosen) = self.member.paxos.count(context, &mut flight.tally, vote) else { return };
         flight.measure(context.now, &mut self.replication.latency, &self.member.options);
         self.replication.delegations.remove(&index);
         let recipients =
             if self.member.options.explicit_commit { self.member.others() } else { NodeSet::only(view.node) };
         context.send(recipients.without(self.member.id), PeerMessage::Chosen { view, index, digest });
-        self.commit_chosen(context, proposal, Learned::Counted);
+        self.commit_chosen(context, chosen);
     }
 }
 

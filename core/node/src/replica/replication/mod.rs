@@ -40,11 +40,11 @@ use crate::{
     batch::Batch,
     flow_control::send_window::{Path, SendWindow},
     ids::{Digest, Index, NodeId, NodeSet, View},
-    interface::{Ignored, Learned, StepDown},
+    interface::{Ignored, StepDown},
     limits::Limit,
     message::{AcceptDigest, PeerMessage, Quarantine},
     options::Options,
-    paxos::{Diverged, Proposal, RecoveredBatch},
+    paxos::{Diverged, Proposal, RecoveredBatch, Vote},
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -275,24 +275,23 @@ impl Replica {
         self.store(context, view, index, batch, coordinator);
     }
 
-    pub(super) fn accepted_received(&mut self, context: &mut StepContext, from: NodeId, proposal: Proposal) {
+    pub(super) fn accepted_received(&mut self, context: &mut StepContext, vote: Vote) {
+        let proposal = vote.proposal();
         if !self.member.leads(proposal.view) {
-            return self.delegated_accepted(context, from, proposal);
+            return self.delegated_accepted(context, vote);
         }
-        self.replication.acknowledge(context.now, from, proposal.index);
+        self.replication.acknowledge(context.now, vote.voter(), proposal.index);
         let Some(flight) = self.replication.proposals.get_mut(proposal.index) else {
             return context.ignore(Ignored::NotProposed);
         };
-        if !self.member.paxos.count(context, &mut flight.tally, from, proposal) {
-            return;
-        }
+        let Some(chosen) = self.member.paxos.count(context, &mut flight.tally, vote) else { return };
         if self.member.options.selects_members_by_latency() {
             flight.measure(context.now, &mut self.replication.latency, &self.member.options);
         }
         if self.member.options.explicit_commit {
             self.replication.unannounced.push((proposal.index, proposal.digest));
         }
-        self.commit_chosen(context, proposal, Learned::Counted);
+        self.commit_chosen(context, chosen);
     }
 
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs

@@ -552,8 +552,8 @@ impl Replica {
         }
     }
 
-    pub(crate) fn hello_received(&mut self, context: &mut StepContext, from: NodeId, hello: Hello) {
-        if let Some(why) = reason_to_reject(context, &self.member, from, &hello) {
+    pub(crate) fn hello_received(&mut self, context: &mut StepContext, from: NodeId, hello: &Hello) {
+        if let Some(why) = reason_to_reject(context, &self.member, from, hello) {
             if why == LinkRejection::Disk {
                 self.member.links.emptied_members.insert(from);
                 self.complete_bootstrap(context, false);
@@ -582,12 +582,12 @@ impl Replica {
         if self.detect_fork(context, from, Some(hello.nonce), hello.prefix) {
             return;
         }
-        if let Some(why) = self.peer_evidence.judge_self(context, &self.member, &hello) {
-            return self.accused(context, &hello, why);
+        if let Some(why) = self.peer_evidence.judge_self(context, &self.member, hello) {
+            return self.accused(context, hello, why);
         }
         self.peer_evidence.known_forks.remove(from);
-        let is_learner = self.member.links.is_learner(from, &hello);
-        let is_newly_bound = self.member.links.record_hello(from, &hello, context.now);
+        let is_learner = self.member.links.is_learner(from, hello);
+        let is_newly_bound = self.member.links.record_hello(from, hello, context.now);
         if is_newly_bound {
             context.emit_event(NodeEvent::Verified { peer: from, incarnation: hello.incarnation });
         }
@@ -599,7 +599,7 @@ impl Replica {
         } else {
             self.bootstrap(context, None);
         }
-        self.peer_evidence.observe_hello(context, &self.member, &hello);
+        self.peer_evidence.observe_hello(context, &self.member, hello);
         self.complete_bootstrap(context, hello.complete);
         if self.member.paxos.has_recovered() {
             self.update_capacities();
