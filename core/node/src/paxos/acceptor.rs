@@ -24,7 +24,7 @@
 //! *intact* if it has no `unknown` either. The promise has six copies, and a disk that has lost them never votes again
 //! (H11, H12).
 
-use super::{Acceptance, Diverged, Paxos, Proposal, Recorder, durable::AfterSync};
+use super::{Acceptance, Diverged, Paxos, Proposal, Proposer, Recorder, RoleState, durable::AfterSync};
 use crate::{
     batch::Batch,
     ids::{Index, View},
@@ -43,7 +43,7 @@ pub(super) struct Loss {
     repair_target: Option<Index>,
 }
 
-impl Paxos {
+impl<R: RoleState> Paxos<R> {
     // ---- Phase 1.
 
     pub fn promised(&self) -> View {
@@ -67,15 +67,17 @@ impl Paxos {
         }
     }
 
-    /// Promises `view`: nothing below it is accepted or proposed from now on.
-    pub fn promise(&mut self, recorder: &mut impl Recorder, view: View) {
+    /// Promises `view`: nothing below it is accepted or proposed from now on. Returns the role that this
+    /// [ends](Paxos::resign).
+    #[must_use]
+    pub fn promise(&mut self, recorder: &mut impl Recorder, view: View) -> Proposer<R> {
         assert!(view > self.promised, "no_higher_promise: a promise only rises");
         assert!(view.epoch() == self.epoch, "a member promises only in the epoch that it has entered");
         self.promised = view;
-        self.resign();
         recorder.journal().promise(view);
         self.promise_ticket = recorder.journal().ticket();
         recorder.emit_event(NodeEvent::Promised { view });
+        self.resign()
     }
 
     /// Answers `Prepare` of `view` with at most `entries_max` entries from `from` on. Of a batch that `omits` selects,

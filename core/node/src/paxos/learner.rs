@@ -11,7 +11,7 @@
 //! The commit index is the end of the committed entries without a gap. A commit need not be durable: the acceptances
 //! of the quorum are, so a member that forgets a commit learns it again.
 
-use super::{Chosen, Diverged, FetchedBatch, LeaderCommit, Paxos, Proposal, Recorder};
+use super::{Chosen, Diverged, FetchedBatch, LeaderCommit, Paxos, Proposal, Recorder, RoleState};
 use crate::{
     batch::Batch,
     history::ConfigurationHistory,
@@ -42,7 +42,7 @@ impl Learner {
     }
 }
 
-impl Paxos {
+impl<R: RoleState> Paxos<R> {
     // ---- Chosen indexes.
 
     /// Everything up to this index is chosen. The batches may still be missing here.

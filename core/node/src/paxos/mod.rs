@@ -29,7 +29,7 @@
 //! 2. A member that has promised nothing higher promises that view, and reports its log ([`Paxos::report`]).
 //! 3. With the reports of a phase 1 quorum, the candidate picks for each index the batch that was accepted in the
 //!    highest view, or else a no-op ([`Paxos::lead`]). These indexes are its *recovered range*.
-//! 4. The leader proposes those batches again in its own view, and new batches after them ([`Paxos::propose`]).
+//! 4. The leader proposes those batches again in its own view, and new batches after them ([`Paxos::next_slot`]).
 //! 5. A member accepts a proposal of the view that it has promised ([`Paxos::accept`]).
 //! 6. The acceptances of a phase 2 quorum choose the batch ([`Paxos::count`]). The members then [commit](learner) it.
 //!
@@ -97,17 +97,16 @@ use crate::{
 use acceptor::Loss;
 use alloc::boxed::Box;
 use learner::Learner;
-use proposer::Proposer;
 
 pub use durable::{AfterSync, SyncQueue};
 pub use evidence::{
     Acceptance, Chosen, Content, DelegatedProposal, FetchedBatch, Inbox, LeaderCommit, PromiseChunk, Received, Vote,
 };
-pub use proposer::{Campaign, Outcome, RecoveredBatch, Tally, Wanted};
+pub use proposer::{Campaign, Leadership, Outcome, Proposer, RecoveredBatch, RoleState, Tally, Wanted};
 
 /// The state of one member in all three roles of Paxos.
 #[derive(Clone, Debug)]
-pub struct Paxos {
+pub struct Paxos<R: RoleState> {
     me: NodeId,
     /// The epoch in which this member votes, the first index that it decides, and its quorums and window.
     epoch: Epoch,
@@ -121,7 +120,7 @@ pub struct Paxos {
     loss: Option<Loss>,
     /// Whether the snapshot is damaged, and with it the state up to the base of the log.
     has_lost_state: bool,
-    proposer: Proposer,
+    proposer: Proposer<R>,
     learner: Learner,
 }
 
@@ -143,7 +142,7 @@ pub trait Recorder {
     fn emit_event(&mut self, node_event: NodeEvent);
 }
 
-impl Paxos {
+impl<R: RoleState> Paxos<R> {
     /// The state after a start: the promise and the log from the disk, and no candidacy or leadership. The journal
     /// syncs what it has read, and `ticket` covers that (H7).
     pub fn restart(
@@ -167,7 +166,7 @@ impl Paxos {
             log,
             loss: None,
             has_lost_state: recovered.snapshot.is_none() && recovered.base > Index::ZERO,
-            proposer: Proposer::Idle,
+            proposer: Proposer::Follower,
             learner: Learner::new(recovered.commit_index, epoch.first),
         };
         paxos.doubt(recovered.lost_through);
@@ -203,15 +202,17 @@ impl Paxos {
     }
 
     /// Enters the epoch that follows the commit index, so all earlier epochs are committed here. The caller then
-    /// promises `view`, or campaigns for it. `is_removed` says that this disk has lost its vote.
-    pub fn enter(&mut self, recorder: &mut impl Recorder, view: View, is_removed: bool) {
+    /// promises `view`, or campaigns for it. `is_removed` says that this disk has lost its vote. Returns the
+    /// role that this [ends](Paxos::resign).
+    #[must_use]
+    pub fn enter(&mut self, recorder: &mut impl Recorder, view: View, is_removed: bool) -> Proposer<R> {
         let EpochConfiguration { epoch, first, configuration, disks, .. } =
             self.log.history().epoch_after(self.log.commit_index()).clone();
         assert!(view.epoch() == epoch, "earlier_epochs_over: the view belongs to the next epoch");
         assert!(self.learner.recorded.next() >= first, "a restart in the new epoch must find the old one committed");
         recorder.journal().enter(view, EnteredEpoch { first, draft: configuration.spec().clone(), disks, is_removed });
         (self.epoch, self.epoch_start, self.configuration) = (epoch, first, configuration);
-        self.resign();
+        self.resign()
     }
 }
 

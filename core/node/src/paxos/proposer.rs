@@ -3,6 +3,9 @@
 //! Each view belongs to one member. That member opens only views above its promise, and the new promise is durable
 //! before `Prepare` leaves. So no view is led twice, not even after a crash. A leader gives each index one batch.
 //! So a view and an index determine the batch, and the leader may send a proposal before its own disk has synced.
+//!
+//! [`Proposer`] is the only record of a member's role. The replica's own state for a role, such as a leader's
+//! heartbeats, is stored inside it ([`RoleState`]). So that state exists exactly as long as the role does.
 
 use super::{
     Chosen, DelegatedProposal, Diverged, Paxos, PromiseChunk, Proposal, Recorder, Vote,
@@ -13,18 +16,29 @@ use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, NodeEvent},
+    quorum::QuorumSystem,
 };
-use alloc::collections::{BTreeMap, VecDeque};
-use core::mem;
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+};
+use core::{fmt::Debug, mem, ops::Deref};
 
-/// What this member does in the view that it has promised.
+/// The state that the caller keeps for each role. No rule of Paxos depends on it.
+pub trait RoleState {
+    type PreCandidate: Clone + Debug;
+    type Candidate: Clone + Debug;
+    type Leader: Clone + Debug;
+}
+
+/// The role of this member in the view that it has promised.
 #[derive(Clone, Debug)]
-pub(super) enum Proposer {
-    Idle,
-    /// The promise of its own view is not durable yet.
-    Syncing,
-    Candidate(Candidacy),
-    Leader(Leadership),
+pub enum Proposer<R: RoleState> {
+    Follower,
+    /// A follower that asks its peers whether it could win an election.
+    PreCandidate(R::PreCandidate),
+    Candidate(Box<Candidacy<R::Candidate>>),
+    Leader(Box<Leadership<R::Leader>>),
 }
 
 /// The result of [`Paxos::campaign`], for [`Paxos::prepare`].
@@ -37,8 +51,25 @@ pub struct Campaign {
     known_chosen: Index,
 }
 
+/// The state of a candidate. It dereferences to the caller's part of that state.
 #[derive(Clone, Debug)]
-pub(super) struct Candidacy {
+pub struct Candidacy<C> {
+    /// `None` until the promise of its own view is durable.
+    phase1: Option<Phase1>,
+    state: C,
+}
+
+impl<C> Deref for Candidacy<C> {
+    type Target = C;
+
+    fn deref(&self) -> &C {
+        &self.state
+    }
+}
+
+/// The promises that a candidate has collected since it sent `Prepare`.
+#[derive(Clone, Debug)]
+struct Phase1 {
     campaign: Campaign,
     replies: BTreeMap<NodeId, PromiseReply>,
 }
@@ -53,12 +84,15 @@ pub enum Outcome {
     /// It needs a snapshot. This member has compacted its log; if it sends none, the caller asks the others.
     Install(NodeId),
     Fetch(Wanted),
-    /// It leads, by the promises of these members.
-    Elected(NodeSet),
+    Elected,
 }
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct Leadership {
+/// The state of a leader. It dereferences to the caller's part of that state.
+///
+/// Only [`Paxos::lead`] creates it, and it ends with the view. So a function that takes `&Leadership` runs only at a
+/// leader.
+#[derive(Clone, Debug)]
+pub struct Leadership<L> {
     /// The index of the next proposal.
     next: Index,
     /// The digests of the proposals right below `next`. They include all that are above the commit index.
@@ -69,6 +103,16 @@ pub(super) struct Leadership {
     has_recovered: bool,
     /// Whether other members count too, and so may know before the leader that a batch is chosen.
     has_delegated: bool,
+    state: L,
+}
+
+impl<L> Deref for Leadership<L> {
+    type Target = L;
+
+    #[inline(always)]
+    fn deref(&self) -> &L {
+        &self.state
+    }
 }
 
 /// What phase 1 has picked for one index.
@@ -79,13 +123,75 @@ pub struct RecoveredBatch {
     pub is_chosen: bool,
 }
 
-impl Leadership {
+impl<L> Leadership<L> {
+    /// The index of this leader's next proposal.
+    pub fn next_index(&self) -> Index {
+        self.next
+    }
+
+    /// What phase 1 has picked for the next index; `None` above the recovered range, where any batch is safe.
+    #[inline]
+    pub fn next_recovered(&self) -> Option<&RecoveredBatch> {
+        self.plan.front()
+    }
+
+    /// Whether a read that waits for `index` sees every batch that any member has executed, unless a later view exists.
+    pub fn covers_commits(&self, index: Index, commit_index: Index) -> bool {
+        self.has_recovered && (index.next() == self.next || !self.has_delegated && index == commit_index)
+    }
+
     /// The one batch of this view at `index`, unless the index is committed long since or not reached yet.
     fn digest(&self, index: Index) -> Option<Digest> {
         match index.0.checked_sub(self.next.0) {
             Some(ahead) => self.plan.get(usize::try_from(ahead).ok()?).map(|picked| picked.batch.digest()),
             None => self.proposed.iter().nth_back(usize::try_from(self.next.0 - index.0 - 1).ok()?).copied(),
         }
+    }
+}
+
+/// A leader's permission to propose one batch at its next index, which is within the window and the epoch.
+///
+/// A slot borrows [`Paxos`] exclusively, so the member cannot lose its leadership before it has used the slot.
+#[derive(Debug)]
+pub struct Slot<'a, L> {
+    leadership: &'a mut Leadership<L>,
+    view: View,
+    commit_index: Index,
+}
+
+impl<L> Slot<'_, L> {
+    pub fn index(&self) -> Index {
+        self.leadership.next
+    }
+
+    /// The batch that must be proposed in this slot, if it belongs to the recovered range.
+    pub fn recovered(&self) -> Option<&RecoveredBatch> {
+        self.leadership.next_recovered()
+    }
+
+    pub fn leader_mut(&mut self) -> &mut L {
+        &mut self.leadership.state
+    }
+
+    /// Gives the index to the batch with this digest. The caller sends the proposal, and accepts it here too.
+    pub fn propose(self, recorder: &mut impl Recorder, digest: Digest) -> Tally {
+        let recovered = self.recovered().is_some();
+        let proposal @ Proposal { view, index, .. } = self.take_index(digest);
+        recorder.emit_event(NodeEvent::Proposed { view, index, digest, recovered });
+        Tally::new(proposal)
+    }
+
+    fn take_index(self, digest: Digest) -> Proposal {
+        let Self { leadership, view, commit_index } = self;
+        let picked = leadership.plan.pop_front();
+        assert!(picked.is_none_or(|it| it.batch.digest() == digest), "follows_phase1: the picked batch is proposed");
+        let index = leadership.next;
+        leadership.next = index.next();
+        leadership.proposed.push_back(digest);
+        while leadership.proposed.len() as u64 > index.0.saturating_sub(commit_index.0) {
+            leadership.proposed.pop_front();
+        }
+        Proposal { view, index, digest }
     }
 }
 
@@ -120,7 +226,34 @@ impl Tally {
     }
 }
 
-impl Paxos {
+impl<R: RoleState> Paxos<R> {
+    // ---- The role.
+
+    #[inline(always)]
+    pub fn role(&self) -> &Proposer<R> {
+        &self.proposer
+    }
+
+    #[inline(always)]
+    pub fn leader(&self) -> Option<&Leadership<R::Leader>> {
+        if let Proposer::Leader(leadership) = &self.proposer { Some(leadership) } else { None }
+    }
+
+    /// The caller's part of the leader's state, if this member leads.
+    #[inline(always)]
+    pub fn leader_mut(&mut self) -> Option<&mut R::Leader> {
+        if let Proposer::Leader(leadership) = &mut self.proposer { Some(&mut leadership.state) } else { None }
+    }
+
+    pub fn pre_candidate_mut(&mut self) -> Option<&mut R::PreCandidate> {
+        if let Proposer::PreCandidate(state) = &mut self.proposer { Some(state) } else { None }
+    }
+
+    /// Makes this member a pre-candidate. Like [`Paxos::resign`], that is safe at any time.
+    pub fn begin_pre_vote(&mut self, state: R::PreCandidate) {
+        self.proposer = Proposer::PreCandidate(state);
+    }
+
     // ---- Phase 1.
 
     /// A leader needs the state, and the entries of earlier epochs: the voters of this epoch cannot decide those.
@@ -129,39 +262,49 @@ impl Paxos {
     }
 
     /// Promises a new view of this member.
-    pub fn campaign(&mut self, recorder: &mut impl Recorder, view: View) -> AfterSync<Campaign> {
+    pub fn campaign(&mut self, recorder: &mut impl Recorder, view: View, state: R::Candidate) -> AfterSync<Campaign> {
         assert!(view.node == self.me, "new_view: a candidate owns its view");
         assert!(self.may_campaign(), "after_earlier_epochs: a candidate has their entries, and the state");
-        self.promise(recorder, view);
-        self.proposer = Proposer::Syncing;
+        _ = self.promise(recorder, view);
+        self.proposer = Proposer::Candidate(Box::new(Candidacy { phase1: None, state }));
         AfterSync::new(Campaign { view, from: self.log.commit_index().next(), known_chosen: self.known_commit_index() })
     }
 
     /// Begins to collect promises. Returns the first index for `Prepare`; `None` if the candidacy has ended meanwhile.
     pub fn prepare(&mut self, recorder: &mut impl Recorder, campaign: Campaign) -> Option<Index> {
-        (matches!(self.proposer, Proposer::Syncing) && campaign.view == self.promised).then(|| {
-            self.proposer = Proposer::Candidate(Candidacy { campaign, replies: BTreeMap::new() });
-            recorder.emit_event(NodeEvent::Candidate { view: campaign.view });
-            campaign.from
-        })
+        let Proposer::Candidate(candidacy) = &mut self.proposer else { return None };
+        if candidacy.phase1.is_some() || campaign.view != self.promised {
+            return None;
+        }
+        candidacy.phase1 = Some(Phase1 { campaign, replies: BTreeMap::new() });
+        recorder.emit_event(NodeEvent::Candidate { view: campaign.view });
+        Some(campaign.from)
+    }
+
+    fn phase1(&self) -> Option<&Phase1> {
+        if let Proposer::Candidate(candidacy) = &self.proposer { candidacy.phase1.as_ref() } else { None }
+    }
+
+    fn phase1_mut(&mut self) -> Option<&mut Phase1> {
+        if let Proposer::Candidate(candidacy) = &mut self.proposer { candidacy.phase1.as_mut() } else { None }
     }
 
     pub fn is_candidate(&self) -> bool {
-        matches!(self.proposer, Proposer::Syncing | Proposer::Candidate(_))
+        matches!(self.proposer, Proposer::Candidate(_))
     }
 
     /// Whether `Prepare` of `view` is sent, and its answers still count.
     pub fn collects(&self, view: View) -> bool {
-        matches!(self.proposer, Proposer::Candidate(_)) && view == self.promised
+        self.phase1().is_some() && view == self.promised
     }
 
     pub fn has_heard(&self, peer: NodeId) -> bool {
-        matches!(&self.proposer, Proposer::Candidate(candidacy) if candidacy.replies.contains_key(&peer))
+        self.phase1().is_some_and(|phase1| phase1.replies.contains_key(&peer))
     }
 
     /// The first index that `peer` has yet to report; `None` if it owes nothing.
     pub fn unreported(&self, peer: NodeId) -> Option<Index> {
-        let Proposer::Candidate(Candidacy { campaign, replies }) = &self.proposer else { return None };
+        let Phase1 { campaign, replies } = self.phase1()?;
         replies.get(&peer).map_or(Some(campaign.from), |answer| (!answer.complete).then_some(answer.covered))
     }
 
@@ -169,11 +312,12 @@ impl Paxos {
     pub fn collect(&mut self, chunk: PromiseChunk) -> Result<(), Ignored> {
         let from = chunk.sender();
         let promise = chunk.into_promise();
-        let (true, Proposer::Candidate(candidacy)) = (self.collects(promise.view), &mut self.proposer) else {
+        if !self.collects(promise.view) {
             return Err(Ignored::Unsolicited);
-        };
-        let first = candidacy.campaign.from;
-        candidacy
+        }
+        let phase1 = self.phase1_mut().ok_or(Ignored::Unsolicited)?;
+        let first = phase1.campaign.from;
+        phase1
             .replies
             .entry(from)
             .or_insert_with(|| PromiseReply { covered: first, ..PromiseReply::default() })
@@ -182,14 +326,20 @@ impl Paxos {
 
     /// Records that `peer` has no snapshot to send. Returns whether that concerns a candidacy.
     pub fn peer_has_lost_state(&mut self, peer: NodeId) -> bool {
-        let Proposer::Candidate(candidacy) = &mut self.proposer else { return false };
-        candidacy.replies.get_mut(&peer).map(|answer| answer.has_lost_state = true).is_some()
+        let Some(phase1) = self.phase1_mut() else { return false };
+        phase1.replies.get_mut(&peer).map(|answer| answer.has_lost_state = true).is_some()
     }
 
     /// Becomes the leader if the answers decide every index above the commit index. `fetched` supplies the bytes of
-    /// batches that the answers name only by their digests.
-    pub fn lead(&mut self, recorder: &mut impl Recorder, fetched: &BTreeMap<Index, Batch>) -> Outcome {
-        let Proposer::Candidate(Candidacy { campaign, replies }) = &self.proposer else { return Outcome::Wait };
+    /// batches that the answers name only by their digests. `new_leader` builds the caller's state from the quorums
+    /// and the members that have promised.
+    pub fn lead(
+        &mut self,
+        recorder: &mut impl Recorder,
+        fetched: &BTreeMap<Index, Batch>,
+        new_leader: impl FnOnce(&QuorumSystem, NodeSet) -> R::Leader,
+    ) -> Outcome {
+        let Some(Phase1 { campaign, replies }) = self.phase1() else { return Outcome::Wait };
         let (view, first, quorums) = (campaign.view, self.log.commit_index().next(), self.configuration.quorums());
         let mut replies = replies.clone();
         replies.retain(|_, answer| answer.complete);
@@ -221,79 +371,59 @@ impl Paxos {
             return Outcome::Wait;
         }
         recorder.emit_event(NodeEvent::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });
-        self.proposer = Proposer::Leader(Leadership { next: first, plan, ..Leadership::default() });
-        Outcome::Elected(promisers)
+        self.proposer = Proposer::Leader(Box::new(Leadership {
+            next: first,
+            proposed: VecDeque::new(),
+            plan,
+            has_recovered: false,
+            has_delegated: false,
+            state: new_leader(quorums, promisers),
+        }));
+        Outcome::Elected
     }
 
     /// Gives up the candidacy or the leadership. That is safe at any time, and there is no way back into the view.
-    pub fn resign(&mut self) {
-        self.proposer = Proposer::Idle;
+    /// Returns the role that has ended, so that the caller can clean up after it.
+    #[must_use]
+    #[inline]
+    pub fn resign(&mut self) -> Proposer<R> {
+        mem::replace(&mut self.proposer, Proposer::Follower)
     }
 
     // ---- Phase 2.
 
-    fn leadership(&self) -> Option<&Leadership> {
-        if let Proposer::Leader(leadership) = &self.proposer { Some(leadership) } else { None }
-    }
-
-    fn leadership_mut(&mut self) -> &mut Leadership {
-        if let Proposer::Leader(leadership) = &mut self.proposer { leadership } else { panic!("is_leader") }
-    }
-
     pub fn is_leader(&self) -> bool {
-        self.leadership().is_some()
-    }
-
-    /// The index of this leader's next proposal.
-    pub fn next_index(&self) -> Index {
-        self.leadership().expect("is_leader: only a leader proposes").next
+        self.leader().is_some()
     }
 
     /// Whether the next index is within the window (H9) and the epoch (H10). A change of the configuration takes effect
     /// one window after its index, so the window ensures that a leader knows the boundary in time.
     #[inline]
     pub fn may_propose(&self) -> bool {
-        self.leadership().is_some_and(|&Leadership { next, .. }| {
+        self.leader().is_some_and(|&Leadership { next, .. }| {
             next <= self.log.commit_index().plus(self.configuration.window())
                 && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
         })
     }
 
-    /// What phase 1 has picked for the next index; `None` above the recovered range, where any batch is safe.
+    /// The slot for the next proposal; `None` unless this member [may propose](Paxos::may_propose).
     #[inline]
-    pub fn next_recovered(&self) -> Option<&RecoveredBatch> {
-        self.leadership()?.plan.front()
-    }
-
-    /// Gives the next index to the batch with this digest. The caller sends the proposal, and accepts it here too.
-    pub fn propose(&mut self, recorder: &mut impl Recorder, digest: Digest) -> Tally {
-        let recovered = self.next_recovered().is_some();
-        let proposal @ Proposal { view, index, .. } = self.take_index(digest);
-        recorder.emit_event(NodeEvent::Proposed { view, index, digest, recovered });
-        Tally::new(proposal)
-    }
-
-    /// Commits the next batch of the recovered range without a vote, because phase 1 has shown that it is chosen.
-    pub fn commit_recovered(&mut self, recorder: &mut impl Recorder) -> Result<Tally, Diverged> {
-        let picked = self.next_recovered().filter(|picked| picked.is_chosen);
-        let batch = picked.expect("known_chosen: any other batch needs a vote").batch.clone();
-        let proposal = self.take_index(batch.digest());
-        self.commit_batch(recorder, proposal.index, &batch, Learned::Recovered)?;
-        Ok(Tally { is_chosen: true, ..Tally::new(proposal) })
-    }
-
-    fn take_index(&mut self, digest: Digest) -> Proposal {
-        assert!(self.may_propose(), "within_window, within_boundary: only a leader proposes, and not too far");
-        let (commit_index, leadership) = (self.log.commit_index(), self.leadership_mut());
-        let picked = leadership.plan.pop_front();
-        assert!(picked.is_none_or(|it| it.batch.digest() == digest), "follows_phase1: the picked batch is proposed");
-        let index = leadership.next;
-        leadership.next = index.next();
-        leadership.proposed.push_back(digest);
-        while leadership.proposed.len() as u64 > index.0.saturating_sub(commit_index.0) {
-            leadership.proposed.pop_front();
+    pub fn next_slot(&mut self) -> Option<Slot<'_, R::Leader>> {
+        if !self.may_propose() {
+            return None;
         }
-        Proposal { view: self.promised, index, digest }
+        let Proposer::Leader(leadership) = &mut self.proposer else { return None };
+        Some(Slot { leadership, view: self.promised, commit_index: self.log.commit_index() })
+    }
+
+    /// Commits the next batch of the recovered range without a vote, if phase 1 has shown that it is chosen. Returns
+    /// `None` if there is no such batch, or no slot for it.
+    pub fn commit_recovered(&mut self, recorder: &mut impl Recorder) -> Result<Option<Tally>, Diverged> {
+        let Some(slot) = self.next_slot() else { return Ok(None) };
+        let Some(RecoveredBatch { batch, is_chosen: true }) = slot.recovered().cloned() else { return Ok(None) };
+        let proposal = slot.take_index(batch.digest());
+        self.commit_batch(recorder, proposal.index, &batch, Learned::Recovered)?;
+        Ok(Some(Tally { is_chosen: true, ..Tally::new(proposal) }))
     }
 
     /// Whether this member campaigns or leads, and has not proposed this batch. Then a clone of it uses the same view.
@@ -305,7 +435,9 @@ impl Paxos {
     /// quorum has accepted is a fact about the acceptors. So several members may count one proposal, and each may
     /// crash.
     pub fn delegate(&mut self) {
-        self.leadership_mut().has_delegated = true;
+        if let Proposer::Leader(leadership) = &mut self.proposer {
+            leadership.has_delegated = true;
+        }
     }
 
     pub fn count_as_delegate(&self, delegated: DelegatedProposal) -> Tally {
@@ -336,35 +468,33 @@ impl Paxos {
     /// Whether the recovered range, and whatever was proposed after it, has just become committed.
     #[inline]
     pub fn may_finish_recovery(&self) -> bool {
-        self.leadership().is_some_and(|leadership| {
+        self.leader().is_some_and(|leadership| {
             let end = leadership.next.plus(leadership.plan.len() as u64);
             !leadership.has_recovered && self.log.commit_index().next() >= end
         })
     }
 
     /// From now on the commit index covers everything that an earlier view has chosen, or ever will.
-    pub fn finish_recovery(&mut self) {
-        assert!(self.may_finish_recovery(), "has_recovered: the recovered range is committed");
-        self.leadership_mut().has_recovered = true;
+    /// Returns the caller's state of the leader. Does nothing unless [`Paxos::may_finish_recovery`] is true.
+    pub fn finish_recovery(&mut self) -> Option<&mut R::Leader> {
+        if !self.may_finish_recovery() {
+            return None;
+        }
+        let Proposer::Leader(leadership) = &mut self.proposer else { return None };
+        leadership.has_recovered = true;
+        Some(&mut leadership.state)
     }
 
     /// Whether this member leads, and has committed its recovered range.
     #[inline]
     pub fn has_recovered(&self) -> bool {
-        self.leadership().is_some_and(|leadership| leadership.has_recovered)
+        self.leader().is_some_and(|leadership| leadership.has_recovered)
     }
 
     /// The commit index for this leader's messages, zero until it has recovered. It says: up to here, what *this view*
     /// has proposed is chosen. That stays true because an [overtaken](Paxos::is_overtaken_by) leader resigns.
     pub fn advertised_commit_index(&self) -> Index {
         if self.has_recovered() { self.log.commit_index() } else { Index::ZERO }
-    }
-
-    /// Whether a read that waits for `index` sees every batch that any member has executed, unless a later view exists.
-    pub fn covers_commits(&self, index: Index) -> bool {
-        self.leadership().is_some_and(|it| {
-            it.has_recovered && (index.next() == it.next || !it.has_delegated && index == self.log.commit_index())
-        })
     }
 
     /// The arguments of [`Paxos::set_repair_target`], if this member can give them.
@@ -375,6 +505,6 @@ impl Paxos {
     /// Whether this member leads, and a batch that is chosen at `index` proves that a later view exists: the leader has
     /// another batch there, or none yet (H1). If a later view chose the same batch, all that this one says stays true.
     pub fn is_overtaken_by(&self, index: Index, digest: Digest) -> bool {
-        index > self.log.commit_index() && self.leadership().is_some_and(|it| it.digest(index) != Some(digest))
+        index > self.log.commit_index() && self.leader().is_some_and(|it| it.digest(index) != Some(digest))
     }
 }

@@ -14,7 +14,17 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-impl Paxos {
+/// The tests keep nothing but the members that have elected a leader.
+#[derive(Clone, Debug)]
+pub(crate) struct TestState;
+
+impl RoleState for TestState {
+    type PreCandidate = ();
+    type Candidate = ();
+    type Leader = NodeSet;
+}
+
+impl<R: RoleState> Paxos<R> {
     /// Spares a test the changes that lead to this epoch.
     pub(crate) fn skip_to_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
@@ -42,14 +52,14 @@ fn configuration() -> Configuration {
     Configuration::new(ConfigurationSpec { members, window: 2, ..ConfigurationSpec::default() }).unwrap()
 }
 
-pub(crate) struct Voter {
-    pub(crate) paxos: Paxos,
+pub(crate) struct Voter<R: RoleState = TestState> {
+    pub(crate) paxos: Paxos<R>,
     pub(crate) journal: Journal,
     disk: RamDisk,
     inbox: Inbox,
 }
 
-impl Voter {
+impl<R: RoleState> Voter<R> {
     pub(crate) fn new(id: u8) -> Self {
         let mut disk = RamDisk::default();
         journal::format(NodeId(id), DataDirectoryId(1), &configuration()).iter().for_each(|it| drop(disk.perform(it)));
@@ -65,7 +75,9 @@ impl Voter {
         let inbox = Inbox::new(&recovered);
         Self { paxos: Paxos::restart(recovered, history, epoch, journal.ticket()), journal, disk, inbox }
     }
+}
 
+impl Voter {
     fn restart(self, corruption: fn(&mut Recovered)) -> Self {
         Self::open(self.paxos.me, self.disk, corruption)
     }
@@ -88,16 +100,16 @@ impl Voter {
     }
 
     fn campaign(&mut self, round: u64) {
-        let campaign = self.paxos.campaign(&mut self.journal, view(round, self.paxos.me.0));
+        let campaign = self.paxos.campaign(&mut self.journal, view(round, self.paxos.me.0), ());
         let campaign = self.sync(campaign);
         self.paxos.prepare(&mut self.journal, campaign).unwrap();
     }
 
     fn send_request(&mut self, other: &mut Voter) -> Outcome {
-        other.paxos.promise(&mut other.journal, self.paxos.promised);
+        _ = other.paxos.promise(&mut other.journal, self.paxos.promised);
         let (report, _) = other.paxos.report(self.paxos.promised, Index(1), usize::MAX, |_| false);
         self.collect(other.paxos.me, other.sync(report)).unwrap();
-        self.paxos.lead(&mut self.journal, &BTreeMap::new())
+        self.paxos.lead(&mut self.journal, &BTreeMap::new(), |_, promisers| promisers)
     }
 
     fn accept(&mut self, view: View, number: u64) -> Result<Vote, Diverged> {
@@ -140,11 +152,11 @@ impl Voter {
     }
 
     fn propose(&mut self, number: u64) -> Tally {
-        self.paxos.propose(&mut self.journal, batch(number).digest())
+        self.paxos.next_slot().unwrap().propose(&mut self.journal, batch(number).digest())
     }
 
     fn picked(&self) -> Option<Batch> {
-        self.paxos.next_recovered().map(|picked| picked.batch.clone())
+        self.paxos.leader()?.next_recovered().map(|picked| picked.batch.clone())
     }
 }
 
@@ -152,7 +164,8 @@ impl Voter {
 fn chosen() -> [Voter; 3] {
     let [mut n0, mut n1, n2] = [0, 1, 2].map(Voter::new);
     n0.campaign(1);
-    assert_eq!(n0.send_request(&mut n1), Outcome::Elected(NodeSet::only(NodeId(0)).with(NodeId(1))));
+    assert_eq!(n0.send_request(&mut n1), Outcome::Elected);
+    assert_eq!(n0.paxos.leader_mut().copied(), Some(NodeSet::only(NodeId(0)).with(NodeId(1))));
     let mut tally = n0.propose(7);
     let (own, other) = (n0.accept(view(1, 0), 7).unwrap(), n1.accept(view(1, 0), 7).unwrap());
     let Proposal { index, digest, .. } = other.proposal();
@@ -200,8 +213,8 @@ fn news_of_a_later_view_commits_no_older_acceptance() {
 #[test]
 #[should_panic = "quorum_accepted"]
 fn own_acceptance_is_no_vote_before_the_sync() {
-    let mut n1 = Voter::new(1);
-    n1.paxos.promise(&mut n1.journal, view(1, 0));
+    let mut n1: Voter = Voter::new(1);
+    _ = n1.paxos.promise(&mut n1.journal, view(1, 0));
     let acceptance = n1.paxos.accept(&mut n1.journal, view(1, 0), Index(1), batch(7)).unwrap();
     _ = acceptance.map(|acceptance| acceptance.into_vote(&n1.journal));
 }
@@ -218,10 +231,17 @@ fn acceptance_needs_a_promise() {
 }
 
 #[test]
-#[should_panic = "within_window"]
 fn leader_keeps_to_its_window() {
     let [mut n0, ..] = chosen();
-    _ = [8, 9].map(|number| n0.propose(number));
+    n0.propose(8);
+    assert!(n0.paxos.next_slot().is_none());
+}
+
+#[test]
+fn promise_ends_the_leadership_together_with_its_state() {
+    let [mut n0, ..] = chosen();
+    assert!(matches!(n0.paxos.promise(&mut n0.journal, view(2, 2)), Proposer::Leader(_)));
+    assert!(n0.paxos.leader_mut().is_none() && n0.paxos.next_slot().is_none());
 }
 
 #[test]
@@ -256,8 +276,8 @@ fn candidate_accepts_nothing_in_its_own_view() {
 
 #[test]
 fn sync_of_an_earlier_campaign_does_not_start_a_later_one() {
-    let mut n0 = Voter::new(0);
-    let [earlier, _] = [1, 2].map(|round| n0.paxos.campaign(&mut n0.journal, view(round, 0)));
+    let mut n0: Voter = Voter::new(0);
+    let [earlier, _] = [1, 2].map(|round| n0.paxos.campaign(&mut n0.journal, view(round, 0), ()));
     let earlier = n0.sync(earlier);
     assert_eq!(n0.paxos.prepare(&mut n0.journal, earlier), None);
 }
@@ -266,7 +286,7 @@ fn sync_of_an_earlier_campaign_does_not_start_a_later_one() {
 fn candidate_ignores_a_chunk_with_an_entry_outside_its_range() {
     let [_, mut n1, mut n2] = chosen();
     n2.campaign(2);
-    n1.paxos.promise(&mut n1.journal, view(2, 2));
+    _ = n1.paxos.promise(&mut n1.journal, view(2, 2));
     let chunk = n1.paxos.chunk(view(2, 2), Index(1), usize::MAX);
     assert_eq!(n2.collect(NodeId(1), Promise { to: Index(1), ..chunk }), Err(Ignored::OutOfRange));
 }

@@ -14,7 +14,7 @@ use alloc::collections::BTreeMap;
 
 /// State that only a leader has.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Leader {
+pub struct Leader {
     pub(super) view: View,
     /// When this node became the leader.
     pub(super) elected_at: Time,

@@ -2,32 +2,25 @@
 //!
 //! A part gets `&Member`, never `&mut Member`. So only the handlers of [`Replica`](super::Replica) change these facts.
 
-use super::{
-    election::{PreCandidate, pace::Paces, phase1::Candidate},
-    identity::links::Links,
-    leader::Leader,
-    membership::Epochs,
-    retry_interval,
-};
+use super::{election::pace::Paces, identity::links::Links, leader::Leader, membership::Epochs, retry_interval};
 use crate::{
     configuration::role,
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     log::Log,
     message::{self, Rejection, StartupOptions},
     options::Options,
-    paxos::Paxos,
+    paxos::{Paxos, Proposer, RoleState},
     quorum::QuorumSystem,
-    time::Nanos,
+    time::{Nanos, Time},
 };
-use alloc::{boxed::Box, collections::BTreeMap};
+use alloc::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
 pub struct Member {
     pub(super) id: NodeId,
     pub(super) incarnation: Incarnation,
     pub(super) options: Options,
-    pub(super) paxos: Paxos,
-    pub(super) role: Role,
+    pub(super) paxos: Paxos<ReplicaRoles>,
     /// The leader of the promised view, once a message from it has arrived.
     pub(super) followed_leader: Option<NodeId>,
     pub(super) links: Links,
@@ -35,24 +28,34 @@ pub struct Member {
     pub(super) paces: Paces,
 }
 
+/// Selects the state that the replica keeps for each role.
 #[derive(Clone, Debug)]
-pub(crate) enum Role {
-    Follower,
-    PreCandidate(PreCandidate),
-    Candidate(Candidate),
-    Leader(Box<Leader>),
+pub struct ReplicaRoles;
+
+impl RoleState for ReplicaRoles {
+    type PreCandidate = PreCandidate;
+    type Candidate = Candidate;
+    type Leader = Leader;
 }
 
-impl Role {
-    /// The state of this leader. Only called where the replica is known to lead.
-    pub(super) fn leader(&self) -> &Leader {
-        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
-    }
+/// The role of this member. [`Paxos`] owns it, and alone changes it.
+pub(crate) type Role = Proposer<ReplicaRoles>;
 
-    /// Like [`Role::leader`].
-    pub(super) fn leader_mut(&mut self) -> &mut Leader {
-        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
-    }
+/// A pre-vote: the node asks its peers whether they would promise `view`.
+#[derive(Clone, Debug)]
+pub struct PreCandidate {
+    pub(super) view: View,
+    /// Members that count their leader as missing, including this node.
+    pub(super) missing: NodeSet,
+    /// Members that replied, including this node.
+    pub(super) replied: NodeSet,
+}
+
+/// Phase 1 in progress: the node collects promises for its own view.
+#[derive(Clone, Debug)]
+pub struct Candidate {
+    pub(crate) view: View,
+    pub(super) since: Time,
 }
 
 impl Member {
@@ -83,7 +86,7 @@ impl Member {
         self.links.votes()
     }
 
-    pub fn paxos(&self) -> &Paxos {
+    pub fn paxos(&self) -> &Paxos<ReplicaRoles> {
         &self.paxos
     }
 
@@ -118,7 +121,7 @@ impl Member {
 
     /// The leader to which clients are referred, as far as it is known.
     pub fn leader(&self) -> Option<NodeId> {
-        match self.role {
+        match self.paxos.role() {
             Role::Leader(_) => Some(self.id),
             _ => self.followed_leader,
         }
@@ -126,7 +129,7 @@ impl Member {
 
     /// The role as shown in the node's status.
     pub fn role(&self) -> message::ReportedRole {
-        match &self.role {
+        match self.paxos.role() {
             _ if !self.links.votes() => message::ReportedRole::Learner,
             _ if !self.is_running() => message::ReportedRole::Bootstrapping,
             Role::Follower => message::ReportedRole::Follower,

@@ -117,7 +117,6 @@ impl Replica {
             incarnation,
             options: options.clone(),
             paxos,
-            role: Role::Follower,
             followed_leader: None,
             links,
             epochs: Epochs::new(is_removed),
@@ -173,7 +172,8 @@ impl Replica {
             }
             return context.ignore(why);
         }
-        if let (PeerMessage::HeartbeatAck { view, prefix, .. }, Role::Leader(leader)) = (message, &mut self.member.role)
+        if let PeerMessage::HeartbeatAck { view, prefix, .. } = message
+            && let Some(leader) = self.member.paxos.leader_mut()
             && *view == leader.view
         {
             leader.acks.entry(from).or_default().reported_commit_index = prefix.index;
@@ -426,7 +426,8 @@ impl Replica {
     /// The members that a leader reports as [far behind](crate::message::Report::lagging).
     pub(crate) fn lagging(&self, now: Time) -> NodeSet {
         let member = &self.member;
-        let is_behind = |id| matches!(member.role, Role::Leader(_)) && election::transfer::is_far_behind(member, id);
+        let is_behind =
+            |id| member.paxos.leader().is_some_and(|leader| election::transfer::is_far_behind(member, leader, id));
         let others = member.quorums().members().without(member.id);
         others.iter().filter(|id| !replication::delegation::is_healthy(member, now, *id) || is_behind(*id)).collect()
     }
@@ -488,20 +489,21 @@ impl Replica {
     /// learned from its own leader; this replica then follows that leader.
     fn adopt_view(&mut self, context: &mut StepContext, view: View, leader: Option<NodeId>) {
         let is_higher = view != self.member.promised();
+        if !is_higher && leader.is_none() {
+            return;
+        }
+        let ended_role = if is_higher { self.member.paxos.promise(context, view) } else { self.member.paxos.resign() };
         if is_higher {
-            self.member.paxos.promise(context, view);
             self.view_changed(context);
         }
         if leader.is_some() {
             self.member.followed_leader = leader;
             self.end_election(context);
-        } else if is_higher {
-            self.election.count_failed_candidacy(context, &self.member);
         } else {
-            return;
+            self.election.count_failed_candidacy(context, &self.member, &ended_role);
         }
-        if !matches!(self.member.role, Role::Follower) {
-            self.become_follower(context, StepDown::HigherView);
+        if !matches!(ended_role, Role::Follower) {
+            self.role_ended(context, ended_role, StepDown::HigherView);
         }
         self.election
             .observe(context, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
@@ -517,10 +519,15 @@ impl Replica {
     }
 
     fn become_follower(&mut self, context: &mut StepContext, why: StepDown) {
-        let was_leader_or_candidate = matches!(self.member.role, Role::Leader(_) | Role::Candidate(_));
-        self.member.paxos.resign();
+        let ended_role = self.member.paxos.resign();
+        self.role_ended(context, ended_role, why);
+    }
+
+    /// Cleans up after a role that [`Paxos`] has just ended. This member is a follower now.
+    fn role_ended(&mut self, context: &mut StepContext, ended_role: Role, why: StepDown) {
+        let was_leader_or_candidate = matches!(ended_role, Role::Leader(_) | Role::Candidate(_));
         self.catch_up.candidacy_ended();
-        match core::mem::replace(&mut self.member.role, Role::Follower) {
+        match ended_role {
             Role::Leader(leader) => context.emit_event(NodeEvent::SteppedDown { view: leader.view, why }),
             Role::Candidate(candidate) => context.emit_event(NodeEvent::SteppedDown { view: candidate.view, why }),
             Role::PreCandidate(_) | Role::Follower => {}

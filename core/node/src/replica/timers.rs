@@ -31,7 +31,7 @@ impl Replica {
     /// The deadline of a timer; [`Time::NEVER`] if it does not apply to the current role.
     #[inline(always)]
     fn due(&self, timer: Timer) -> Time {
-        match (timer, &self.member.role) {
+        match (timer, self.member.paxos.role()) {
             (Timer::Retry, _) => self.retry_at,
             (Timer::Overdue, _) => self.replication.deadline(),
             (Timer::Heartbeat, Role::Leader(leader)) => leader.next_heartbeat_at,

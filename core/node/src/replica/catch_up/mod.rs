@@ -315,7 +315,7 @@ impl Replica {
         if first == Index::ZERO || last < first {
             return context.ignore(Ignored::OutOfRange);
         }
-        if matches!(&self.member.role, Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
+        if matches!(self.member.paxos.role(), Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
             self.member.links.record_lag(from, context.now);
         }
         self.catch_up.retention.batches_requested(context.now, from, first, self.member.log());
@@ -425,7 +425,10 @@ impl Replica {
     pub(super) fn set_own_repair_target(&mut self, context: &mut StepContext) {
         if let Some((view, commit_index)) = self.member.paxos.answer_repair() {
             self.member.paxos.set_repair_target(view, commit_index);
-            self.member.role.leader_mut().fill_until(self.member.paxos.incomplete_until());
+            let incomplete_until = self.member.paxos.incomplete_until();
+            if let Some(leader) = self.member.paxos.leader_mut() {
+                leader.fill_until(incomplete_until);
+            }
             self.after_commit(context);
         }
     }

@@ -402,7 +402,7 @@ impl Replica {
             context.journal.add_block(&data);
             self.catch_up.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
         }
-        if matches!(self.member.role, Role::Candidate(_)) {
+        if matches!(self.member.paxos.role(), Role::Candidate(_)) {
             self.election.observe(context, Evidence::CandidacyAdvanced);
         }
     }

@@ -82,7 +82,7 @@ impl Election {
     /// Whether this node counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
     /// answers it.
     pub(crate) fn misses_leader(&self, member: &Member, now: Time) -> bool {
-        match &member.role {
+        match member.paxos.role() {
             Role::Leader(leader) => !self.has_followers(member, leader, now),
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
@@ -172,12 +172,12 @@ impl Replica {
         let (now, grace) = (context.now, self.member.bulk_grace_period());
         self.catch_up.bulk_data_moved(now, peer);
         self.forwards.bulk_activity_at = now;
-        match &mut self.member.role {
-            Role::Leader(leader) => {
-                if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace) {
-                    ack.heard_at = now;
-                }
-            }
+        if let Some(leader) = self.member.paxos.leader_mut()
+            && let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace)
+        {
+            ack.heard_at = now;
+        }
+        match self.member.paxos.role() {
             Role::Follower if self.member.followed_leader == Some(peer) => {
                 self.election.observe(context, Evidence::BulkDataMoved)
             }
@@ -188,7 +188,7 @@ impl Replica {
             {
                 self.election.observe(context, Evidence::CandidacyAdvanced);
             }
-            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {}
         }
     }
 
@@ -235,7 +235,7 @@ pub(super) fn is_disk_lagging(
     requests: &RequestQueue,
     withheld: &WithheldEffects,
 ) -> bool {
-    let Role::Leader(leader) = &member.role else { return false };
+    let Some(leader) = member.paxos.leader() else { return false };
     // A withheld acceptance alone does not prove that the index is unsynced. A proposal that was reassigned from
     // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
     // already durable.

@@ -10,7 +10,6 @@ use crate::{
     paxos::{AfterSync, LeaderCommit},
     replica::{
         Replica,
-        member::Role,
         step_context::{Effect, StepContext},
     },
 };
@@ -31,21 +30,24 @@ impl Replica {
         }
         let (is_alone, vote_timeout) =
             (self.member.voters().without(self.member.id).is_empty(), self.member.vote_timeout());
-        let Role::Leader(leader) = &mut self.member.role else { return };
-        leader.next_heartbeat_at = context.now + self.member.options.heartbeat_for(self.member.paxos.configuration());
+        let Some(leader) = self.member.paxos.leader() else { return };
+        let next_index = leader.next_index();
+        let is_idle = self.member.paxos.has_recovered() && next_index <= commit_index.next();
+        let interval = self.member.options.heartbeat_for(self.member.paxos.configuration());
+        let Some(leader) = self.member.paxos.leader_mut() else { return };
+        leader.next_heartbeat_at = context.now + interval;
         leader.sample(commit_index, context.now, vote_timeout);
         leader.is_disk_stalled = is_stalled;
-        let is_idle = self.member.paxos.has_recovered() && self.member.paxos.next_index() <= commit_index.next();
         if is_idle && !is_stalled {
             leader.clock.advance(context.now);
         }
         if is_idle && is_stalled && !is_alone {
-            leader.fill_until(Some(self.member.paxos.next_index()));
+            leader.fill_until(Some(next_index));
         }
         // A learner cannot tell an empty log from one whose commit index it has not learned yet. So it serves no data
         // until it has applied an entry.
         leader.fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
-        let Role::Leader(leader) = &self.member.role else { return };
+        let Some(leader) = self.member.paxos.leader() else { return };
         if !self.election.has_followers(&self.member, leader, context.now) {
             return self.become_follower(context, StepDown::NoQuorum);
         }
@@ -57,16 +59,17 @@ impl Replica {
     pub(crate) fn send_heartbeat(&mut self, context: &mut StepContext) {
         let commit_index = self.member.paxos.advertised_commit_index();
         let (others, voters) = (self.member.others(), self.member.voters());
-        let leader = self.member.role.leader_mut();
+        let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.last_heartbeat += 1;
+        let Some(leader) = self.member.paxos.leader() else { return };
         let (view, number) = (leader.view, leader.last_heartbeat);
         self.replication.latency.heartbeat_sent(others.intersection(voters), number, context.now);
-        self.reads.confirm_by_heartbeat(context, &self.member, number);
+        self.reads.confirm_by_heartbeat(context, &self.member, leader, number);
         context.send(
             others.union(self.member.links.learner_ids()),
             PeerMessage::Heartbeat { view, number, commit_index, prefix: self.member.log().prefix() },
         );
-        self.reads.confirm_acknowledged(context, &self.member);
+        self.reads.confirm_acknowledged(context, &self.member, leader);
     }
 
     pub(crate) fn heartbeat_received(
@@ -116,19 +119,20 @@ impl Replica {
     ) {
         let commit_index = self.member.commit_index();
         let window_end = commit_index.plus(self.member.paxos.configuration().window());
-        if !self.member.leads(view) {
+        let Some(leader) = self.member.paxos.leader().filter(|leader| leader.view == view) else {
             return context.ignore(Ignored::OldView);
-        }
+        };
         // Only another leader can have committed more. If that was an earlier one, an old copy of a disk has hidden its
         // entries from this election. The follower would then confirm stale reads, and accept nothing, for ever.
         let has_delegates = self.member.options.delegate != Delegate::None;
-        let committable = if has_delegates { self.member.paxos.next_index().minus(1) } else { commit_index };
-        let leader = self.member.role.leader_mut();
+        let committable = if has_delegates { leader.next_index().minus(1) } else { commit_index };
+        let has_recovered = self.member.paxos.has_recovered();
+        let Some(leader) = self.member.paxos.leader_mut() else { return };
         if number > leader.last_heartbeat {
             return context.ignore(Ignored::Unsolicited);
         }
         let ack = leader.acks.entry(from).or_default();
-        if ack.reported_commit_index > committable && self.member.paxos.has_recovered() {
+        if ack.reported_commit_index > committable && has_recovered {
             return self.become_follower(context, StepDown::Overtaken);
         }
         ack.number = ack.number.max(number);
@@ -138,6 +142,8 @@ impl Replica {
         self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(context, from, checkpoint);
-        self.reads.confirm_acknowledged(context, &self.member);
+        if let Some(leader) = self.member.paxos.leader() {
+            self.reads.confirm_acknowledged(context, &self.member, leader);
+        }
     }
 }

@@ -30,7 +30,7 @@ pub(super) mod transfer;
 use super::{
     Replica,
     catch_up::CatchUp,
-    member::{Member, Role},
+    member::{Member, PreCandidate, Role},
     membership::learners::report_status,
     step_context::StepContext,
 };
@@ -67,16 +67,6 @@ pub(crate) struct Election {
     renewed_at: Option<Time>,
     handover: Option<Handover>,
     backoff: HandoverBackoff,
-}
-
-/// A pre-vote: the node asks its peers whether they would promise `view`.
-#[derive(Clone, Debug)]
-pub(crate) struct PreCandidate {
-    view: View,
-    /// Members that count their leader as missing, including this node.
-    missing: NodeSet,
-    /// Members that replied, including this node.
-    replied: NodeSet,
 }
 
 impl Election {
@@ -132,8 +122,8 @@ impl Election {
 impl Replica {
     /// Handles the election timer: the leader seems to be gone, or the last attempt has failed.
     pub(super) fn election_due(&mut self, context: &mut StepContext) {
-        if let Role::Candidate(_) = self.member.role {
-            self.election.count_failed_candidacy(context, &self.member);
+        if let Role::Candidate(_) = self.member.paxos.role() {
+            self.election.count_failed_candidacy(context, &self.member, self.member.paxos.role());
             self.become_follower(context, StepDown::TimedOut);
         }
         self.election.observe(context, Evidence::WaitBegan);
@@ -154,7 +144,7 @@ impl Replica {
     fn start_pre_vote(&mut self, context: &mut StepContext) {
         let view = self.election.next_view(&self.member);
         let me = NodeSet::only(self.member.id);
-        self.member.role = Role::PreCandidate(PreCandidate { view, missing: me, replied: me });
+        self.member.paxos.begin_pre_vote(PreCandidate { view, missing: me, replied: me });
         context.emit_event(NodeEvent::PreVoteStarted { view });
         context.send(self.member.others(), PeerMessage::PreVote { view, commit_index: self.member.commit_index() });
         self.conclude_pre_vote(context);
@@ -184,8 +174,9 @@ impl Replica {
         }
         let promised = member.promised();
         context.send_to(from, PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised });
-        election.progress.has_stopped_renewing |=
-            is_leased && matches!(member.role, Role::Follower) && election.is_leader_stalled(member, context.now);
+        election.progress.has_stopped_renewing |= is_leased
+            && matches!(member.paxos.role(), Role::Follower)
+            && election.is_leader_stalled(member, context.now);
     }
 
     pub(super) fn pre_vote_reply_received(
@@ -197,7 +188,7 @@ impl Replica {
         promised: View,
     ) {
         self.election.observe_view(promised);
-        let Role::PreCandidate(pre_vote) = &mut self.member.role else {
+        let Some(pre_vote) = self.member.paxos.pre_candidate_mut() else {
             return context.ignore(Ignored::Unsolicited);
         };
         if pre_vote.view != view {
@@ -219,7 +210,7 @@ impl Replica {
     }
 
     fn conclude_pre_vote(&mut self, context: &mut StepContext) {
-        let Role::PreCandidate(pre_vote) = &self.member.role else { return };
+        let Role::PreCandidate(pre_vote) = self.member.paxos.role() else { return };
         let quorums = self.member.quorums();
         let has_won = quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied);
         if has_won && !self.election.gives_way(context.now) {

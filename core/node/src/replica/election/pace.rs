@@ -155,7 +155,7 @@ impl Replica {
             || interval >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
         {
             self.member.paces.pinged_at = context.now;
-            let is_candidate = matches!(self.member.role, Role::Candidate(_));
+            let is_candidate = matches!(self.member.paxos.role(), Role::Candidate(_));
             let ping = Ping { incarnation: self.member.incarnation, sent: context.now, is_candidate };
             context.send(self.member.links.verified(), PeerMessage::Ping(ping));
         }
@@ -182,7 +182,7 @@ impl Replica {
     }
 
     pub(crate) fn ping_received(&mut self, context: &mut StepContext, from: NodeId, ping: Ping) {
-        if ping.is_candidate && matches!(self.member.role, Role::Follower) {
+        if ping.is_candidate && matches!(self.member.paxos.role(), Role::Follower) {
             self.election.observe(context, Evidence::CandidateHeard);
         }
         self.measure_own_sync(context);

@@ -12,33 +12,26 @@ use super::{
     timer::Evidence,
 };
 use crate::{
-    ids::{Index, NodeId, View},
+    ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, StepDown},
     limits::{Limit, Limits},
     message::PeerMessage,
     paxos::{Campaign, Outcome, Paxos, PromiseChunk},
+    quorum::QuorumSystem,
     replica::{
         Replica,
         leader::Leader,
-        member::{Member, Role},
+        member::{Candidate, Member, ReplicaRoles, Role},
         step_context::{Effect, StepContext},
     },
-    time::Time,
 };
 use alloc::{boxed::Box, vec::Vec};
 
-/// Phase 1 in progress: the node collects promises for its own view.
-#[derive(Clone, Debug)]
-pub(crate) struct Candidate {
-    pub(crate) view: View,
-    pub(super) since: Time,
-}
-
 impl Election {
-    /// Called when this node's candidacy, if it has one, times out or is preempted.
-    pub(crate) fn count_failed_candidacy(&mut self, context: &mut StepContext, member: &Member) {
+    /// Called when this node's candidacy, if it has one, times out or is preempted. `role` is its role until then.
+    pub(crate) fn count_failed_candidacy(&mut self, context: &mut StepContext, member: &Member, role: &Role) {
         // A quick failure is no sign of slow links or disks, and jitter resolves it.
-        if matches!(&member.role, Role::Candidate(it) if context.now.since(it.since) >= member.vote_timeout()) {
+        if matches!(role, Role::Candidate(it) if context.now.since(it.since) >= member.vote_timeout()) {
             self.observe(context, Evidence::CandidacyTooSlow);
         }
     }
@@ -53,9 +46,8 @@ impl Replica {
             context.now >= self.reads.promise_blocked_until(&self.member, self.member.id),
             "no candidacy begins while another leader may hold a lease"
         );
-        let campaign = self.member.paxos.campaign(context, view);
+        let campaign = self.member.paxos.campaign(context, view, Candidate { view, since: context.now });
         self.view_changed(context);
-        self.member.role = Role::Candidate(Candidate { view, since: context.now });
         self.election.observe(context, Evidence::CandidacyAdvanced);
         self.withheld.push(context.journal, campaign.map(Effect::Candidacy));
     }
@@ -109,14 +101,15 @@ impl Replica {
 
     /// Becomes the leader if the answers so far decide every index.
     pub(crate) fn conclude_promises(&mut self, context: &mut StepContext) {
-        match self.member.paxos.lead(context, self.catch_up.fetched_batches()) {
+        let view = self.member.promised();
+        let now = context.now;
+        let new_leader =
+            |quorums: &QuorumSystem, voters: NodeSet| Leader::new(view, quorums.has_phase2_quorum(voters), now);
+        match self.member.paxos.lead(context, self.catch_up.fetched_batches(), new_leader) {
             Outcome::Wait => {}
             Outcome::Install(node) => self.catch_up.fetch_if_missing(context, &self.member, node),
             Outcome::Fetch(wanted) => self.catch_up.fetch_omitted(context, &self.member, wanted),
-            Outcome::Elected(voters) => {
-                let is_followed = self.member.quorums().has_phase2_quorum(voters);
-                self.member.role =
-                    Role::Leader(Box::new(Leader::new(self.member.promised(), is_followed, context.now)));
+            Outcome::Elected => {
                 self.member.followed_leader = Some(self.member.id);
                 self.catch_up.candidacy_ended();
                 self.end_election(context);
@@ -142,7 +135,7 @@ impl Replica {
         if view > self.member.promised() && context.now < self.reads.promise_blocked_until(&self.member, from) {
             return context.ignore(Ignored::Leased);
         }
-        if let Role::Leader(leader) = &self.member.role
+        if let Some(leader) = self.member.paxos.leader()
             && view > self.member.promised()
             && self.election.has_followers(&self.member, leader, context.now)
         {
@@ -176,16 +169,16 @@ impl Replica {
         if view != self.member.promised() || promised <= view {
             return context.ignore(Ignored::OldView);
         }
-        match &self.member.role {
+        match self.member.paxos.role() {
             Role::Leader(_) => {
                 self.higher_promise_seen(context, promised);
-                if let Role::Leader(leader) = &mut self.member.role {
+                if let Some(leader) = self.member.paxos.leader_mut() {
                     // The leader has not moved to a higher view, so stop counting the sender as a follower.
                     leader.acks.remove(&from);
                 }
             }
             Role::Candidate(_) => {
-                self.election.count_failed_candidacy(context, &self.member);
+                self.election.count_failed_candidacy(context, &self.member, self.member.paxos.role());
                 self.become_follower(context, StepDown::HigherPromise);
                 // The holder of the higher promise may be about to lead.
                 self.election.observe(context, Evidence::CandidacyAdvanced);
@@ -200,7 +193,7 @@ impl Replica {
     /// leaders would depose each other for ever.
     pub(crate) fn higher_promise_seen(&mut self, context: &mut StepContext, promised: View) {
         self.election.observe_view(promised);
-        let Role::Leader(leader) = &self.member.role else { return };
+        let Some(leader) = self.member.paxos.leader() else { return };
         let renewed_recently = self.election.renewed_at.is_some_and(|at| context.now.since(at) < self.member.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently
@@ -219,6 +212,6 @@ impl Replica {
     }
 }
 
-fn prepare(paxos: &Paxos, from: Index) -> PeerMessage {
+fn prepare(paxos: &Paxos<ReplicaRoles>, from: Index) -> PeerMessage {
     PeerMessage::Prepare { view: paxos.promised(), from, prefix: paxos.log().prefix() }
 }

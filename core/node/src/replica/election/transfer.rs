@@ -38,6 +38,7 @@ use crate::{
     message::{ClientResponse, PeerMessage, Rejection, RequestKey},
     replica::{
         Replica,
+        leader::Leader,
         member::{Member, Role},
         membership::changes::is_changing,
         replication::{Replication, delegation::is_healthy},
@@ -88,10 +89,11 @@ impl Replica {
     /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
     /// been elected, or has no healthy member that can take over.
     pub fn begin_transfer(&mut self, context: &mut StepContext) -> bool {
+        let Some(leader) = self.member.paxos.leader() else { return false };
         if !self.member.paxos.has_recovered() {
             return false;
         }
-        let Some(to) = successors(&self.member, &self.replication, context.now).next() else { return false };
+        let Some(to) = successors(&self.member, leader, &self.replication, context.now).next() else { return false };
         self.hand_over(context, to, None);
         true
     }
@@ -100,7 +102,7 @@ impl Replica {
         // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
         // even though the successor has since handed the leadership back.
         self.election.end_requested_transfer(context, Err(Rejection::Deposed { leader: None }));
-        let leader = self.member.role.leader_mut();
+        let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.successor = Some(to);
         self.election.handover = Some(Handover { view: leader.view, since: context.now, waiter });
         self.requests.backlog.reject_all(context, Some(to));
@@ -109,7 +111,8 @@ impl Replica {
     /// At a leader's heartbeat: starts a transfer to the best successor with a better role, if there is one.
     pub(super) fn hand_over_to_better_role(&mut self, context: &mut StepContext) {
         let (member, now) = (&self.member, context.now);
-        let (leader, role) = (member.role.leader(), member.role_of(member.id));
+        let Some(leader) = member.paxos.leader() else { return };
+        let role = member.role_of(member.id);
         if leader.successor.is_some() {
             return;
         }
@@ -125,7 +128,7 @@ impl Replica {
             fit.insert(member.id);
         }
         let is_wanted = |to: &NodeId| member.role_of(*to) < role && self.election.backoff.allows(now, *to);
-        let to = successors(member, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
+        let to = successors(member, leader, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
         if let Some(to) = to.filter(|_| member.quorums().has_both_quorums(fit)) {
             context.emit_event(NodeEvent::HandingOver { to });
             self.election.backoff.observe_leader(now, to, member.role_of(to));
@@ -144,7 +147,8 @@ impl Replica {
     /// Starts a transfer to the best successor in `staying`, because a configuration change removes this leader.
     /// Returns the successor.
     pub(crate) fn transfer_before_removal(&mut self, context: &mut StepContext, staying: NodeSet) -> Option<NodeId> {
-        let to = successors(&self.member, &self.replication, context.now).find(|id| staying.contains(*id))?;
+        let leader = self.member.paxos.leader()?;
+        let to = successors(&self.member, leader, &self.replication, context.now).find(|id| staying.contains(*id))?;
         self.hand_over(context, to, None);
         Some(to)
     }
@@ -169,20 +173,22 @@ impl Replica {
     }
 
     fn conclude_requested_transfer(&mut self, context: &mut StepContext, view: View) {
-        let is_elected_again = matches!(&self.member.role, Role::Leader(leader) if leader.view > view);
+        let is_elected_again = matches!(self.member.paxos.role(), Role::Leader(leader) if leader.view > view);
         if !is_elected_again && !self.proceed_with_transfer(context) {
             return;
         }
         let new_leader = self.member.other_leader();
-        let result = match &mut self.member.role {
+        let result = match self.member.paxos.role() {
             Role::Leader(leader) if leader.view == view => {
-                leader.successor = None;
                 Err(Rejection::NoTransfer("requests under way did not finish in time".to_string()))
             }
             Role::Leader(_) => Err(Rejection::NoTransfer("the successor did not take over".to_string())),
             Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
             _ => Err(Rejection::Deposed { leader: new_leader }),
         };
+        if let Some(leader) = self.member.paxos.leader_mut().filter(|leader| leader.view == view) {
+            leader.successor = None;
+        }
         self.election.end_requested_transfer(context, result);
     }
 
@@ -191,9 +197,9 @@ impl Replica {
     /// out.
     pub fn proceed_with_transfer(&mut self, context: &mut StepContext) -> bool {
         let Some(Handover { view, since, .. }) = self.election.handover else { return true };
-        if let Role::Leader(leader) = &self.member.role
+        if let Some(leader) = self.member.paxos.leader()
             && let Some(to) = leader.successor
-            && self.member.commit_index() >= self.member.paxos.next_index().minus(1)
+            && self.member.commit_index() >= leader.next_index().minus(1)
             && self.requests.is_drained()
         {
             self.become_follower(context, StepDown::Transferred);
@@ -214,7 +220,8 @@ impl Replica {
         if view.node != from {
             return context.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.member.role, Role::Follower) && can_lead(context, &self.member, &self.catch_up);
+        let eligible =
+            matches!(self.member.paxos.role(), Role::Follower) && can_lead(context, &self.member, &self.catch_up);
         if view != self.member.promised() || !eligible {
             return context.ignore(Ignored::OldView);
         }
@@ -256,22 +263,21 @@ pub(crate) fn respond(
 
 /// The members that could lead at once, by role and then by round trip. A new leader also lists those that have had no
 /// time to answer, after the others.
-fn successors(member: &Member, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
-    let acks = &member.role.leader().acks;
+fn successors(member: &Member, leader: &Leader, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
+    let acks = &leader.acks;
     let eligible = |node: &NodeId| acks.get(node).is_none_or(|ack| ack.can_lead);
     let mut ready: Vec<NodeId> = replication
         .peers_by_latency(member, now)
         .map(|(_, node)| node)
         .filter(eligible)
-        .filter(|node| !is_far_behind(member, *node))
+        .filter(|node| !is_far_behind(member, leader, *node))
         .collect();
     ready.sort_by_key(|node| (!acks.contains_key(node), member.role_of(*node)));
     ready.into_iter()
 }
 
 /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
-pub(crate) fn is_far_behind(member: &Member, node: NodeId) -> bool {
-    let leader = member.role.leader();
+pub(crate) fn is_far_behind(member: &Member, leader: &Leader, node: NodeId) -> bool {
     let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
     index.is_some_and(|index| leader.oldest_sample() > Some(index) && is_far_ahead_of(member, index))
 }
@@ -282,7 +288,7 @@ fn choose_successor(
     replication: &Replication,
     to: Option<NodeId>,
 ) -> Result<NodeId, Rejection> {
-    let Role::Leader(leader) = &member.role else { return Err(member.not_leader()) };
+    let Some(leader) = member.paxos.leader() else { return Err(member.not_leader()) };
     let reject = |why: String| Err(Rejection::NoTransfer(why));
     if let Some(next) = leader.successor {
         return reject(format!("a transfer to {next} is under way"));
@@ -293,14 +299,16 @@ fn choose_successor(
     if member.paxos.epoch_boundary().is_some() {
         return reject("the configuration is changing".to_string());
     }
-    let mut eligible = successors(member, replication, context.now);
+    let mut eligible = successors(member, leader, replication, context.now);
     let responds = |to| replication.peers_by_latency(member, context.now).any(|(_, node)| node == to);
     match to {
         Some(to) if to == member.id => reject(format!("{to} leads already")),
         Some(to) if !member.members().contains(to) => reject(format!("{to} is not a member")),
         Some(to) if !member.voters().contains(to) => reject(format!("{to} is a reader; give it another role first")),
         Some(to) if !responds(to) => reject(format!("{to} does not respond to the leader")),
-        Some(to) if is_far_behind(member, to) => reject(format!("{to} is catching up; try again when it is ready")),
+        Some(to) if is_far_behind(member, leader, to) => {
+            reject(format!("{to} is catching up; try again when it is ready"))
+        }
         Some(to) if leader.acks.get(&to).is_some_and(|ack| ack.lacks_state) => {
             reject(format!("{to} waits for a snapshot of the state"))
         }

@@ -47,7 +47,7 @@ use crate::{
     replica::{
         Replica,
         election::transfer::respond,
-        member::{Member, Role},
+        member::Member,
         membership::{changes::SentChange, learners::as_learner},
         step_context::StepContext,
     },
@@ -526,10 +526,8 @@ impl Replica {
     ) {
         let reply =
             |context: &mut StepContext, outcome| context.send_to(from, PeerMessage::Forwarded { nonce, outcome });
-        let latest_nonce = match &mut self.member.role {
-            Role::Leader(leader)
-                if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
-            {
+        let latest_nonce = match self.member.paxos.leader_mut() {
+            Some(leader) if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() => {
                 let sender = (from, as_learner(nonce.0), forward_options.is_urgent);
                 Some(leader.last_forward_nonces.entry(sender).or_insert((Incarnation(0), 0)))
             }

@@ -12,11 +12,7 @@ pub mod log_clock;
 pub mod request_queue;
 
 use super::{
-    Replica,
-    leader::Leader,
-    member::{Member, Role},
-    membership::learners::has_lagging_learner,
-    step_context::StepContext,
+    Replica, leader::Leader, member::Member, membership::learners::has_lagging_learner, step_context::StepContext,
 };
 use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
@@ -55,7 +51,7 @@ impl Replica {
     /// Queues a client's command if this node leads; otherwise forwards or refuses it.
     pub fn submit(&mut self, context: &mut StepContext, request: Request) {
         let waiter = request.waiter;
-        let Role::Leader(leader) = &self.member.role else {
+        let Some(leader) = self.member.paxos.leader() else {
             if let Some(request) = self.forwards.forward(context, &self.member, request) {
                 let rejection = if self.member.is_running() { self.member.not_leader() } else { Rejection::NotReady };
                 reject(context, request.waiter, rejection);
@@ -100,8 +96,8 @@ impl Replica {
     /// Sets the time of day that the next proposals carry. `recorded` is the time in the state. A new leader cannot
     /// tell a step forward from a pause, so it reports one only if the clocks disagree.
     pub(crate) fn set_time_of_day(&mut self, now: ClusterTime, recorded: UnixTime) {
-        if let Role::Leader(leader) = &mut self.member.role
-            && self.member.paxos.has_recovered()
+        if self.member.paxos.has_recovered()
+            && let Some(leader) = self.member.paxos.leader_mut()
         {
             leader.has_stepped |= match leader.time_of_day.replace(now) {
                 Some(before) => before.offset.abs_diff(now.offset) > UnixTime::TOLERANCE.0.into(),
@@ -112,15 +108,15 @@ impl Replica {
 
     /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
     pub(super) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
-        let Role::Leader(leader) = &self.member.role else { return None };
-        let next = self.member.paxos.next_index();
+        let leader = self.member.paxos.leader()?;
+        let next = leader.next_index();
         let must_fill_index = || leader.fill_until >= next || self.member.paxos.epoch_boundary().is_some();
         let tick_due = || {
             must_fill_index() || leader.has_stepped || self.tick_at(leader, expiries).is_some_and(|tick| now >= tick)
         };
         if !self.member.paxos.has_recovered() {
-            (leader.start_batch.is_some() && window_has_capacity(&self.member)).then_some(Next::Start)
-        } else if !window_has_capacity(&self.member) {
+            (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(Next::Start)
+        } else if !window_has_capacity(&self.member, leader) {
             None
         } else if leader.pending_capacities.is_some() {
             Some(Next::Capacities)
@@ -157,8 +153,8 @@ impl Replica {
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
     /// full, for example, the proposal waits for an acceptance.
     pub(super) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
-        let Role::Leader(leader) = &self.member.role else { return None };
-        if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member) {
+        let leader = self.member.paxos.leader()?;
+        if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member, leader) {
             return None;
         }
         Time::earlier(self.tick_at(leader, expiries), self.batch_ready_at(now))
@@ -175,80 +171,63 @@ impl Replica {
     ) {
         self.requests.backlog.expire_front(context);
         while let Some(next) = self.next_proposal(context.now, expiries) {
+            let has_lagging_learner = has_lagging_learner(&self.member, context.now);
+            let Some(mut slot) = self.member.paxos.next_slot() else { return };
+            let index = slot.index();
+            let is_recovered = slot.recovered().is_some();
+            let leader = slot.leader_mut();
             let queued = self.requests.backlog.urgent_commands();
-            self.member.role.leader_mut().clock.wait_before_expiry(context.now, expiries, queued, lifetimes);
-            match next {
-                Next::Start => {
-                    let start = self.member.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
-                    self.propose(context, start, None);
-                }
+            leader.clock.wait_before_expiry(context.now, expiries, queued, lifetimes);
+            let (batch, origin) = match next {
+                Next::Start => (leader.start_batch.take().expect("checked by `next_proposal`"), None),
                 Next::Capacities => {
-                    let leader = self.member.role.leader_mut();
                     leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
-                    let batch = Batch::capacities(leader.timestamp(context.now), &leader.capacities);
-                    self.propose(context, batch, None);
+                    (Batch::capacities(leader.timestamp(context.now), &leader.capacities), None)
                 }
-                Next::Change => {
-                    let change =
-                        self.member.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
-                    self.propose(context, change, None);
+                Next::Change => (leader.pending_change.take().expect("checked by `next_proposal`"), None),
+                Next::Queued => {
+                    let timestamp = leader.timestamp(context.now);
+                    let inputs = BatchInputs { index, timestamp, has_executed, execution_time, has_lagging_learner };
+                    let (batch, origin) = self.requests.cut(context, &self.member.options, &inputs);
+                    leader.clock.proposed(index, &batch, lifetimes);
+                    (batch, origin)
                 }
-                Next::Queued => self.propose_queued(context, has_executed, execution_time, lifetimes),
-                Next::Tick => {
-                    let leader = self.member.role.leader_mut();
-                    let tick = BatchBuilder::default().finish(leader.timestamp(context.now));
-                    self.propose(context, tick, None);
-                }
-            }
+                Next::Tick => (BatchBuilder::default().finish(leader.timestamp(context.now)), None),
+            };
+            let tally = slot.propose(context, batch.digest());
+            self.replicate(context, tally, batch, origin, is_recovered);
         }
-    }
-
-    fn propose_queued(
-        &mut self,
-        context: &mut StepContext,
-        has_executed: HasExecuted,
-        execution_time: ExecutionTime,
-        lifetimes: &dyn Lifetimes,
-    ) {
-        let has_lagging_learner = has_lagging_learner(&self.member, context.now);
-        let leader = self.member.role.leader_mut();
-        let inputs = BatchInputs {
-            index: self.member.paxos.next_index(),
-            timestamp: leader.timestamp(context.now),
-            has_executed,
-            execution_time,
-            has_lagging_learner,
-        };
-        let (batch, origin) = self.requests.cut(context, &self.member.options, &inputs);
-        self.member.role.leader_mut().clock.proposed(inputs.index, &batch, lifetimes);
-        self.propose(context, batch, origin);
     }
 
     // ---- Opening the window.
 
     /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
     pub fn schedule_start(&mut self, start: Batch) {
-        self.member.role.leader_mut().start_batch = Some(start);
+        if let Some(leader) = self.member.paxos.leader_mut() {
+            leader.start_batch = Some(start);
+        }
     }
 
     /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.
     /// The window can then open for client requests, once those entries are applied.
     pub fn wants_to_open_window(&self) -> bool {
-        self.member.paxos.may_finish_recovery() && self.member.role.leader().start_batch.is_none()
+        self.member.paxos.may_finish_recovery()
+            && self.member.paxos.leader().is_some_and(|leader| leader.start_batch.is_none())
     }
 
     /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
     /// at that point.
     pub fn open_window(&mut self, context: &mut StepContext, log_time: Time) {
         let commit_index = self.member.commit_index();
-        let leader = self.member.role.leader_mut();
-        self.member.paxos.finish_recovery();
+        let follows_change = self.member.log().history().epoch_after(commit_index).epoch > Epoch::ZERO;
+        let epoch_start = self.member.paxos.epoch_start();
+        let Some(leader) = self.member.paxos.finish_recovery() else { return };
         leader.clock = LogClock::new(log_time, context.now, &self.member.options);
         leader.clock.guard = ExpiryGuard::new(context.now, log_time, &self.execution_delay);
         leader.timestamp_base_index = commit_index;
-        if self.member.paxos.log().history().epoch_after(commit_index).epoch > Epoch::ZERO {
+        if follows_change {
             // Make sure that the epoch gets a first entry, because the operator and removed members wait for it.
-            leader.fill_until(Some(self.member.paxos.epoch_start()));
+            leader.fill_until(Some(epoch_start));
         }
         let view = leader.view;
         context.emit_event(NodeEvent::WindowOpened { view, commit_index });
@@ -260,7 +239,7 @@ impl Replica {
     #[inline]
     pub(crate) fn start_ttls(&mut self, now: Time, index: Index, log_time: Time) {
         self.execution_delay.executed(now, index, log_time);
-        if let Role::Leader(leader) = &mut self.member.role {
+        if let Some(leader) = self.member.paxos.leader_mut() {
             leader.clock.guard.executed(now, index, log_time);
         }
     }
@@ -273,6 +252,6 @@ impl Replica {
 }
 
 /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
-fn window_has_capacity(member: &Member) -> bool {
-    member.paxos.may_propose() && member.role.leader().successor.is_none()
+fn window_has_capacity(member: &Member, leader: &Leader) -> bool {
+    member.paxos.may_propose() && leader.successor.is_none()
 }

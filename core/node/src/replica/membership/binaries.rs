@@ -16,7 +16,7 @@ impl Member {
     /// Empty if the service announces no program.
     pub(super) fn binaries(&self) -> MemberBinaries<'_> {
         let Some(own) = &self.links.program else { return MemberBinaries::new() };
-        let logged = match &self.role {
+        let logged = match self.paxos.role() {
             Role::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
             _ => None,
         };

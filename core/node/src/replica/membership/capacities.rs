@@ -7,24 +7,22 @@
 use crate::{
     configuration::capacity::{Capacities, Capacity},
     ids::{DataDirectoryId, NodeId, NodeSet},
-    replica::{
-        Replica,
-        leader::Leader,
-        member::{Member, Role},
-    },
+    replica::{Replica, leader::Leader, member::Member},
 };
 use alloc::{format, string::String};
 
 impl Replica {
     /// Tells a leader whose window is about to open which capacities are in force.
     pub(crate) fn adopt_capacities(&mut self, capacities: Capacities) {
-        self.member.role.leader_mut().capacities = capacities;
+        let Some(leader) = self.member.paxos.leader_mut() else { return };
+        leader.capacities = capacities;
         self.update_capacities();
     }
 
     /// Schedules a proposal if the members' capacities or programs differ from those in the log.
     pub(crate) fn update_capacities(&mut self) {
-        let logged = &self.member.role.leader().capacities;
+        let Some(leader) = self.member.paxos.leader() else { return };
+        let logged = &leader.capacities;
         let capacity_of = |id| {
             let announced = self.member.links.voter(id).and_then(|disk| self.member.links.capacity(id, disk));
             if id == self.member.id {
@@ -38,13 +36,16 @@ impl Replica {
         };
         let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
         let binaries = self.member.binaries().into_iter().filter_map(|(id, program)| Some((id, program?.clone())));
-        let current = leave_out_small_voters(&self.member, Capacities(rows.collect(), binaries.collect()));
-        self.member.role.leader_mut().pending_capacities = (current != *logged).then_some(current);
+        let current = leave_out_small_voters(&self.member, leader, Capacities(rows.collect(), binaries.collect()));
+        let pending = (current != *logged).then_some(current);
+        if let Some(leader) = self.member.paxos.leader_mut() {
+            leader.pending_capacities = pending;
+        }
     }
 
     #[inline]
     pub(crate) fn set_state_bytes(&mut self, bytes: u64) {
-        let Role::Leader(leader) = &mut self.member.role else { return };
+        let Some(leader) = self.member.paxos.leader_mut() else { return };
         let is_outdated = |row: &Capacity| row.is_too_small_for(bytes) != row.is_left_out;
         if core::mem::replace(&mut leader.state_bytes, bytes) != bytes
             && leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).0.values().any(is_outdated)
@@ -56,8 +57,8 @@ impl Replica {
 }
 
 /// Leaves out all voters that are too small, or none: a single one that counts already stops all growth.
-fn leave_out_small_voters(member: &Member, mut capacities: Capacities) -> Capacities {
-    let (leader, mut small) = (member.role.leader(), NodeSet::EMPTY);
+fn leave_out_small_voters(member: &Member, leader: &Leader, mut capacities: Capacities) -> Capacities {
+    let mut small = NodeSet::EMPTY;
     for (id, row) in &capacities.0 {
         // A member that has grown to the size of the others counts again, even if the cluster is above its quota.
         let has_cluster_size = leader.capacities.lowest().is_some_and(|it| row.service_bytes >= it.service_bytes);

@@ -23,12 +23,13 @@ use crate::{
     ids::{ConnectionId, DataDirectoryId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent},
     message::{Admin, ForwardedChange, PeerMessage, Rejection},
+    paxos::Leadership,
     replica::{
         Replica,
         election::transfer::{is_far_behind, respond},
         flow::forwarding::Forwards,
         leader::Leader,
-        member::{Member, Role},
+        member::Member,
         replication::delegation::{acked_recently, is_healthy},
         step_context::StepContext,
     },
@@ -41,6 +42,7 @@ use alloc::{
 };
 
 const CHANGE_IN_PROGRESS: &str = "another change is under way";
+const LEADER_IS_CHANGING: &str = "the leader is changing";
 
 /// A change that this follower has forwarded.
 #[derive(Clone, Debug)]
@@ -101,10 +103,10 @@ impl Replica {
     /// Handles a forwarded change. It is ignored if it is a duplicate or this node does not lead the request's view.
     pub(crate) fn change_forwarded(&mut self, context: &mut StepContext, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
-        let latest_nonce = match &mut self.member.role {
+        let latest_nonce = match self.member.paxos.leader_mut() {
             // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
             // ascending order. Both kinds therefore share the entry whose key has `true`.
-            Role::Leader(leader) if leader.view == view => {
+            Some(leader) if leader.view == view => {
                 leader.last_forward_nonces.entry((from, None, true)).or_insert((Incarnation(0), 0))
             }
             _ => return context.ignore(Ignored::OldView),
@@ -134,7 +136,8 @@ impl Replica {
             // A repeated request: this change is committed already.
             return Ok(());
         }
-        let changed = check_change(&self.member, self.member.role.leader(), change)?;
+        let leader = self.member.paxos.leader().ok_or(LEADER_IS_CHANGING)?;
+        let changed = check_change(&self.member, leader, change)?;
         check_versions(&self.member, &changed, change.level)?;
         let members = changed.quorums().members();
         if !members.contains(self.member.id) {
@@ -143,24 +146,25 @@ impl Replica {
                 None => format!("{} is the leader, and none of the remaining members is ready to lead", self.member.id),
             });
         }
-        check_voters(&self.member, context.now, self.member.role.leader(), &changed, &change.disks, force)?;
-        self.member.role.leader_mut().pending_change = Some(Batch::change(change));
+        check_voters(&self.member, context.now, leader, &changed, &change.disks, force)?;
+        let leader = self.member.paxos.leader_mut().ok_or(LEADER_IS_CHANGING)?;
+        leader.pending_change = Some(Batch::change(change));
         Ok(())
     }
 }
 
 /// Whether a change waits to be proposed, is in flight, or is committed and ends this epoch.
-pub(crate) fn is_changing(member: &Member, leader: &Leader) -> bool {
-    let mut in_flight = (member.commit_index().next().0..=member.paxos.next_index().minus(1).0).map(Index);
+pub(crate) fn is_changing(member: &Member, leader: &Leadership<Leader>) -> bool {
+    let mut in_flight = (member.commit_index().next().0..=leader.next_index().minus(1).0).map(Index);
     leader.pending_change.is_some()
         || member.paxos.epoch_boundary().is_some()
         || in_flight.any(|index| member.log().accepted_batch(index).is_change())
 }
 
 /// The configuration after the change, provided that the change is valid and no other change is in progress.
-fn check_change(member: &Member, leader: &Leader, change: &Change) -> Result<Configuration, String> {
+fn check_change(member: &Member, leader: &Leadership<Leader>, change: &Change) -> Result<Configuration, String> {
     if !member.paxos.has_recovered() || leader.successor.is_some() {
-        return Err("the leader is changing".to_string());
+        return Err(LEADER_IS_CHANGING.to_string());
     }
     if is_changing(member, leader) {
         return Err(CHANGE_IN_PROGRESS.to_string());
@@ -232,7 +236,10 @@ fn check_voters(
 /// Whether a member would need long to reach the end of this epoch. One that has had no time to answer a new leader is
 /// trusted only if it is a voter already.
 fn is_lagging(member: &Member, leader: &Leader, id: NodeId) -> bool {
-    leader.acks.get(&id).map_or(!member.voters().contains(id), |ack| ack.lacks_state || is_far_behind(member, id))
+    leader
+        .acks
+        .get(&id)
+        .map_or(!member.voters().contains(id), |ack| ack.lacks_state || is_far_behind(member, leader, id))
 }
 
 /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
@@ -290,7 +297,7 @@ mod tests {
                     addresses: Vec::new(),
                     reservations: Default::default(),
                 };
-                check_change(member, member.role.leader(), &change).map(drop)
+                check_change(member, member.paxos.leader().unwrap(), &change).map(drop)
             };
             assert_eq!(check_after(Epoch(View::EPOCH_MAX.0 - 1)), Ok(()));
             assert!(check_after(View::EPOCH_MAX).unwrap_err().contains("can change at most"));

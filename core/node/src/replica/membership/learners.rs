@@ -50,13 +50,7 @@ use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
     message::{PeerMessage, PeerStatus, VoteRequest},
-    replica::{
-        Replica,
-        flow::forwarding::Forwards,
-        member::{Member, Role},
-        step_context::StepContext,
-    },
-    service::hash_words,
+    replica::{Replica, flow::forwarding::Forwards, member::Member, step_context::StepContext},
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
@@ -149,7 +143,7 @@ impl Member {
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Nanos> {
-        let last_ack = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
+        let last_ack = if let Some(leader) = self.paxos.leader() { leader.acks.get(&id) } else { None };
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
         last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))
     }
@@ -188,7 +182,7 @@ impl Replica {
         let has_advanced =
             self.member.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
         let is_behind =
-            matches!(&self.member.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
+            self.member.paxos.leader().is_some_and(|leader| leader.committed_a_timeout_ago(status.commit_index.next()));
         if status.wants_vote() && has_advanced && is_behind {
             self.member.links.record_lag(from, context.now);
         }

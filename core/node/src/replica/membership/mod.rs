@@ -195,12 +195,12 @@ impl Replica {
         let campaigns =
             self.member.paxos.is_leader() && self.member.votes() && self.member.epochs.latest_view <= initial_view;
         let view = if campaigns { View { round: initial_view.round + 1, node: self.member.id } } else { initial_view };
-        self.member.paxos.enter(context, view, is_removed);
+        let ended_role = self.member.paxos.enter(context, view, is_removed);
         self.member.epochs.is_entering = true;
         self.reads.enter_epoch();
         self.election.enter_epoch(&self.member.options);
         self.withheld.push(context.journal, AfterSync::new(Effect::EpochEntered));
-        if let Role::Leader(leader) = &self.member.role
+        if let Role::Leader(leader) = &ended_role
             && campaigns
         {
             context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
@@ -208,9 +208,10 @@ impl Replica {
             // Waiting requests stay queued; their clients are not refused.
             self.campaign(context, view);
         } else {
-            self.member.paxos.promise(context, view);
+            // Entering the epoch has already ended the role.
+            _ = self.member.paxos.promise(context, view);
             self.view_changed(context);
-            self.become_follower(context, StepDown::HigherView);
+            self.role_ended(context, ended_role, StepDown::HigherView);
         }
     }
 
@@ -345,7 +346,7 @@ mod tests {
         let links = Links::new(&config, identity, &EpochConfiguration::genesis(configuration));
         let (incarnation, options, epochs, paces) =
             (identity.incarnation, config.options, Epochs::new(false), Default::default());
-        Member { id, incarnation, options, paxos, role: Role::Follower, followed_leader: None, links, epochs, paces }
+        Member { id, incarnation, options, paxos, followed_leader: None, links, epochs, paces }
     }
 
     #[test]

@@ -6,7 +6,8 @@ use crate::{
     ids::{Index, NodeSet},
     interface::NodeEvent,
     options::Delegate,
-    replica::{member::Member, step_context::StepContext},
+    paxos::Leadership,
+    replica::{leader::Leader, member::Member, step_context::StepContext},
 };
 
 /// A read index that misses no commit from before the read's arrival.
@@ -20,12 +21,15 @@ impl Confirmed {
 }
 
 /// The index that a read arriving now must see.
-pub(super) fn record_read_index(member: &Member) -> Index {
+pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) -> Index {
     let index = match member.options.delegate {
         Delegate::None => member.commit_index(),
-        Delegate::Rotate(_) | Delegate::Forwarder => member.paxos.next_index().minus(1),
+        Delegate::Rotate(_) | Delegate::Forwarder => leader.next_index().minus(1),
     };
-    assert!(member.paxos.covers_commits(index), "covers_recovered, next_not_delegated: a read misses no commit");
+    assert!(
+        leader.covers_commits(index, member.commit_index()),
+        "covers_recovered, next_not_delegated: a read misses no commit"
+    );
     assert!(member.may_vote(), "epoch_not_over: a read is confirmed in its epoch");
     index
 }
@@ -36,14 +40,19 @@ pub(super) fn confirm_leader_read(member: &Member, index: Index, followers: Node
 }
 
 /// Confirms a read that arrives now, if the leader holds a [lease](super::lease).
-pub(super) fn confirm_lease_read(context: &mut StepContext, member: &Member, held: &LeaderLease) -> Option<Confirmed> {
+pub(super) fn confirm_lease_read(
+    context: &mut StepContext,
+    member: &Member,
+    leader: &Leadership<Leader>,
+    held: &LeaderLease,
+) -> Option<Confirmed> {
     let lease = member.paxos.configuration().lease()?;
     let expiry = held.since().filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
     if context.now >= expiry {
         context.emit_event(NodeEvent::LeaseExpired { at: expiry });
         return None;
     }
-    let index = record_read_index(member);
+    let index = record_read_index(member, leader);
     context.emit_event(NodeEvent::LeaseRead { index });
     Some(Confirmed(index))
 }

@@ -32,6 +32,7 @@ use crate::{
     interface::{NodeEvent, Output},
     limits::Limit,
     message::{ClientResponse, Rejection, RequestKey},
+    paxos::Leadership,
     time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
@@ -203,17 +204,17 @@ impl Reads {
 
     /// Accepts a read request. It is answered or refused later.
     pub fn read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
-        if !member.paxos.is_leader() {
+        let Some(leader) = member.paxos.leader() else {
             let rejection = if member.is_running() { member.not_leader() } else { Rejection::NotReady };
             return if let Some(read) = self.read_at_follower(context, member, read) {
                 reject_read(context, &read, rejection)
             };
-        }
+        };
         if is_read_queue_full(member, &read, self.at_leader.len()) {
             return reject_read(context, &read, Rejection::OVERLOADED);
         }
-        self.leader_time = member.role.leader().clock.read(context.now);
-        match confirm_lease_read(context, member, &self.lease) {
+        self.leader_time = leader.clock.read(context.now);
+        match confirm_lease_read(context, member, leader, &self.lease) {
             Some(confirmed) => self.at_leader.confirmed.push_back((confirmed, Vec::from([read]))),
             None => {
                 if self.at_leader.unsent.is_empty() {
@@ -242,8 +243,8 @@ impl Reads {
     }
 
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
-    pub(super) fn confirm_acknowledged(&mut self, context: &mut StepContext, member: &Member) {
-        let Leader { acks, clock, .. } = member.role.leader();
+    pub(super) fn confirm_acknowledged(&mut self, context: &mut StepContext, member: &Member, leader: &Leader) {
+        let Leader { acks, clock, .. } = leader;
         let confirm = |number, index| {
             let followers = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node);
             confirm_leader_read(member, index, followers.collect())
@@ -265,7 +266,13 @@ impl Reads {
     }
 
     /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
-    pub(super) fn confirm_by_heartbeat(&mut self, context: &mut StepContext, member: &Member, number: u64) {
+    pub(super) fn confirm_by_heartbeat(
+        &mut self,
+        context: &mut StepContext,
+        member: &Member,
+        leader: &Leadership<Leader>,
+        number: u64,
+    ) {
         if !context
             .at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
         {
@@ -274,7 +281,7 @@ impl Reads {
         if !member.paxos.has_recovered() || !member.may_vote() {
             return;
         }
-        let index = record_read_index(member);
+        let index = record_read_index(member, leader);
         if !self.at_leader.unsent.is_empty() {
             context.emit_event(NodeEvent::ReadQueued { index });
             let (since, reads) = (self.at_leader.since, core::mem::take(&mut self.at_leader.unsent));

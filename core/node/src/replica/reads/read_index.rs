@@ -223,22 +223,22 @@ impl Reads {
         nonce: (Incarnation, u64),
         promised: View,
     ) {
-        if !member.paxos.is_leader() {
+        let Some(leader) = member.paxos.leader() else {
             return context.send_to(
                 from,
                 PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO, prefix: Default::default() },
             );
-        }
+        };
         let is_duplicate =
             self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
         if is_duplicate {
             return context.ignore(Ignored::Duplicate);
         }
-        let leader = member.role.leader();
         let follows = member.links.is_verified(from) && promised == leader.view;
-        let index = (follows && member.paxos.has_recovered() && member.may_vote()).then(|| record_read_index(member));
+        let index =
+            (follows && member.paxos.has_recovered() && member.may_vote()).then(|| record_read_index(member, leader));
         let confirmed = index.and_then(|index| confirm_leader_read(member, index, NodeSet::only(from)));
-        match confirmed.or_else(|| confirm_lease_read(context, member, &self.lease)) {
+        match confirmed.or_else(|| confirm_lease_read(context, member, leader, &self.lease)) {
             Some(confirmed) => {
                 self.index_requests.follower_requests.remove(&from);
                 respond(context, from, nonce, confirmed, leader.clock.read(context.now), member.log().prefix());

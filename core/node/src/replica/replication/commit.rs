@@ -69,8 +69,10 @@ impl Replica {
 
     #[inline]
     pub(super) fn retire_proposals(&mut self, now: Time) {
-        if let Some(proposed_at) = self.replication.proposals.retire(self.member.commit_index()) {
-            self.member.role.leader_mut().clock.committed(now, proposed_at);
+        if let Some(proposed_at) = self.replication.proposals.retire(self.member.commit_index())
+            && let Some(leader) = self.member.paxos.leader_mut()
+        {
+            leader.clock.committed(now, proposed_at);
         }
     }
 }

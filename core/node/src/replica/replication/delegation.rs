@@ -266,7 +266,7 @@ impl Replica {
 /// Whether a member is likely to answer. A leader judges by the member's acknowledgements; a delegate judges only
 /// by whether it has a verified connection to the member.
 pub(crate) fn is_healthy(member: &Member, now: Time, node: NodeId) -> bool {
-    let is_responsive = match &member.role {
+    let is_responsive = match member.paxos.role() {
         Role::Leader(leader) => acked_recently(member, leader, now, node),
         _ => true,
     };
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn a_member_is_unhealthy_after_a_few_silent_heartbeats() {
         cluster().take(0).with_test_context(|replica, _| {
-            let (member, leader) = (&replica.member, replica.member.role.leader());
+            let (member, leader) = (&replica.member, replica.member.paxos.leader().unwrap());
             let end = leader.acks[&NodeId(1)].heard_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
             assert_eq!([Time(end.0 - 1), end].map(|now| acked_recently(member, leader, now, NodeId(1))), [true, false]);
         });

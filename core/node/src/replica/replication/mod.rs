@@ -32,7 +32,7 @@ mod latency;
 mod proposals;
 
 use super::{
-    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, member::Member,
+    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, leader::Leader, member::Member,
     step_context::StepContext,
 };
 use crate::{
@@ -44,7 +44,7 @@ use crate::{
     limits::Limit,
     message::{AcceptDigest, PeerMessage, Quarantine},
     options::Options,
-    paxos::{Diverged, Proposal, RecoveredBatch, Vote},
+    paxos::{Diverged, Leadership, Proposal, RecoveredBatch, Tally, Vote},
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -154,7 +154,8 @@ impl Replication {
         let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = member.options;
         // A follower that has merely missed the sync which the quorum caught is not behind.
         let lag_min = requests.backlog.send_window().base().times(3);
-        let (commit_index, acks) = (member.commit_index(), &member.role.leader().acks);
+        let commit_index = member.commit_index();
+        let ack_of = |peer| member.paxos.leader()?.acks.get(&peer);
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { send_window, retransmitted } = self.inflights.entry(peer).or_insert_with(|| Inflights {
@@ -167,7 +168,7 @@ impl Replication {
                 && send_window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
             // A follower that waits for a snapshot cannot execute batches yet, so skip large batches, to keep the
             // follower's link free for the snapshot.
-            let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
+            let lacks_state = batch.is_large() && ack_of(peer).is_some_and(|ack| ack.lacks_state);
             if !is_behind && !lacks_state {
                 send_window.send(now, index.0, batch.bytes().len() as u64);
                 with_batch.insert(peer);
@@ -237,14 +238,22 @@ impl Replication {
 }
 
 impl Replica {
-    /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
-    /// the follower that forwarded the batch's commands.
-    pub(super) fn propose(&mut self, context: &mut StepContext, batch: Batch, origin: Option<NodeId>) {
+    /// Replicates a batch that this leader has just proposed: stores it here, and sends it to the acceptors or to a
+    /// delegate. `origin` is the follower that forwarded the batch's commands. `recovered` says whether the batch
+    /// belongs to the recovered range.
+    pub(super) fn replicate(
+        &mut self,
+        context: &mut StepContext,
+        tally: Tally,
+        batch: Batch,
+        origin: Option<NodeId>,
+        recovered: bool,
+    ) {
         let Self { member, replication, requests, .. } = self;
-        let (me, now, recovered) = (member.id, context.now, member.paxos.next_recovered().is_some());
+        let me = member.id;
+        let now = context.now;
         let commit_index = member.paxos.advertised_commit_index();
         let coordinator = if recovered { me } else { replication.next_coordinator(member, requests, now, origin) };
-        let tally = member.paxos.propose(context, batch.digest());
         let Proposal { view, index, .. } = tally.proposal();
         let mut targets = None;
         if coordinator == me {
@@ -317,17 +326,22 @@ impl Replica {
     /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
     /// every batch up to j - W (H9).
     pub(super) fn propose_recovered_range(&mut self, context: &mut StepContext) {
-        while let Some(RecoveredBatch { batch, is_chosen }) = self.member.paxos.next_recovered()
-            && self.member.paxos.may_propose()
-            && !awaits_followers(&self.member, context.now)
+        while let Some(leader) = self.member.paxos.leader()
+            && let Some(RecoveredBatch { batch, is_chosen }) = leader.next_recovered().cloned()
+            && !awaits_followers(&self.member, leader, context.now)
+            && let Some(slot) = self.member.paxos.next_slot()
         {
             if !is_chosen {
-                self.propose(context, batch.clone(), None);
+                let tally = slot.propose(context, batch.digest());
+                self.replicate(context, tally, batch, None, true);
                 continue;
             }
             // Followers that lack the batch fetch it once the commit index has passed its index.
             match self.member.paxos.commit_recovered(context) {
-                Ok(tally) => self.replication.proposals.push(Flight::new(tally, context.now, self.member.id, None)),
+                Ok(Some(tally)) => {
+                    self.replication.proposals.push(Flight::new(tally, context.now, self.member.id, None))
+                }
+                Ok(None) => return,
                 Err(Diverged) => {
                     self.become_follower(context, StepDown::Overtaken);
                     return self.retire(Quarantine::Forked);
@@ -343,9 +357,8 @@ impl Replica {
 /// If the phase 1 quorum that elected a leader contains no phase 2 quorum, the leader may step down before the
 /// promises of a phase 2 quorum are durable. Without this limit, the promise to the next leader would then queue
 /// behind this leader's proposals on every disk. That could repeat forever (livelock).
-fn awaits_followers(member: &Member, now: Time) -> bool {
-    let leader = member.role.leader();
-    member.paxos.next_index() > member.commit_index().plus(UNFOLLOWED_BATCHES_MAX)
+fn awaits_followers(member: &Member, leader: &Leadership<Leader>, now: Time) -> bool {
+    leader.next_index() > member.commit_index().plus(UNFOLLOWED_BATCHES_MAX)
         && !leader.was_elected_by_phase2_quorum
         && !is_acknowledged(member, leader, now)
 }
