@@ -92,8 +92,9 @@ pub use ram::{
     disk::{InstantDisk, RamDisk},
 };
 pub use replica::Replica;
-pub use replica::flow::admission::{Request, Waiter};
+pub use replica::flow::admission::Request;
 pub use replica::flow::log_clock::{TIMESTAMP_STEP_MAX, tick_interval};
+pub use replica::flow::waiter::Waiter;
 pub use replica::step_context::StepContext;
 pub use service::work;
 pub use time::{

@@ -16,7 +16,7 @@ use crate::{
     },
     node::histogram::Latencies,
     replica::{
-        flow::admission::{Request, Waiter},
+        flow::{admission::Request, waiter::Waiter},
         reads::{Purpose, Read},
         step_context::StepContext,
     },

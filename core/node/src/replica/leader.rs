@@ -26,7 +26,7 @@ pub struct Leader {
     pub(super) acks: BTreeMap<NodeId, Ack>,
     /// The nonce of each follower's latest forwarded message. Two kinds of message are tracked separately: the `bool`
     /// in the key is false for ordinary commands, and true for urgent commands and configuration changes.
-    /// Each process of a learner is tracked separately too: see [`super::membership::learners::as_learner`].
+    /// Each process of a learner is tracked separately too: see [`super::membership::sender_incarnation::as_learner`].
     pub(super) last_forward_nonces: BTreeMap<(NodeId, Option<Incarnation>, bool), (Incarnation, u64)>,
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.

@@ -2,7 +2,7 @@
 //!
 //! A part gets `&Member`, never `&mut Member`. So only the handlers of [`Replica`](super::Replica) change these facts.
 
-use super::{election::pace::Paces, identity::links::Links, leader::Leader, membership::Epochs, retry_interval};
+use super::{election::peer_paces::Paces, identity::links::table::Links, leader::Leader, membership::epochs::Epochs};
 use crate::{
     configuration::role,
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
@@ -190,4 +190,9 @@ impl Member {
     pub(super) fn commit_index(&self) -> Index {
         self.log().commit_index()
     }
+}
+
+/// How long a request to a peer may stay unanswered before it is retried.
+pub(super) fn retry_interval(options: &Options) -> Nanos {
+    options.heartbeat.times(2)
 }

@@ -14,6 +14,10 @@
 //! A part changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the *handlers*: they
 //! connect the parts, and they alone change the member, and so Paxos. Each is in the directory of its message.
 //!
+//! The files form layers without an import cycle, and the test `tidy` checks that. From the bottom up, they are: the
+//! state that [`Member`] contains, the member and the [`StepContext`], the parts, and this file. The only import that points
+//! upward is that of a type to which a file adds methods, such as the handlers in an `impl Replica`.
+//!
 //! ```text
 //!              leader silent                  no leader is heard by a      phase 1 quorum promised,
 //!                                             phase 1 quorum (pre-vote)    every index decided
@@ -47,22 +51,22 @@ use crate::{
     interface::{Fault, Ignored, NodeEvent, Output, StepDown},
     journal::{Recovered, Ticket},
     message::{PeerMessage, Quarantine, RequestKey, lineage::RecoveredVotes},
-    options::{NodeConfig, Options},
+    options::NodeConfig,
     paxos::{Content, Paxos, Proposal, Received},
     service::Lifetimes,
-    time::{Expiries, Nanos, Time},
+    time::{Expiries, Time},
 };
 use catch_up::CatchUp;
-use election::{Election, pace::Paces, timer::Evidence};
+use election::{Election, peer_paces::Paces, timer::Evidence};
 use flow::{
     admission::ExecutionTime,
     expiry_guard::ExecutionDelay,
     forwarding::Forwards,
     request_queue::{HasExecuted, RequestQueue},
 };
-use identity::{PeerEvidence, copies::challenge_received, links::Links};
+use identity::{PeerEvidence, copies::challenge_received, links::table::Links};
 use member::{Member, Role};
-use membership::{Epochs, is_from_later_epoch, may_process};
+use membership::{epochs::Epochs, is_from_later_epoch, may_process};
 use rand_chacha::ChaCha8Rng;
 use reads::{
     Reads,
@@ -427,7 +431,7 @@ impl Replica {
     pub(crate) fn lagging(&self, now: Time) -> NodeSet {
         let member = &self.member;
         let is_behind =
-            |id| member.paxos.leader().is_some_and(|leader| election::transfer::is_far_behind(member, leader, id));
+            |id| member.paxos.leader().is_some_and(|leader| election::eligibility::is_far_behind(member, leader, id));
         let others = member.quorums().members().without(member.id);
         others.iter().filter(|id| !replication::delegation::is_healthy(member, now, *id) || is_behind(*id)).collect()
     }
@@ -566,11 +570,6 @@ impl Replica {
     fn stop_with_fault(&mut self, fault: Fault) {
         self.fault.get_or_insert(fault);
     }
-}
-
-/// How long a request to a peer may stay unanswered before it is retried.
-fn retry_interval(options: &Options) -> Nanos {
-    options.heartbeat.times(2)
 }
 
 fn reason_to_ignore(member: &Member, from: NodeId, message: &PeerMessage) -> Option<Ignored> {

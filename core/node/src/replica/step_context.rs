@@ -2,11 +2,11 @@
 
 use super::member::Member;
 use crate::{
-    ids::{Index, NodeId, NodeSet, View},
+    ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, Output},
     journal::Journal,
     limits::Limit,
-    message::PeerMessage,
+    message::{ClientResponse, PeerMessage, Rejection, RequestKey},
     paxos::{Acceptance, Campaign, Recorder, SyncQueue},
     time::Time,
 };
@@ -134,4 +134,17 @@ impl WithheldEffects {
 #[inline]
 pub(super) fn is_backlogged(context: &mut StepContext, member: &Member) -> bool {
     context.at_limit(Limit::DiskBacklogBytes, context.journal.backlog() > member.options.limits.disk_backlog_bytes)
+}
+
+/// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
+pub(crate) fn respond(
+    context: &mut StepContext,
+    (connection, tag): (ConnectionId, u64),
+    result: Result<(), Rejection>,
+) {
+    let response = match result {
+        Ok(()) => ClientResponse::Done { tag },
+        Err(rejection) => ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection },
+    };
+    context.out.push(Output::Reply { connection, response });
 }

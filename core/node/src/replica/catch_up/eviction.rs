@@ -35,7 +35,7 @@
 use super::{
     CatchUp,
     compaction::{is_gap_too_large, spare_bytes},
-    response_limits, send_entries,
+    fetch::{response_limits, send_entries},
 };
 use crate::{
     batch::Batch,

@@ -11,7 +11,9 @@
 
 pub(super) mod compaction;
 pub mod eviction;
+mod fetch;
 mod omitted;
+pub(super) mod peers;
 mod probes;
 mod retention;
 pub mod snapshot;
@@ -24,7 +26,7 @@ use super::{
 };
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
-    flow_control::pipeline::{CHUNKS_MAX, next_depth},
+    flow_control::pipeline::next_depth,
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, StepDown},
     limits::Limit,
@@ -35,7 +37,9 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use compaction::{Compaction, capacity_for_gap};
 use eviction::{BatchRequest, PendingRead, is_committed_on_disk};
+use fetch::{Fetch, response_limits, send_entries, transfer_bytes_max};
 use omitted::Omitted;
+use peers::{fetch_sources, fetch_step};
 use probes::BulkTransfers;
 use retention::Retention;
 use snapshot::{Snapshots, offer_snapshot};
@@ -73,8 +77,8 @@ pub(crate) struct Fetches {
     has_reload_failed: bool,
     /// The sequence number of the last `Fetch` sent.
     counter: u64,
-    /// The [`ring_step`] of the last member that returned no entries. Reset to zero when a fetch advances the commit
-    /// index. See [`CatchUp::next_in_ring`].
+    /// The [`ring_step`](peers::ring_step) of the last member that returned no entries. Reset to zero when a fetch
+    /// advances the commit index. See [`CatchUp::next_in_ring`].
     ring_position: u8,
     /// Until when the ring skips each slow member. Otherwise the missing batches pile up during each wait for it, and
     /// the member that finally sends them all at once overloads its link.
@@ -83,20 +87,6 @@ pub(crate) struct Fetches {
     /// time that the last answer took.
     fetch_timeout: Nanos,
     search: FetchSearch,
-}
-
-#[derive(Clone, Debug)]
-struct Fetch {
-    /// The sequence number of this request.
-    counter: u64,
-    at: Time,
-    /// The last requested index.
-    to: Index,
-    chunks: u8,
-    /// Set if the request is a [sample](sources): how long the current source takes for as many pieces.
-    source_time: Option<Nanos>,
-    /// The round trip of a probe that left just before the request.
-    latency: Option<Nanos>,
 }
 
 impl Fetches {
@@ -112,11 +102,6 @@ impl Fetches {
         self.awaited.take_if(|awaited| *awaited == peer);
         self.unanswered.remove(&peer).map(|fetch| fetch.at)
     }
-}
-
-/// The next member of `peers` after `last`, wrapping around at the end.
-fn next_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId> {
-    peers.iter().find(|node| last.is_none_or(|last| *node > last)).or_else(|| peers.iter().next())
 }
 
 impl CatchUp {
@@ -432,53 +417,4 @@ impl Replica {
             self.after_commit(context);
         }
     }
-}
-
-/// The number of steps from `node` forward to `me` in the ring of ids.
-pub(super) fn ring_step(me: NodeId, node: NodeId) -> u8 {
-    (me.0 + NodeId::LIMIT - node.0) % NodeId::LIMIT
-}
-
-/// The position of `node` in this member's walk of the ring. A voter asks readers last: they may be far or slow.
-fn fetch_step(member: &Member, node: NodeId) -> u8 {
-    let is_last = member.quorums().readers().contains(node) && member.voters().contains(member.id);
-    ring_step(member.id, node) + if is_last { NodeId::LIMIT } else { 0 }
-}
-
-/// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
-fn transfer_bytes_max(member: &Member) -> usize {
-    member.options.link_bytes / 2
-}
-
-/// The entries and the bytes at which an answer ends.
-fn response_limits(member: &Member, chunks: u8) -> (usize, usize) {
-    let (chunks, limits) = (usize::from(chunks).clamp(1, CHUNKS_MAX), &member.options.limits);
-    (chunks * limits.fetch_entries, (chunks * limits.fetch_bytes).min(transfer_bytes_max(member)))
-}
-
-fn send_entries(
-    context: &mut StepContext,
-    member: &Member,
-    to: NodeId,
-    nonce: (Incarnation, u64),
-    entries: Vec<(Index, Batch)>,
-) {
-    let is_committed = |index| index <= member.commit_index() || member.log().at(index).committed;
-    assert!(entries.iter().all(|(index, _)| is_committed(*index)), "sender_committed: the receiver commits these");
-    let leading = member.paxos.answer_repair().map(Box::new);
-    context.send_to(to, PeerMessage::Entries { nonce, leading, entries });
-}
-
-/// The peers to ask for committed entries or a snapshot.
-fn fetch_sources(member: &Member) -> NodeSet {
-    // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
-    // voters for learners, so it must ask learners too.
-    let may_be_behind = !member.votes() || member.epochs.latest_view.epoch() > member.paxos.epoch();
-    let voters = member.links.verified();
-    if may_be_behind || voters.is_empty() {
-        return member.links.known();
-    }
-    let needed = if member.paxos.has_lost_state() { member.log().last_evicted() } else { member.commit_index().next() };
-    let has_needed = |id: &NodeId| member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
-    voters.union(member.links.learner_ids().iter().filter(has_needed).collect())
 }

@@ -16,7 +16,7 @@
 //! holder that has crashed, or has compacted its log since its promise, stays silent and counts as the slowest. An
 //! answer causes at most one request, and only if it brings a missing batch.
 
-use super::{CatchUp, eviction::BatchRequest, next_after};
+use super::{CatchUp, eviction::BatchRequest, peers::next_after};
 use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, View},

@@ -41,9 +41,10 @@
 //! [replaced](super::sources) by a much faster one.
 
 use super::{
-    CatchUp, fetch_sources, next_after,
+    CatchUp,
+    fetch::transfer_bytes_max,
+    peers::{fetch_sources, next_after},
     sources::{Decision, SnapshotSearch},
-    transfer_bytes_max,
 };
 use crate::{
     flow_control::pipeline::{CHUNKS_MAX, Pipeline},

@@ -18,7 +18,7 @@
 //! sampled block is discarded. A switch takes the same path as the replacement of a source that has stalled. A lost,
 //! late or repeated sample can at worst prevent a switch, or cause an unnecessary one.
 
-use super::{CatchUp, Fetch, fetch_step};
+use super::{CatchUp, fetch::Fetch, peers::fetch_step};
 use crate::{
     ids::{Index, NodeId, NodeSet},
     journal::SnapshotMeta,

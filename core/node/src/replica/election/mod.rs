@@ -20,16 +20,17 @@
 //! lead to no candidacy. It still sends them, so that its followers stop counting its bulk data as contact.
 
 mod backoff;
+pub(super) mod eligibility;
 pub(crate) mod failures;
 mod heartbeats;
-pub(super) mod pace;
+mod pace;
+pub(super) mod peer_paces;
 pub(super) mod phase1;
 pub(super) mod timer;
 pub(super) mod transfer;
 
 use super::{
     Replica,
-    catch_up::CatchUp,
     member::{Member, PreCandidate, Role},
     membership::learners::report_status,
     step_context::StepContext,
@@ -37,14 +38,14 @@ use super::{
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, NodeEvent, StepDown},
-    limits::Limits,
     message::PeerMessage,
     options::Options,
     time::Time,
 };
 use backoff::HandoverBackoff;
 use core::mem;
-use failures::{LeaderProgress, is_disk_stalled};
+use eligibility::{can_lead, is_far_ahead_of};
+use failures::LeaderProgress;
 use rand_chacha::ChaCha8Rng;
 use timer::{ElectionTimer, Evidence};
 use transfer::Handover;
@@ -217,20 +218,4 @@ impl Replica {
             self.campaign(context, pre_vote.view);
         }
     }
-}
-
-/// A candidate needs a working disk to make its view durable, and the state to execute batches. A reader is never one.
-fn can_lead(context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
-    !is_disk_stalled(context, member, catch_up)
-        && member.paxos.may_campaign()
-        && member.may_vote()
-        && member.voters().contains(member.id)
-}
-
-/// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
-fn is_far_ahead_of(member: &Member, commit_index: Index) -> bool {
-    let (Limits { promise_entries, promise_bytes, .. }, own) = (member.options.limits, member.commit_index());
-    let bytes = |index| Some(member.log().committed(Index(index).next())?.bytes().len());
-    commit_index < own.minus(promise_entries as u64).max(member.log().base())
-        || (commit_index.0..own.0).map(bytes).sum::<Option<usize>>().is_none_or(|bytes| bytes > promise_bytes)
 }

@@ -12,91 +12,29 @@
 //! A measurement moves only timeouts, and no vote, read or lease depends on one. Nothing is durable. A repeated or
 //! overtaken `Pong` is ignored. If all are lost, the timeouts return to `election_timeout`.
 
-use super::timer::{BULK_GRACE_TIMEOUTS, Evidence};
+use super::{
+    peer_paces::Pace,
+    timer::{BULK_GRACE_TIMEOUTS, Evidence},
+};
 use crate::{
-    ids::{Index, NodeId, NodeSet},
+    ids::{NodeId, NodeSet},
     interface::Ignored,
     message::{PeerMessage, Ping},
     quorum::QuorumSystem,
     replica::{
         Replica,
         member::{Member, Role},
-        recent_max::RecentMax,
         step_context::StepContext,
     },
     time::{Nanos, Time},
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 /// A round trip or a sync of more than this many election timeouts is a failure, not slowness. The log and the
 /// identity share a disk, so a sync of 5 s may first wait for another one.
 const SLOWNESS_MAX: u64 = 24;
 /// Pings are this much more frequent than election timeouts if something is slow, and this much rarer otherwise.
 const PING_FACTOR: u64 = 4;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pace {
-    pub(super) round_trip: Nanos,
-    pub(super) sync: Nanos,
-}
-
-impl Pace {
-    /// Twice the time of a plain answer.
-    pub(super) fn response_timeout(self) -> Nanos {
-        self.round_trip.times(2)
-    }
-
-    /// Twice the time of a vote, which takes a round trip and two syncs.
-    pub(super) fn vote_timeout(self) -> Nanos {
-        (self.round_trip + self.sync.times(2)).times(2)
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Peer {
-    round_trip: RecentMax,
-    /// The peer's longest recent pause. It stays out of `round_trip`, which would remember it for a second time.
-    pause: Nanos,
-    /// `None` if the disk has failed.
-    sync: Option<Nanos>,
-    /// When the newest answered ping was sent.
-    answered: Time,
-    /// From then on, the peer counts as gone.
-    expires_at: Time,
-}
-
-impl Peer {
-    fn delay(&self) -> Nanos {
-        self.round_trip.get().max(self.pause)
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Paces {
-    /// The pace of the quickest quorum; zero while `election_timeout` is enough for every member.
-    quorum: Pace,
-    peers: BTreeMap<NodeId, Peer>,
-    /// `None` if the disk has failed.
-    own_sync: Option<RecentMax>,
-    /// How long this process did not run.
-    own_pause: RecentMax,
-    pinged_at: Time,
-    /// The first uncommitted index at the previous retry, if the log had one.
-    uncommitted: Option<Index>,
-}
-
-impl Paces {
-    pub(crate) fn forget(&mut self, peer: NodeId) {
-        self.peers.remove(&peer);
-    }
-
-    /// The members that answer and have a working disk.
-    fn working(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
-        let own = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
-        let pace = |peer: &Peer| Some(Pace { round_trip: peer.delay(), sync: peer.sync? });
-        self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own)
-    }
-}
 
 /// The pace of the quickest members that contain a quorum of each phase, or else of all. Zero if they cannot commit,
 /// because then no wait is long enough.
@@ -222,7 +160,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ids::ConnectionId, message::RequestKey, node::tests::cluster};
+    use crate::{ids::ConnectionId, message::RequestKey, node::tests::cluster, replica::election::peer_paces::Paces};
 
     #[test]
     fn a_peer_with_a_very_slow_sync_counts_as_failed() {

@@ -31,18 +31,21 @@
 //! only while the members that can lead contain both quorums: a leader can go on with a phase 2 quorum alone, but
 //! nobody could succeed it.
 
-use super::{Election, can_lead, is_far_ahead_of};
+use super::{
+    Election,
+    eligibility::{can_lead, is_far_behind},
+};
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},
-    interface::{Ignored, NodeEvent, Output, StepDown},
-    message::{ClientResponse, PeerMessage, Rejection, RequestKey},
+    interface::{Ignored, NodeEvent, StepDown},
+    message::{PeerMessage, Rejection},
     replica::{
         Replica,
         leader::Leader,
         member::{Member, Role},
         membership::changes::is_changing,
         replication::{Replication, delegation::is_healthy},
-        step_context::StepContext,
+        step_context::{StepContext, respond},
     },
     time::Time,
 };
@@ -248,19 +251,6 @@ impl Replica {
     }
 }
 
-/// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
-pub(crate) fn respond(
-    context: &mut StepContext,
-    (connection, tag): (ConnectionId, u64),
-    result: Result<(), Rejection>,
-) {
-    let response = match result {
-        Ok(()) => ClientResponse::Done { tag },
-        Err(rejection) => ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection },
-    };
-    context.out.push(Output::Reply { connection, response });
-}
-
 /// The members that could lead at once, by role and then by round trip. A new leader also lists those that have had no
 /// time to answer, after the others.
 fn successors(member: &Member, leader: &Leader, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
@@ -274,12 +264,6 @@ fn successors(member: &Member, leader: &Leader, replication: &Replication, now: 
         .collect();
     ready.sort_by_key(|node| (!acks.contains_key(node), member.role_of(*node)));
     ready.into_iter()
-}
-
-/// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
-pub(crate) fn is_far_behind(member: &Member, leader: &Leader, node: NodeId) -> bool {
-    let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
-    index.is_some_and(|index| leader.oldest_sample() > Some(index) && is_far_ahead_of(member, index))
 }
 
 fn choose_successor(

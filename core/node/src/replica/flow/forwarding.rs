@@ -34,22 +34,22 @@
 //! queued twice is executed once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, Queued, Request, Waiter, reject, shed},
+    admission::{Backlog, BatchCapacity, Queued, Request, reject, shed},
     request_queue::{HasExecuted, omit_executed_payload},
+    waiter::Waiter,
 };
 use crate::{
     audit::{self, AuditResult},
     batch::{Batch, BatchBuilder, Timestamp},
-    ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Ignored, NodeEvent, Output},
+    ids::{ConnectionId, Digest, Incarnation, Index, NodeId, View},
+    interface::{Ignored, NodeEvent},
     message::{ForwardOptions, ForwardOutcome, PeerMessage, Rejection, RequestKey},
-    options::{Delegate, Options, Participant},
+    options::{Options, Participant},
     replica::{
         Replica,
-        election::transfer::respond,
         member::Member,
-        membership::{changes::SentChange, learners::as_learner},
-        step_context::StepContext,
+        membership::sender_incarnation::as_learner,
+        step_context::{StepContext, respond},
     },
     service::CommandResult,
     time::{Nanos, Time},
@@ -58,9 +58,6 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
-/// How many of the latest outputs [`report_rejection`] searches for a preceding `Forwarded` message, into which it can
-/// merge a refusal.
-const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
 #[derive(Clone, Debug)]
@@ -87,6 +84,16 @@ pub(crate) struct Forwards {
     pub(crate) observed_view: View,
     /// When bulk data last moved on any link, or a large batch was executed.
     pub(crate) bulk_activity_at: Time,
+}
+
+/// A change that this follower has forwarded.
+#[derive(Clone, Debug)]
+pub(crate) struct SentChange {
+    pub(crate) to: NodeId,
+    pub(crate) nonce: (Incarnation, u64),
+    pub(crate) at: Time,
+    /// The connection and the tag of the request.
+    pub(crate) client: (ConnectionId, u64),
 }
 
 #[derive(Clone, Debug)]
@@ -554,84 +561,8 @@ impl Replica {
     }
 }
 
-/// Tells the followers at which index and position their forwarded commands are proposed. `waiters` has one entry for
-/// each command of the batch at `index`, starting at position `at`.
-#[inline]
-pub(super) fn report_positions<'a>(
-    context: &mut StepContext,
-    (index, digest): (Index, Digest),
-    mut at: u32,
-    waiters: impl Iterator<Item = &'a Waiter>,
-) {
-    let mut waiters = waiters.peekable();
-    while let Some(waiter) = waiters.next() {
-        let mut count = 1;
-        if let Waiter::Forwarder { node, nonce, position: first, .. } = *waiter {
-            while waiters.next_if(|next| next.forwarded_as() == Some((node, nonce, first + count))).is_some() {
-                count += 1;
-            }
-            let outcome = ForwardOutcome::Proposed { index, digest, at, first, count };
-            context.send_to(node, PeerMessage::Forwarded { nonce, outcome });
-        }
-        at += count;
-    }
-}
-
-/// Reports to a follower that the command at `position` of its message is refused. Adjacent commands share one answer.
-pub(super) fn report_rejection(
-    context: &mut StepContext,
-    node: NodeId,
-    nonce: (Incarnation, u64),
-    position: u32,
-    rejection: &Rejection,
-) {
-    let outcome = |first, count| match *rejection {
-        Rejection::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
-        Rejection::Invalid(ref why) => ForwardOutcome::Invalid { first, count, why: why.as_str().into() },
-        _ => ForwardOutcome::Rejected { first, count },
-    };
-    let to = NodeSet::only(node);
-    if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
-        context.out.iter_mut().rev().take(MERGE_LOOKBACK_OUTPUTS).find(|output| !matches!(output, Output::Event(_)))
-        && let (first, count) = last.range()
-        && (*last_to, *last_nonce, first + count) == (to, nonce, position as usize)
-        && *last == outcome(first as u32, count as u32)
-    {
-        *last = outcome(first as u32, count as u32 + 1);
-    } else {
-        context.send(to, PeerMessage::Forwarded { nonce, outcome: outcome(position, 1) });
-    }
-}
-
-/// The follower that forwarded the command, if commands from different followers must go into separate batches.
-pub(super) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
-    match options.delegate {
-        Delegate::Forwarder => waiter.forwarded_as().map(|(node, ..)| node),
-        Delegate::None | Delegate::Rotate(_) => None,
-    }
-}
-
 /// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
 /// [`Participant::Refer`], the clients that are still here probably cannot.
 fn redirects_while_lagging(member: &Member) -> bool {
     member.options.participant == Participant::Forward
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::tests::cluster;
-
-    #[test]
-    fn rejections_are_not_merged_across_many_notes() {
-        let mut node = cluster().take(0);
-        for (notes, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
-            node.with_test_context(|_, context| {
-                report_rejection(context, NodeId(1), (Incarnation(1), 1), 0, &Rejection::OVERLOADED);
-                (0..notes).for_each(|_| context.ignore(Ignored::Unsolicited));
-                report_rejection(context, NodeId(1), (Incarnation(1), 1), 1, &Rejection::OVERLOADED);
-                assert_eq!(context.out.len(), notes + messages);
-            });
-        }
-    }
 }

@@ -10,6 +10,7 @@ pub(super) mod expiry_guard;
 pub(super) mod forwarding;
 pub mod log_clock;
 pub mod request_queue;
+pub mod waiter;
 
 use super::{
     Replica, leader::Leader, member::Member, membership::learners::has_lagging_learner, step_context::StepContext,
@@ -25,11 +26,12 @@ use crate::{
         unix_time::{ClusterTime, UnixTime},
     },
 };
-use admission::{ExecutionTime, Request, Waiter, reject};
+use admission::{ExecutionTime, Request, reject};
 use alloc::collections::vec_deque;
 use expiry_guard::ExpiryGuard;
 use log_clock::LogClock;
 use request_queue::{BatchInputs, HasExecuted};
+use waiter::Waiter;
 
 /// The kind of the next proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -21,9 +21,9 @@
 //! Both measures merely save bytes. Even without them, sessions ensure that a write takes effect only once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, Waiter, reject},
+    admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, reject},
     batch_delay::BatchDelay,
-    forwarding,
+    waiter::{Waiter, report_positions},
 };
 use crate::{
     audit::{self, AuditResult},
@@ -199,12 +199,7 @@ impl RequestQueue {
             if let Some(at) =
                 (0..batch.len()).find(|at| self.waiters[first_waiter + at].write() == Some(write) && has_same_user(*at))
             {
-                forwarding::report_positions(
-                    context,
-                    (*index, batch.digest()),
-                    at as u32,
-                    [&request.waiter].into_iter(),
-                );
+                report_positions(context, (*index, batch.digest()), at as u32, [&request.waiter].into_iter());
                 return Some(core::mem::replace(&mut self.waiters[first_waiter + at], request.waiter));
             }
             first_waiter += batch.len();
@@ -262,7 +257,7 @@ impl RequestQueue {
             self.throttle = Throttle::BusySince(now);
         }
         let batch = builder.finish(inputs.timestamp);
-        forwarding::report_positions(context, (index, batch.digest()), 0, waiters.range(first_waiter..));
+        report_positions(context, (index, batch.digest()), 0, waiters.range(first_waiter..));
         self.batch_delay.record_proposal();
         self.durable = self.durable.min(index.minus(1));
         self.proposed_batches.push_back(ProposedBatch {

@@ -271,11 +271,6 @@ fn own_start(context: &StepContext, member: &Member) -> Start {
     context.journal.identity().lineage.start(member.incarnation)
 }
 
-pub(super) fn judge_sender(context: &StepContext, hello: &Hello) -> Option<LinkRejection> {
-    let seen = context.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
-    hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
-}
-
 pub(crate) fn challenge_received(context: &mut StepContext, member: &Member, from: NodeId, newcomer: Start) {
     if newcomer != own_start(context, member) {
         context.send_to(from, PeerMessage::ChallengeAck(newcomer));

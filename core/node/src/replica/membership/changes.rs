@@ -26,12 +26,12 @@ use crate::{
     paxos::Leadership,
     replica::{
         Replica,
-        election::transfer::{is_far_behind, respond},
-        flow::forwarding::Forwards,
+        election::eligibility::is_far_behind,
+        flow::forwarding::{Forwards, SentChange},
         leader::Leader,
         member::Member,
         replication::delegation::{acked_recently, is_healthy},
-        step_context::StepContext,
+        step_context::{StepContext, respond},
     },
     time::Time,
 };
@@ -43,16 +43,6 @@ use alloc::{
 
 const CHANGE_IN_PROGRESS: &str = "another change is under way";
 const LEADER_IS_CHANGING: &str = "the leader is changing";
-
-/// A change that this follower has forwarded.
-#[derive(Clone, Debug)]
-pub(crate) struct SentChange {
-    to: NodeId,
-    nonce: (Incarnation, u64),
-    pub(crate) at: Time,
-    /// The connection and the tag of the request.
-    pub(crate) client: (ConnectionId, u64),
-}
 
 impl Forwards {
     pub(crate) fn on_change_reply(

@@ -47,7 +47,7 @@ use crate::{
         Configuration, Reservation,
         membership::{Addresses, Edit, Membership, MembershipEntry},
     },
-    ids::{Incarnation, Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
     message::{PeerMessage, PeerStatus, VoteRequest},
     replica::{Replica, flow::forwarding::Forwards, member::Member, step_context::StepContext},
@@ -59,24 +59,7 @@ use alloc::{boxed::Box, collections::BTreeMap};
 /// throttling its proposals meanwhile, so that the learner stays up to date until it becomes a voter.
 const LAG_MEMORY_TIMEOUTS: u64 = 8;
 
-/// Set in the incarnation that identifies the requests of a learner.
-const LEARNER_BIT: u64 = 1 << 63;
-
-/// The incarnation in a request, if a learner has sent it. Unlike those of voters, these have no order.
-pub(crate) fn as_learner(incarnation: Incarnation) -> Option<Incarnation> {
-    (incarnation.0 & LEARNER_BIT != 0).then_some(incarnation)
-}
-
 impl Member {
-    /// Identifies this process in the requests that it sends to the leader for its clients.
-    pub(crate) fn sender_incarnation(&self) -> Incarnation {
-        if self.links.votes() {
-            return self.incarnation;
-        }
-        let disk = self.links.nonce().0;
-        Incarnation(hash_words([disk as u64, (disk >> 64) as u64, self.incarnation.0]) | LEARNER_BIT)
-    }
-
     /// This member's own addresses, if they have a name.
     pub(crate) fn named_addresses(&self) -> Option<&Addresses> {
         self.options.addresses.get(&self.id).filter(|own| own.name.is_some())

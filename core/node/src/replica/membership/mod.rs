@@ -1,7 +1,7 @@
 //! Changes of the configuration: how an epoch ends, and how a replica enters the next one.
 //!
-//! [`Epochs`] owns the progress from one epoch to the next. The handlers ask [`crate::paxos`] to enter an epoch, and
-//! tell every part that it has ended. The checks of a change only read.
+//! [`Epochs`](epochs::Epochs) owns the progress from one epoch to the next. The handlers ask [`crate::paxos`] to enter
+//! an epoch, and tell every part that it has ended. The checks of a change only read.
 //!
 //! A change is an entry of the log that holds the next configuration
 //! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
@@ -73,8 +73,10 @@
 
 mod capacities;
 pub(super) mod changes;
+pub(super) mod epochs;
 pub(super) mod learners;
 mod binaries;
+pub(super) mod sender_incarnation;
 
 use super::{
     Replica,
@@ -83,7 +85,7 @@ use super::{
     step_context::{Effect, StepContext},
 };
 use crate::{
-    ids::{Index, NodeId, View},
+    ids::{NodeId, View},
     interface::{Ignored, NodeEvent, StepDown},
     message::{InForce, PeerMessage, Quarantine},
     paxos::AfterSync,
@@ -92,39 +94,6 @@ use crate::{
 
 /// Width of the counter in a request number, in bits. The bits above it hold the epoch.
 const REQUEST_NUMBER_BITS: u32 = 40;
-
-/// A replica's progress from its epoch to the next one.
-#[derive(Clone, Debug)]
-pub(crate) struct Epochs {
-    /// The commit index in the journal record that ends this epoch. Set only while that record is being written.
-    recording_end: Option<Index>,
-    /// Whether the identity that records the new epoch is still waiting to become durable.
-    is_entering: bool,
-    /// Whether this disk had a vote in an earlier epoch and has none now.
-    pub(super) is_removed: bool,
-    /// The time at which this member will stop, if it has been removed.
-    leaves_at: Option<Time>,
-    /// Since when this learner has had the links of a member, without a sign of that member's disk.
-    unopposed_since: Option<Time>,
-    /// The latest view of a later epoch seen in a peer's message.
-    pub(super) latest_view: View,
-    /// The latest `Prepare` of a later epoch: its sender, its view, and the first index it asks for.
-    deferred_prepare: Option<(NodeId, View, Index)>,
-}
-
-impl Epochs {
-    pub(super) fn new(is_removed: bool) -> Self {
-        Self {
-            recording_end: None,
-            is_entering: false,
-            is_removed,
-            leaves_at: None,
-            unopposed_since: None,
-            latest_view: View::ZERO,
-            deferred_prepare: None,
-        }
-    }
-}
 
 impl Member {
     /// The configuration under which this replica votes, with its epoch and first index.
@@ -333,10 +302,10 @@ mod tests {
     use super::*;
     use crate::{
         history::EpochConfiguration,
-        ids::Epoch,
+        ids::{Epoch, Index},
         options::{NodeConfig, Options},
         paxos::tests::{Voter, view},
-        replica::Links,
+        replica::{Epochs, Links},
     };
 
     fn member() -> Member {

@@ -24,24 +24,26 @@ pub(super) mod lease;
 mod pending_reads;
 pub(super) mod quorum_read;
 pub(super) mod read_index;
+mod request;
 
 use super::{leader::Leader, member::Member, step_context::StepContext};
 use crate::{
-    caller::{Caller, fair::Tenant},
     ids::{ConnectionId, Index, NodeId},
-    interface::{NodeEvent, Output},
+    interface::NodeEvent,
     limits::Limit,
-    message::{ClientResponse, Rejection, RequestKey},
+    message::Rejection,
     paxos::Leadership,
     time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
-use bytes::Bytes;
 use confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, record_read_index};
 use lease::{Grants, LeaderLease};
 use pending_reads::PendingReads;
 use quorum_read::QuorumReads;
 use read_index::ReadIndexRequests;
+use request::{is_read_queue_full, reject_read};
+
+pub use request::{Purpose, Read};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads {
@@ -54,40 +56,6 @@ pub(crate) struct Reads {
     grants: Grants,
     /// The leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
     leader_time: Time,
-}
-
-/// A client's read request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Read {
-    pub connection: ConnectionId,
-    pub purpose: Purpose,
-    pub caller: Caller,
-    /// The query, as the service encodes it.
-    pub payload: Bytes,
-    /// When the read arrived.
-    pub at: Time,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// A query, with the client's number for it.
-    Query(u64),
-    /// A command that a follower would refuse. The follower's state may be stale, so it checks the command again when
-    /// it could answer a linearizable read. The payload is that of the command.
-    Recheck(RequestKey),
-}
-
-impl Read {
-    pub fn key(&self) -> RequestKey {
-        match self.purpose {
-            Purpose::Query(tag) => RequestKey::Tag(tag),
-            Purpose::Recheck(key) => key,
-        }
-    }
-
-    pub fn tenant(&self) -> Tenant {
-        self.caller.borrowed().tenant()
-    }
 }
 
 /// Reads in progress at the leader.
@@ -145,11 +113,6 @@ impl LeaderReads {
             reads.retain(|read| read.connection != connection);
         }
     }
-}
-
-pub(super) fn reject_read(context: &mut StepContext, read: &Read, rejection: Rejection) {
-    let response = ClientResponse::Rejected { request: read.key(), rejection };
-    context.out.push(Output::Reply { connection: read.connection, response });
 }
 
 impl Reads {
@@ -293,11 +256,4 @@ impl Reads {
     pub fn leader_time(&self) -> Time {
         self.leader_time
     }
-}
-
-/// Whether a queue that holds `waiting` reads has no room for `read`. The longer the query of `read`, the lower
-/// the limit on the number of waiting reads. This bounds the queue's memory, to 160 MiB with the default
-/// `reads_max`.
-fn is_read_queue_full(member: &Member, read: &Read, waiting: usize) -> bool {
-    waiting >= (member.options.reads_max / (1 + read.payload.len() / 256)).max(1)
 }

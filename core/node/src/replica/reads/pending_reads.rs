@@ -10,7 +10,7 @@
 //! this incarnation, and a value of type `Q` that the queue's owner chooses. The owner uses both to match an answer to
 //! its request.
 
-use super::Read;
+use super::request::Read;
 use crate::{
     ids::{ConnectionId, Index},
     time::Time,

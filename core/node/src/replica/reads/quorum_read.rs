@@ -29,10 +29,10 @@
 //! leader read that arrives here.
 
 use super::{
-    Read, Reads, is_read_queue_full,
+    Reads,
     pending_reads::{InFlight, PendingReads},
     read_index::reads_late_before,
-    reject_read,
+    request::{Read, is_read_queue_full, reject_read},
 };
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},

@@ -41,11 +41,10 @@
 //! heartbeat tells the follower what is committed.
 
 use super::{
-    Read, Reads,
+    Reads,
     confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, record_read_index},
-    is_read_queue_full,
     pending_reads::InFlight,
-    reject_read,
+    request::{Read, is_read_queue_full, reject_read},
 };
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},

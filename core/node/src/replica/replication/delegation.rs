@@ -28,7 +28,7 @@ use crate::{
     quorum::MEMBERS_MAX,
     replica::{
         Replica,
-        catch_up::ring_step,
+        catch_up::peers::ring_step,
         flow::request_queue::RequestQueue,
         leader::Leader,
         member::{Member, Role},

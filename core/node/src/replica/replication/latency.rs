@@ -24,7 +24,7 @@
 use crate::{
     ids::{NodeId, NodeSet},
     options::Options,
-    replica::{recent_max::RecentMax, retry_interval},
+    replica::{member::retry_interval, recent_max::RecentMax},
     time::{Nanos, Time},
 };
 use alloc::collections::BTreeMap;

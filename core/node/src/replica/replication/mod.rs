@@ -42,15 +42,15 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, StepDown},
     limits::Limit,
-    message::{AcceptDigest, PeerMessage, Quarantine},
+    message::{PeerMessage, Quarantine},
     options::Options,
     paxos::{Diverged, Leadership, Proposal, RecoveredBatch, Tally, Vote},
     time::{Nanos, Time},
 };
-use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+use alloc::{collections::BTreeMap, vec::Vec};
 use delegation::Delegation;
 use latency::PeerLatency;
-use proposals::{Flight, Proposals};
+use proposals::{Accept, Flight, Proposals};
 
 /// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
 const UNFOLLOWED_BATCHES_MAX: u64 = 16;
@@ -81,32 +81,6 @@ struct Inflights {
     send_window: SendWindow,
     /// When the leader last sent a retransmission to this follower while skipping it.
     retransmitted: Time,
-}
-
-/// The content of an `Accept` message.
-pub(crate) struct Accept {
-    pub(super) view: View,
-    pub(super) index: Index,
-    pub(super) batch: Batch,
-    pub(super) commit_index: Index,
-    pub(super) coordinator: NodeId,
-}
-
-impl Accept {
-    fn message(self) -> PeerMessage {
-        let Accept { view, index, batch, commit_index, coordinator } = self;
-        PeerMessage::Accept { view, index, batch, commit_index, coordinator }
-    }
-
-    /// The message to retransmit to receivers that may already have the batch. `attempt` is how often the proposal
-    /// has been retransmitted; 0 if this message takes the place of the first `Accept`.
-    fn retransmission(self, attempt: u32) -> PeerMessage {
-        if !self.batch.is_large() {
-            return self.message();
-        }
-        let Accept { view, index, batch, commit_index, .. } = self;
-        PeerMessage::AcceptDigest(Box::new(AcceptDigest { view, index, digest: batch.digest(), commit_index, attempt }))
-    }
 }
 
 impl Replication {

@@ -1,19 +1,47 @@
 //! Proposals in flight: who was asked and when. The leader and a delegate keep the same record of each.
 
-use super::{Accept, latency::PeerLatency};
+use super::latency::PeerLatency;
 use crate::{
-    ids::{Index, NodeId, NodeSet},
+    batch::Batch,
+    ids::{Index, NodeId, NodeSet, View},
     interface::NodeEvent,
+    message::{AcceptDigest, PeerMessage},
     options::Options,
     paxos::{Proposal, Tally},
     replica::{member::Member, step_context::StepContext},
     time::{Nanos, Time},
 };
-use alloc::{collections::VecDeque, vec::Vec};
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+
+/// The content of an `Accept` message.
+pub(crate) struct Accept {
+    pub(super) view: View,
+    pub(super) index: Index,
+    pub(super) batch: Batch,
+    pub(super) commit_index: Index,
+    pub(super) coordinator: NodeId,
+}
+
+impl Accept {
+    pub(super) fn message(self) -> PeerMessage {
+        let Accept { view, index, batch, commit_index, coordinator } = self;
+        PeerMessage::Accept { view, index, batch, commit_index, coordinator }
+    }
+
+    /// The message to retransmit to receivers that may already have the batch. `attempt` is how often the proposal
+    /// has been retransmitted; 0 if this message takes the place of the first `Accept`.
+    pub(super) fn retransmission(self, attempt: u32) -> PeerMessage {
+        if !self.batch.is_large() {
+            return self.message();
+        }
+        let Accept { view, index, batch, commit_index, .. } = self;
+        PeerMessage::AcceptDigest(Box::new(AcceptDigest { view, index, digest: batch.digest(), commit_index, attempt }))
+    }
+}
 
 /// One proposal in flight. Its batch is in the log, because this member has accepted it.
 #[derive(Clone, Debug)]

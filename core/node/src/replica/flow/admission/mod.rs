@@ -23,7 +23,7 @@
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
 //! other attempts (H15). Commands of one session may be executed in any order, so the queue may reorder them.
 
-use super::forwarding::{self, origin_of};
+use super::waiter::{Waiter, origin_of, report_rejection};
 use crate::{
     audit::{self, AuditResult},
     batch::{Command, LARGE_PAYLOAD_BYTES},
@@ -32,7 +32,7 @@ use crate::{
         fair::{FairQueue, Tenant, has_capacity},
     },
     flow_control::send_window::{Path, SEND_WINDOW_MIN, SendWindow},
-    ids::{ConnectionId, Incarnation, NodeId},
+    ids::{ConnectionId, NodeId},
     interface::{NodeEvent, Output},
     limits::Limit,
     message::{ClientResponse, Rejection, RequestKey},
@@ -65,67 +65,6 @@ const BYTE_TIME: Nanos = Nanos::nanos(16);
 
 /// Estimates how long the payload of a write takes to execute. The estimate is zero for a write that touches few keys.
 pub type ExecutionTime<'a> = &'a dyn Fn(CallerRef<'_>, &[u8]) -> Nanos;
-
-/// The recipient of a command's result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waiter {
-    /// A client that is connected to this node.
-    Client {
-        connection: ConnectionId,
-        request: RequestKey,
-        /// When the request arrived.
-        at: Time,
-    },
-    /// A follower that forwarded the command and answers its client itself.
-    Forwarder {
-        node: NodeId,
-        /// Identifies the `Forward` message.
-        nonce: (Incarnation, u64),
-        /// Position of the command in that message.
-        position: u32,
-        /// The session and sequence number, if the command is a write.
-        write: Option<RequestKey>,
-    },
-}
-
-impl Waiter {
-    /// Whether this waiter is a client that might be waiting for `command`. Only writes have an id that can be
-    /// compared, so a client that waits for another kind of command matches every command that is not a write.
-    pub(super) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
-        self.connection().is_some() && self.write() == command.write_key()
-    }
-
-    /// The session and sequence number, if the command is a write.
-    #[inline]
-    pub(super) fn write(&self) -> Option<RequestKey> {
-        match *self {
-            Waiter::Client { request: request @ RequestKey::Write(..), .. } => Some(request),
-            Waiter::Client { .. } => None,
-            Waiter::Forwarder { write, .. } => write,
-        }
-    }
-
-    /// For a forwarded command: the follower, its `Forward` message, and the command's position in that message.
-    pub(super) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
-        match *self {
-            Waiter::Forwarder { node, nonce, position, .. } => Some((node, nonce, position)),
-            Waiter::Client { .. } => None,
-        }
-    }
-
-    /// Whether this is a client that can follow a redirect. A [local](ConnectionId::is_local) client cannot.
-    pub fn can_change_member(&self) -> bool {
-        self.connection().is_some_and(|connection| !connection.is_local())
-    }
-
-    /// The client's connection, unless the command was forwarded.
-    pub(crate) fn connection(&self) -> Option<ConnectionId> {
-        match self {
-            Waiter::Client { connection, .. } => Some(*connection),
-            Waiter::Forwarder { .. } => None,
-        }
-    }
-}
 
 /// A command, with its caller, deadline and priority.
 #[derive(Clone, Debug)]
@@ -745,9 +684,7 @@ pub(super) fn reject(context: &mut StepContext, waiter: Waiter, rejection: Rejec
         Waiter::Client { connection, request, .. } => {
             context.out.push(Output::Reply { connection, response: ClientResponse::Rejected { request, rejection } });
         }
-        Waiter::Forwarder { node, nonce, position, .. } => {
-            forwarding::report_rejection(context, node, nonce, position, &rejection)
-        }
+        Waiter::Forwarder { node, nonce, position, .. } => report_rejection(context, node, nonce, position, &rejection),
     }
 }
 

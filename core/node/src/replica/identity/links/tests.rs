@@ -3,7 +3,10 @@
 use super::*;
 use crate::{
     configuration::{Configuration, ConfigurationSpec},
-    options::Options,
+    history::EpochConfiguration,
+    ids::Epoch,
+    journal::Identity,
+    options::{NodeConfig, Options},
 };
 use alloc::vec;
 

@@ -1,0 +1,49 @@
+//! One exchange of `Fetch` and `Entries`: the record of a request, and the size and content of its response.
+
+use crate::{
+    batch::Batch,
+    flow_control::pipeline::CHUNKS_MAX,
+    ids::{Incarnation, Index, NodeId},
+    message::PeerMessage,
+    replica::{member::Member, step_context::StepContext},
+    time::{Nanos, Time},
+};
+use alloc::{boxed::Box, vec::Vec};
+
+#[derive(Clone, Debug)]
+pub(super) struct Fetch {
+    /// The sequence number of this request.
+    pub(super) counter: u64,
+    pub(super) at: Time,
+    /// The last requested index.
+    pub(super) to: Index,
+    pub(super) chunks: u8,
+    /// Set if the request is a [sample](super::sources): how long the current source takes for as many pieces.
+    pub(super) source_time: Option<Nanos>,
+    /// The round trip of a probe that left just before the request.
+    pub(super) latency: Option<Nanos>,
+}
+
+/// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
+pub(super) fn transfer_bytes_max(member: &Member) -> usize {
+    member.options.link_bytes / 2
+}
+
+/// The entries and the bytes at which an answer ends.
+pub(super) fn response_limits(member: &Member, chunks: u8) -> (usize, usize) {
+    let (chunks, limits) = (usize::from(chunks).clamp(1, CHUNKS_MAX), &member.options.limits);
+    (chunks * limits.fetch_entries, (chunks * limits.fetch_bytes).min(transfer_bytes_max(member)))
+}
+
+pub(super) fn send_entries(
+    context: &mut StepContext,
+    member: &Member,
+    to: NodeId,
+    nonce: (Incarnation, u64),
+    entries: Vec<(Index, Batch)>,
+) {
+    let is_committed = |index| index <= member.commit_index() || member.log().at(index).committed;
+    assert!(entries.iter().all(|(index, _)| is_committed(*index)), "sender_committed: the receiver commits these");
+    let leading = member.paxos.answer_repair().map(Box::new);
+    context.send_to(to, PeerMessage::Entries { nonce, leading, entries });
+}

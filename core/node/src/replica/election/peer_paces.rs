@@ -1,0 +1,72 @@
+//! The measured round trips and sync durations of the members. [`super::pace`] measures them and derives the timeouts.
+
+use crate::{
+    ids::{Index, NodeId},
+    replica::recent_max::RecentMax,
+    time::{Nanos, Time},
+};
+use alloc::collections::BTreeMap;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pace {
+    pub(super) round_trip: Nanos,
+    pub(super) sync: Nanos,
+}
+
+impl Pace {
+    /// Twice the time of a plain answer.
+    pub(super) fn response_timeout(self) -> Nanos {
+        self.round_trip.times(2)
+    }
+
+    /// Twice the time of a vote, which takes a round trip and two syncs.
+    pub(super) fn vote_timeout(self) -> Nanos {
+        (self.round_trip + self.sync.times(2)).times(2)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Peer {
+    pub(super) round_trip: RecentMax,
+    /// The peer's longest recent pause. It stays out of `round_trip`, which would remember it for a second time.
+    pub(super) pause: Nanos,
+    /// `None` if the disk has failed.
+    pub(super) sync: Option<Nanos>,
+    /// When the newest answered ping was sent.
+    pub(super) answered: Time,
+    /// From then on, the peer counts as gone.
+    pub(super) expires_at: Time,
+}
+
+impl Peer {
+    pub(super) fn delay(&self) -> Nanos {
+        self.round_trip.get().max(self.pause)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Paces {
+    /// The pace of the quickest quorum; zero while `election_timeout` is enough for every member.
+    pub(super) quorum: Pace,
+    pub(super) peers: BTreeMap<NodeId, Peer>,
+    /// `None` if the disk has failed.
+    pub(super) own_sync: Option<RecentMax>,
+    /// How long this process did not run.
+    pub(super) own_pause: RecentMax,
+    pub(super) pinged_at: Time,
+    /// The first uncommitted index at the previous retry, if the log had one.
+    pub(super) uncommitted: Option<Index>,
+}
+
+impl Paces {
+    pub(crate) fn forget(&mut self, peer: NodeId) {
+        self.peers.remove(&peer);
+    }
+
+    /// The members that answer and have a working disk.
+    pub(super) fn working(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
+        let own = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
+        let pace = |peer: &Peer| Some(Pace { round_trip: peer.delay(), sync: peer.sync? });
+        self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own)
+    }
+}
