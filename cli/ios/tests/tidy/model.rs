@@ -1,10 +1,11 @@
 //! `core/node/src/paxos/` stays beside its proof, and apart from policy.
 
 use crate::tree::Tree;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MODEL: &str = include_str!("../../../../sim/proof/protocol.model");
 const PAGE: &str = "core/node/src/paxos/mod.rs";
+const GUARDS_PAGE: &str = "docs/internals/guards.md";
 
 fn names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
@@ -41,6 +42,93 @@ fn each_action_of_the_model_has_a_function_or_belongs_to_the_environment() {
     assert_eq!(problems(&tree, page, &renamed), ["lead is no action", "rule is not in the table"]);
     let moved = page.replace("`log.rs`", "`ids.rs`");
     assert_eq!(problems(&tree, &moved, MODEL), ["`ids.rs` has no function extend_prefix"]);
+}
+
+/// The guards of the model, each as `action.guard`.
+fn guards(model: &str) -> BTreeSet<String> {
+    let mut guards = BTreeSet::new();
+    let mut action = "";
+    for line in model.lines() {
+        if let Some((name, _)) = line.strip_prefix("action ").and_then(|rest| rest.split_once('(')) {
+            action = name;
+        } else if let Some((guard, _)) =
+            line.trim_start().strip_prefix("require ").and_then(|rest| rest.split_once(':'))
+        {
+            guards.insert(format!("{action}.{guard}"));
+        }
+    }
+    guards
+}
+
+/// The text of the function with this name. It ends at the first closing brace that is indented like its `fn`.
+fn function<'a>(code: &'a str, name: &str) -> Option<&'a str> {
+    let position = code.find(&format!("fn {name}("))?;
+    let text = &code[code[..position].rfind('\n').map_or(0, |newline| newline + 1)..];
+    let indentation = &text[..text.len() - text.trim_start().len()];
+    Some(text.split_once(&format!("\n{indentation}}}"))?.0)
+}
+
+/// Whether a row's `place` has the type, the assertion or the function that the row claims.
+fn is_enforced_at(tree: &Tree, guard: &str, kind: &str, place: &str) -> bool {
+    let [file, item] = names(place).collect::<Vec<_>>()[..] else { return false };
+    let Some(code) = tree.files.get(&format!("core/node/src/{file}")) else { return false };
+    let guard_name = guard.rsplit('.').next().unwrap_or(guard);
+    // The message of an assertion lists the names of its guards before a colon.
+    let names_guard = |message: &str| message.split([':', ',']).any(|name| name.trim() == guard_name);
+    match kind {
+        "type" => [' ', '<', '('].iter().any(|next| code.contains(&format!("struct {item}{next}"))),
+        "assertion" => function(code, item)
+            .is_some_and(|text| text.contains("assert!(") && text.split('"').skip(1).step_by(2).any(names_guard)),
+        "check" => function(code, item).is_some(),
+        _ => false,
+    }
+}
+
+/// Where the table of guards in `page` disagrees with `model` or with the code.
+fn guard_problems(tree: &Tree, page: &str, model: &str) -> Vec<String> {
+    let mut unlisted = guards(model);
+    let mut counts = BTreeMap::new();
+    let mut problems = Vec::new();
+    let rows = page.lines().skip_while(|line| !line.starts_with("| guard |")).skip(2);
+    for row in rows.take_while(|line| line.starts_with('|')) {
+        let [_, guard, kind, place, explanation, _] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+            panic!("a row has four cells: {row}");
+        };
+        let guard = guard.trim_matches('`');
+        if !unlisted.remove(guard) {
+            problems.push(format!("{guard} is not a guard, or is listed twice"));
+        }
+        if explanation.is_empty() {
+            problems.push(format!("{guard} has no explanation"));
+        }
+        if kind != "not checkable" && !is_enforced_at(tree, guard, kind, place) {
+            problems.push(format!("{guard}: there is no such {kind} at {place}"));
+        }
+        *counts.entry(kind).or_insert(0) += 1;
+    }
+    problems.extend(unlisted.iter().map(|guard| format!("{guard} is not in the table")));
+    for (kind, count) in counts {
+        if !page.contains(&format!("\n| {kind} | {count} |")) {
+            problems.push(format!("the number for \"{kind}\" must be {count}"));
+        }
+    }
+    problems
+}
+
+#[test]
+fn each_guard_of_the_model_is_enforced_or_listed_as_not_checkable() {
+    let tree = Tree::of_this_workspace();
+    let page = &tree.files[GUARDS_PAGE];
+    assert_eq!(guard_problems(&tree, page, MODEL), [""; 0], "in {GUARDS_PAGE}");
+
+    let renamed = MODEL.replace("require only_once:", "require once:");
+    let expected = ["lead.only_once is not a guard, or is listed twice", "lead.once is not in the table"];
+    assert_eq!(guard_problems(&tree, page, &renamed), expected);
+
+    // This function has an assertion, but for another guard.
+    let moved = page.replace("`take_index`", "`campaign`");
+    let expected = ["propose.follows_phase1: there is no such assertion at `paxos/proposer.rs`: `campaign`"];
+    assert_eq!(guard_problems(&tree, &moved, MODEL), expected);
 }
 
 #[test]

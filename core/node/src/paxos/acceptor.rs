@@ -111,7 +111,7 @@ impl<R: RoleState> Paxos<R> {
             entries.extend(self.report_entry(to));
             to = to.next();
         }
-        Promise {
+        let promise = Promise {
             view,
             from,
             to,
@@ -120,7 +120,33 @@ impl<R: RoleState> Paxos<R> {
             commit_index: self.known_commit_index(),
             lost_through: self.loss.map_or(Index::ZERO, |loss| loss.through),
             entries,
-        }
+        };
+        self.assert_hides_nothing(&promise);
+        promise
+    }
+
+    /// A candidate takes whatever a report omits as proof that nothing was accepted there. So this compares a report
+    /// with the log once more before it leaves.
+    fn assert_hides_nothing(&self, promise: &Promise) {
+        assert!(promise.end > self.log.last(), "no_record: a report ends above the last record");
+        assert!(promise.compacted_through >= self.log.base(), "not_compacted: a report says what is compacted");
+        let admits_loss = self.loss.is_none_or(|loss| promise.lost_through >= loss.through);
+        assert!(admits_loss, "nothing_lost: a report says what may be lost");
+        debug_assert!(
+            self.shows_each_record(promise),
+            "was_accepted, nothing_newer, no_record: a report shows the log"
+        );
+    }
+
+    /// Whether a chunk has exactly the newest record of each index in its range that is not compacted.
+    fn shows_each_record(&self, promise: &Promise) -> bool {
+        let first = promise.from.max(self.log.base().next());
+        (first.0..promise.to.0).map(Index).all(|index| {
+            let position = promise.entries.binary_search_by_key(&index, |entry| entry.index).ok();
+            let reported = position.map(|position| &promise.entries[position]);
+            reported.and_then(PromiseEntry::acceptance) == self.log.acceptance(index)
+                && reported.and_then(|entry| entry.unknown) == self.log.at(index).unknown.as_deref().copied()
+        })
     }
 
     /// The newest record at `index`; `None` if there is none.

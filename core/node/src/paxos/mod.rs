@@ -50,7 +50,8 @@
 //! # The model
 //! `sim/proof/protocol.model` states these rules as actions with guards, and proves them safe. A function checks the
 //! guards that one member can know. If a message or a disk can break a guard, the function returns an error. If only a
-//! bug of the caller can, it asserts the guard, also in release builds. A test keeps this table complete.
+//! bug of the caller can, it asserts the guard, also in release builds. `docs/internals/guards.md` says how
+//! each guard is enforced. A test keeps that list and this table complete.
 //!
 //! | action | file in `core/node/src` | function |
 //! | --- | --- | --- |

@@ -496,6 +496,9 @@ impl Replica {
         if !is_higher && leader.is_none() {
             return;
         }
+        // A lease does not keep a member from following a leader that is elected already.
+        let keeps_grant = leader.is_some() || context.now >= self.reads.promise_blocked_until(&self.member, view.node);
+        assert!(keeps_grant, "keeps_grant: no candidate gets a promise while another leader may hold a lease");
         let ended_role = if is_higher { self.member.paxos.promise(context, view) } else { self.member.paxos.resign() };
         if is_higher {
             self.view_changed(context);

@@ -94,6 +94,10 @@ impl Replica {
         if self.election.has_given_up_leader(context, &self.member, &self.catch_up) {
             return self.learn_commit_index(context, commit);
         }
+        assert!(
+            view == self.member.promised(),
+            "no_higher_promise, is_promised: only the promised view is acknowledged"
+        );
         self.reads.grant(from, context.now);
         self.learn_commit_index(context, commit);
         let (lacks_state, prefix) = (self.catch_up.lacks_state(&self.member), self.member.log().prefix());

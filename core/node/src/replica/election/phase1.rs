@@ -44,7 +44,7 @@ impl Replica {
     pub(crate) fn campaign(&mut self, context: &mut StepContext, view: View) {
         assert!(
             context.now >= self.reads.promise_blocked_until(&self.member, self.member.id),
-            "no candidacy begins while another leader may hold a lease"
+            "keeps_grant: no candidacy begins while another leader may hold a lease"
         );
         let campaign = self.member.paxos.campaign(context, view, Candidate { view, since: context.now });
         self.view_changed(context);

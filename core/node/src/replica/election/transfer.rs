@@ -206,6 +206,7 @@ impl Replica {
             && self.requests.is_drained()
         {
             self.become_follower(context, StepDown::Transferred);
+            assert!(!self.member.leads(view), "has_resigned: a leader releases its lease only after it has resigned");
             if self.member.paxos.configuration().lease().is_some() {
                 context.send(self.member.others().without(to), PeerMessage::Released { view });
             }

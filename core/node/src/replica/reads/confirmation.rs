@@ -20,23 +20,36 @@ impl Confirmed {
     }
 }
 
+/// A read index that a leader has noted after recovering. It still needs the proof that no later leader exists.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NotedIndex(Index);
+
+impl NotedIndex {
+    pub(super) fn get(self) -> Index {
+        self.0
+    }
+}
+
 /// The index that a read arriving now must see.
-pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) -> Index {
+pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) -> NotedIndex {
     let index = match member.options.delegate {
         Delegate::None => member.commit_index(),
         Delegate::Rotate(_) | Delegate::Forwarder => leader.next_index().minus(1),
     };
-    assert!(
-        leader.covers_commits(index, member.commit_index()),
-        "covers_recovered, next_not_delegated: a read misses no commit"
-    );
+    let covers_commits = leader.covers_commits(index, member.commit_index());
+    assert!(covers_commits, "covers_recovered, next_not_counted, next_not_delegated: a read misses no commit");
     assert!(member.may_vote(), "epoch_not_over: a read is confirmed in its epoch");
-    index
+    NotedIndex(index)
 }
 
 /// The `followers` have shown that they had promised no higher view at some time after the read's arrival.
-pub(super) fn confirm_leader_read(member: &Member, index: Index, followers: NodeSet) -> Option<Confirmed> {
-    member.quorums().has_phase2_quorum(followers.with(member.id)).then_some(Confirmed(index))
+pub(super) fn confirm_leader_read(member: &Member, index: NotedIndex, followers: NodeSet) -> Option<Confirmed> {
+    is_quorum_with_leader(member, followers).then_some(Confirmed(index.get()))
+}
+
+/// Whether this leader and its `followers` contain a phase 2 quorum.
+pub(super) fn is_quorum_with_leader(member: &Member, followers: NodeSet) -> bool {
+    member.quorums().has_phase2_quorum(followers.with(member.id))
 }
 
 /// Confirms a read that arrives now, if the leader holds a [lease](super::lease).
@@ -52,7 +65,7 @@ pub(super) fn confirm_lease_read(
         context.emit_event(NodeEvent::LeaseExpired { at: expiry });
         return None;
     }
-    let index = record_read_index(member, leader);
+    let index = record_read_index(member, leader).get();
     context.emit_event(NodeEvent::LeaseRead { index });
     Some(Confirmed(index))
 }

@@ -36,7 +36,9 @@ use crate::{
     time::{Nanos, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
-use confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, record_read_index};
+use confirmation::{
+    Confirmed, NotedIndex, confirm_leader_read, confirm_lease_read, is_quorum_with_leader, record_read_index,
+};
 use lease::{Grants, LeaderLease};
 use pending_reads::PendingReads;
 use quorum_read::QuorumReads;
@@ -76,7 +78,7 @@ pub(crate) struct LeaderReads {
 struct SentReads {
     number: u64,
     /// The index that must be applied first.
-    index: Index,
+    index: NotedIndex,
     /// When the first of the reads arrived.
     since: Time,
     /// When the heartbeat was sent.
@@ -194,6 +196,7 @@ impl Reads {
         let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_ready(applied));
         let reads = reads.or_else(|| self.at_follower.take_ready(applied))?;
         assert!(!member.is_between_epochs(), "epoch_not_over: the next epoch may have chosen more");
+        assert!(applied <= member.commit_index(), "is_applied: a read sees only committed entries");
         Some(reads)
     }
 
@@ -208,15 +211,14 @@ impl Reads {
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
     pub(super) fn confirm_acknowledged(&mut self, context: &mut StepContext, member: &Member, leader: &Leader) {
         let Leader { acks, clock, .. } = leader;
-        let confirm = |number, index| {
-            let followers = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node);
-            confirm_leader_read(member, index, followers.collect())
-        };
-        self.lease.renew(|number| confirm(number, Index::ZERO).is_some());
+        let followers = |number| acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
+        let confirm = |number, index| confirm_leader_read(member, index, followers(number));
+        self.lease.renew(|number| is_quorum_with_leader(member, followers(number)));
         while let Some(confirmed) = self.at_leader.sent.front().and_then(|sent| confirm(sent.number, sent.index))
             && let Some(sent) = self.at_leader.sent.pop_front()
         {
-            let SentReads { index, since, at, reads, .. } = sent;
+            let SentReads { since, at, reads, .. } = sent;
+            let index = confirmed.index();
             assert!(reads.last().is_none_or(|read| read.at <= at), "after_arrival: the heartbeat follows the read");
             if member.options.is_slow(context.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), context.now.since(at));
@@ -246,7 +248,7 @@ impl Reads {
         }
         let index = record_read_index(member, leader);
         if !self.at_leader.unsent.is_empty() {
-            context.emit_event(NodeEvent::ReadQueued { index });
+            context.emit_event(NodeEvent::ReadQueued { index: index.get() });
             let (since, reads) = (self.at_leader.since, core::mem::take(&mut self.at_leader.unsent));
             self.at_leader.sent.push_back(SentReads { number, index, since, at: context.now, reads });
         }

@@ -85,10 +85,12 @@ impl Reads {
 
     /// Asks all members for their highest index, in one request for all reads that have arrived.
     pub(crate) fn begin_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
-        let answers = match member.paxos.report_high_water() {
+        let answers = match own_high_water(member) {
             Some(high) => Responses { answered: NodeSet::only(member.id), high },
             None => Responses { answered: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
         };
+        let covers_earlier_epochs = answers.high.next() >= member.paxos.epoch_start();
+        assert!(covers_earlier_epochs, "after_earlier_epochs: a read sees all entries of earlier epochs");
         let number = self.quorum_reads.send_request(answers, context.now);
         context.send(
             member.others(),
@@ -176,7 +178,15 @@ pub(crate) fn high_water_requested(
     from: NodeId,
     nonce: (Incarnation, u64),
 ) {
-    let Some(high) = member.paxos.report_high_water() else { return context.ignore(Ignored::Incomplete) };
+    let Some(high) = own_high_water(member) else { return context.ignore(Ignored::Incomplete) };
     let (commit_index, view) = (member.paxos.known_commit_index(), member.promised());
     context.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });
+}
+
+/// The index above which this member has accepted nothing; `None` if its log is incomplete.
+fn own_high_water(member: &Member) -> Option<Index> {
+    let high = member.paxos.report_high_water()?;
+    assert!(high >= member.log().last(), "no_record, not_compacted: the high-water mark covers the log");
+    assert!(!member.paxos.is_incomplete(), "nothing_lost: an incomplete log has no high-water mark");
+    Some(high)
 }

@@ -42,7 +42,7 @@
 
 use super::{
     Reads,
-    confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, record_read_index},
+    confirmation::{Confirmed, NotedIndex, confirm_leader_read, confirm_lease_read, record_read_index},
     pending_reads::InFlight,
     request::{Read, is_read_queue_full, reject_read},
 };
@@ -66,7 +66,7 @@ struct FollowerRequest {
     nonce: (Incarnation, u64),
     /// The heartbeat that will confirm the request, and the read index assigned to it; `None` until that heartbeat
     /// starts.
-    confirmation: Option<(u64, Index)>,
+    confirmation: Option<(u64, NotedIndex)>,
 }
 
 impl ReadIndexRequests {
@@ -97,7 +97,7 @@ impl ReadIndexRequests {
     }
 
     /// Assigns a heartbeat that is starting, and its read index, to every request that has no heartbeat yet.
-    pub(super) fn heartbeat_sent(&mut self, number: u64, index: Index) {
+    pub(super) fn heartbeat_sent(&mut self, number: u64, index: NotedIndex) {
         for request in self.follower_requests.values_mut() {
             request.confirmation.get_or_insert((number, index));
         }
@@ -109,7 +109,7 @@ impl ReadIndexRequests {
         context: &mut StepContext,
         time: Time,
         prefix: Prefix,
-        confirm: impl Fn(u64, Index) -> Option<Confirmed>,
+        confirm: impl Fn(u64, NotedIndex) -> Option<Confirmed>,
     ) {
         self.follower_requests.retain(|node, request| {
             let confirmed = request.confirmation.and_then(|(number, index)| confirm(number, index));
