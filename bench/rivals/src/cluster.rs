@@ -245,7 +245,9 @@ async fn start_redis(servers: &mut Servers) -> Result<(String, Target), BoxError
 async fn start_floor(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let program = env::current_exe()?;
     let program = program.to_str().ok_or("the path of this program is not UTF-8")?;
-    let [leader, first, second] = [free_address(), free_address(), free_address()];
+    let leader = free_address();
+    let first = free_address();
+    let second = free_address();
     for at in [first, second] {
         servers.start(&[program, "floor", "--listen", &at.to_string(), "--log", &format!("{}", at.port())])?;
     }

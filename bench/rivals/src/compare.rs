@@ -102,7 +102,8 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
 /// Measures each load on each system that supports it. Returns the successful runs and the number of failed ones.
 async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(Vec<Run>, u32), BoxError> {
     let disk = Disk::containing(&options.data)?;
-    let (mut runs, mut failed_runs) = (Vec::new(), 0);
+    let mut runs = Vec::new();
+    let mut failed_runs = 0;
     for load in &options.clients {
         for round in 1..=options.rounds {
             let mut run_order: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();

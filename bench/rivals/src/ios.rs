@@ -51,7 +51,8 @@ pub async fn spawn(
     fs::write(servers.path("ios.toml"), configuration)?;
     let started_at = Instant::now();
     for (id, ..) in members {
-        let (id, data) = (id.to_string(), format!("n{id}"));
+        let data = format!("n{id}");
+        let id = id.to_string();
         let identity = ["--id", &id, "--data", &data, "--config", "ios.toml"];
         servers.start(&[&[&program, "serve", "--init", "--log", "warn"], &identity[..]].concat())?;
     }
@@ -60,9 +61,11 @@ pub async fn spawn(
 
 /// Makes certificates for three members on loopback, for root and for `user`.
 pub async fn issue_certificates(program: &Path, user: &str) -> Result<Certificates, BoxError> {
-    let (program, dir) = (absolute(program)?, tempfile::tempdir()?);
+    let program = absolute(program)?;
+    let dir = tempfile::tempdir()?;
     let root = absolute(dir.path())?;
-    let (file, directory) = (format!("{root}/ios.toml"), format!("{root}/tls"));
+    let file = format!("{root}/ios.toml");
+    let directory = format!("{root}/tls");
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:710{id}\"\nclient = \"127.0.0.1:720{id}\"\n");
     fs::write(&file, [0, 1, 2].map(member).concat())?;
     let ios_settings = run_ios(&program, &["tls", "init", "--config", &file, "--dir", &directory]).await?;
@@ -80,7 +83,8 @@ impl Bench {
     pub async fn run(&self, load: Load, length: Duration) -> Result<Metrics, BoxError> {
         let read_percent = if load.kind == RequestKind::Get { "100" } else { "0" };
         let [clients, connections] = [load.clients, load.connections].map(|number| number.to_string());
-        let (seconds, warm_up) = (length.as_secs().to_string(), format!("{}s", WARM_UP.as_secs()));
+        let seconds = length.as_secs().to_string();
+        let warm_up = format!("{}s", WARM_UP.as_secs());
         let mut command = vec!["bench", "run", "--endpoints", &self.endpoints, "-o", "json", "--reads", read_percent];
         command.extend(["--clients", &clients, "--connections", &connections]);
         command.extend(["--seconds", &seconds, "--warm-up", &warm_up]);

@@ -45,7 +45,8 @@ pub async fn run_connection(
     perform_handshake(&mut stream, &protocol).await?;
     // The start times of the requests in flight.
     let mut start_times = VecDeque::new();
-    let (mut out, mut input) = (Vec::new(), Vec::with_capacity(1 << 16));
+    let mut out = Vec::new();
+    let mut input = Vec::with_capacity(1 << 16);
     let mut idle_clients = clients;
     loop {
         let now = Instant::now();

@@ -33,7 +33,8 @@ pub struct Case {
 impl Case {
     /// Leaves out the shapes that make no difference to a request.
     pub fn all() -> Vec<Self> {
-        let (mut cases, scene) = (Vec::new(), Scene::new(32));
+        let mut cases = Vec::new();
+        let scene = Scene::new(32);
         for request in REQUESTS.iter() {
             let mut known = Vec::new();
             for shape in [Shape::Once, Shape::Long, Shape::Repeated, Shape::Logged] {

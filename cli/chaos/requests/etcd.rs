@@ -39,7 +39,8 @@ fn body(method: &MethodDescriptor, fields: &str, scene: &Scene, shape: Shape) ->
 }
 
 fn protobuf(method: &MethodDescriptor, body: &str) -> Vec<Vec<u8>> {
-    let (mut messages, mut reader) = (Vec::new(), Deserializer::from_str(body));
+    let mut messages = Vec::new();
+    let mut reader = Deserializer::from_str(body);
     while reader.end().is_err() {
         let message = DynamicMessage::deserialize(method.input(), &mut reader);
         messages.push(message.unwrap_or_else(|error| panic!("{}: {error}", method.name())).encode_to_vec());
@@ -65,8 +66,8 @@ impl Method {
 
     fn json_path(&self) -> Option<String> {
         let definition = self.definition.as_ref()?;
-        let (options, rule) =
-            (definition.options(), definition.parent_pool().get_extension_by_name("google.api.http")?);
+        let options = definition.options();
+        let rule = definition.parent_pool().get_extension_by_name("google.api.http")?;
         let path = options.get_extension(&rule).as_message()?.get_field_by_name("post")?.as_str()?.to_owned();
         Some(path).filter(|path| !path.is_empty())
     }

@@ -74,7 +74,8 @@ impl Exchange {
 
     /// Queues requests on the native connection, and forgets the earlier answers.
     pub(crate) fn queue(&mut self, requests: impl Iterator<Item = ClientRequest>, answers: usize) -> io::Result<()> {
-        let (mut encoder, mut bytes) = (Encoder::default(), Vec::new());
+        let mut encoder = Encoder::default();
+        let mut bytes = Vec::new();
         for request in requests {
             encoder.encode(&request).map_err(io::Error::other)?.iter().for_each(|chunk| bytes.extend_from_slice(chunk));
         }
@@ -104,7 +105,9 @@ impl Exchange {
 
     /// Writes what the sockets take, and reads once from each. Returns whether any bytes moved.
     pub fn run_iteration(&mut self) -> bool {
-        let (mut links, mut moved, mut buffer) = (std::mem::take(&mut self.links), 0, [0; 64 << 10]);
+        let mut links = std::mem::take(&mut self.links);
+        let mut moved = 0;
+        let mut buffer = [0; 64 << 10];
         links.retain_mut(|link| {
             let result = self.receive(link, &mut buffer).and_then(|received| Ok(received + link.send()?));
             if let Err(error) = &result {
@@ -123,7 +126,8 @@ impl Exchange {
             result => result?,
         };
         self.received_bytes += length;
-        let (mut bytes, is_first) = (&buffer[..length], link.unanswered > 0);
+        let mut bytes = &buffer[..length];
+        let is_first = link.unanswered > 0;
         let mut count = |rejection: Option<String>| {
             link.unanswered = link.unanswered.saturating_sub(1);
             self.successes += usize::from(rejection.is_none());

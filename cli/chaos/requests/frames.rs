@@ -80,7 +80,8 @@ impl<'a> Frames<'a> {
             // The indexes 3 and 6 are POST and http.
             self.push(1, 4, stream, &[vec![0x83, 0x86], fields].concat());
             data.chunks(16 << 10).for_each(|chunk| self.push(0, 0, stream, chunk));
-            (fields, self.next_stream) = (vec![0xc1, 0xc0, 0xbf, 0xbe], stream + 2);
+            fields = vec![0xc1, 0xc0, 0xbf, 0xbe];
+            self.next_stream = stream + 2;
         }
     }
 }

@@ -56,7 +56,11 @@ fn reads(scene: &Scene) -> Rows<Operation<'_>> {
 /// In an order in which root's requests succeed.
 fn about_users(name: &str) -> Vec<AuthRequest<'_>> {
     use AuthRequest::*;
-    let (user, role, key, end, hash) = (name, name, name.as_bytes(), b"", [0; 32]);
+    let user = name;
+    let role = name;
+    let key = name.as_bytes();
+    let end = b"";
+    let hash = [0; 32];
     vec![
         Enable,
         Disable,
@@ -89,8 +93,11 @@ fn about_users(name: &str) -> Vec<AuthRequest<'_>> {
 
 /// Lends all operations to `borrower`.
 fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T) -> T {
-    let (key, new) = (key(0), format!("eve/{}", scene.word));
-    let (key, new, value) = (key.as_bytes(), new.as_bytes(), scene.word.as_bytes());
+    let key = key(0);
+    let new = format!("eve/{}", scene.word);
+    let key = key.as_bytes();
+    let new = new.as_bytes();
+    let value = scene.word.as_bytes();
     let conditions = [Target::Version(u64::MAX), Target::Value(value), Target::Changed(scene.first)]
         .map(|target| encode_list(&[Compare { keys: RANGE, relation: Relation::NotEqual, target }]));
     let none = List::new(&[]);
@@ -139,7 +146,8 @@ fn messages(scene: &Scene) -> Rows<Body> {
     let all = Watch { previous: true, ..Watch::new(RANGE) };
     let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationSpec::default()));
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
-    let (payload, timeout) = (encode_list(&[Operation::AllowLarge]).into(), Nanos::secs(30));
+    let payload = encode_list(&[Operation::AllowLarge]).into();
+    let timeout = Nanos::secs(30);
     vec![
         ("invented", Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout, payload }),
         ("", Body::Hello),
@@ -181,8 +189,8 @@ fn vary(mut body: Body, scene: &Scene, number: usize) -> Body {
         }
         Body::Watch { payload, .. } => {
             let long_end = || format!("{PREFIX}{}", "9".repeat(scene.size * 16));
-            let (first, end) =
-                (key(number), if number.is_multiple_of(scene.size.div_ceil(3)) { long_end() } else { key(number + 1) });
+            let first = key(number);
+            let end = if number.is_multiple_of(scene.size.div_ceil(3)) { long_end() } else { key(number + 1) };
             let watch = Watch::from_bytes(payload).expect("the tables have valid watches");
             *payload = Watch { keys: Keys::Between(first.as_bytes(), end.as_bytes()), ..watch }.to_bytes();
         }

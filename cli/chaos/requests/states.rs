@@ -102,7 +102,8 @@ pub struct Stage {
 
 impl Stage {
     pub fn new(member: Ports, size: usize) -> io::Result<Self> {
-        let (eve, root) = (User::new(Some("eve"), member)?, User::new(Some("root"), member)?);
+        let eve = User::new(Some("eve"), member)?;
+        let root = User::new(Some("root"), member)?;
         let sender = Sender::new(Caller::Limited, member)?;
         Ok(Self { member, eve, root, sender, held: Vec::new(), permissions: 0, scene: Scene::new(size) })
     }
@@ -204,7 +205,8 @@ impl Stage {
         }
         self.root.write_all(new.map(|number| {
             let (role, key, end) = (&(number % ROLES).to_string(), key(number), key(number + 1));
-            let (key, end) = (if number == 0 { PREFIX } else { &key }.as_bytes(), end.as_bytes());
+            let key = if number == 0 { PREFIX } else { &key }.as_bytes();
+            let end = end.as_bytes();
             AuthRequest::GrantPermission { role, key, end, allow: Allow::ReadWrite }.to_bytes().into()
         }))?;
         self.put(permissions, 1, leased)

@@ -72,7 +72,9 @@ impl User {
     /// Sends many requests, several at a time. Stops after the first that fails.
     pub(crate) fn write_all(&mut self, mut requests: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
         loop {
-            let (deadline, mut outcomes, mut count) = (self.0.now() + TIMEOUT, Vec::new(), 0);
+            let deadline = self.0.now() + TIMEOUT;
+            let mut outcomes = Vec::new();
+            let mut count = 0;
             for request in requests.by_ref().take(SESSION_WRITES) {
                 self.0.submit(Access::Write, request.into(), deadline);
                 count += 1;
@@ -139,7 +141,8 @@ impl Sender {
 
     /// Connects, and queues copies of a request, so that [`Exchange::run_iteration`] sends them together.
     pub fn prepare(&self, member: Ports, wire: &Wire, copies: usize) -> io::Result<Exchange> {
-        let (mut exchange, copies) = (Exchange::default(), copies.min(BATCH_BYTES / wire.bytes().max(1)).max(1));
+        let mut exchange = Exchange::default();
+        let copies = copies.min(BATCH_BYTES / wire.bytes().max(1)).max(1);
         let token = self.login.as_ref().map(|(_, token)| token.as_str());
         match wire {
             Wire::Message(body) => {
@@ -173,7 +176,8 @@ impl Sender {
                 exchange.queue(tagged(writes.take(copies)), copies)?;
             }
             Wire::Grpc { path, messages } => {
-                let (mut client, mut calls) = (Box::new(Client::new("http://localhost")), Vec::new());
+                let mut client = Box::new(Client::new("http://localhost"));
+                let mut calls = Vec::new();
                 for _ in 0..copies {
                     let call = client.open(path, token.map(|token| ("token", token)).as_slice());
                     let mut call = call.map_err(io::Error::other)?.expect("the server has set no limit yet");

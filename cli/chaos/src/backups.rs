@@ -70,7 +70,8 @@ fn restore(
     }
     cluster.ios("health --wait")?;
     ensure(current_revision(cluster)? > old_revision, "the revision has not grown at a restore")?;
-    let (expected, store) = (lasting_state(changes, revision), cluster.access.store(RESPONSE_TIMEOUT)?);
+    let expected = lasting_state(changes, revision);
+    let store = cluster.access.store(RESPONSE_TIMEOUT)?;
     // The keys with a lease have to expire first.
     cluster.retry(|_| {
         let mut found = BTreeMap::from_iter(store.range("").entries().map_err(violation)?);

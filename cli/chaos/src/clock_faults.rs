@@ -47,11 +47,13 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let file = restart_with_false_clock(cluster, id, library, &[("FAKETIME_NO_CACHE", "1")])?;
     let mut offset = 0;
-    let (mut jumps, mut observed_jumps) = (Vec::new(), 0);
+    let mut jumps = Vec::new();
+    let mut observed_jumps = 0;
     while jumps.len() < if observed_jumps == 0 { JUMP_COUNT.1 } else { JUMP_COUNT.0 } {
         // After the previous jump the member may have stepped down.
         let is_leader = make_leader(cluster, id)?;
-        let (before, step_downs_before) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
+        let before = (cluster.now(), log_time(cluster, id));
+        let step_downs_before = count_step_downs(cluster, id);
         let jump = cluster.rng.random_range(JUMP_SECONDS.0..=JUMP_SECONDS.1);
         let jump = if cluster.rng.random_bool(0.3) { -jump } else { jump };
         offset += jump;
@@ -81,7 +83,8 @@ pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let settings = [("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("FAKETIME_CACHE_DURATION", "1"), ("NO_FAKE_STAT", "1")];
     let file = restart_with_false_clock(cluster, id, library, &settings)?;
     make_leader(cluster, id)?;
-    let (victim, error) = (cluster.describe(id), *DATE_ERRORS.choose(&mut cluster.rng).expect("the list is not empty"));
+    let victim = cluster.describe(id);
+    let error = *DATE_ERRORS.choose(&mut cluster.rng).expect("the list is not empty");
     set_offset(&file, error)?;
     cluster.retry(|cluster| {
         let is_reported = cluster.members.get(id).log().contains("certificate-invalid")
@@ -120,7 +123,8 @@ fn restart_with_false_clock(
 /// and log time.
 fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64) -> bool {
     let (Some(from), Some(to)) = (before.1, after.1) else { return false };
-    let (log_elapsed, real_elapsed) = (to.since(from), after.0.since(before.0));
+    let log_elapsed = to.since(from);
+    let real_elapsed = after.0.since(before.0);
     match jump {
         0.. => log_elapsed > real_elapsed + Nanos::millis(jump as u64 * 900),
         // Log time stops until the clock has reached its old value again.

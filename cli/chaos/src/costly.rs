@@ -116,7 +116,8 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     let statuses = || members.iter().filter_map(|member| status(&root, *member)).collect::<Vec<_>>();
     let view = |statuses: &[Status]| statuses.iter().map(|status| status.view).max().unwrap_or(View::ZERO);
 
-    let (mut report, before) = (Report::default(), statuses());
+    let mut report = Report::default();
+    let before = statuses();
     attack(&cluster, options, &mut report).map_err(failed)?;
     let after = statuses();
     report.violations.extend(cluster.check().err().map(|error| error.to_string()));
@@ -124,7 +125,8 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     report.require(view(&after) <= view(&before), "there was an election");
 
     start(&mut cluster, &groups)?;
-    let (applied, deadline) = (after.iter().map(|status| status.applied).max(), now() + START_TIMEOUT);
+    let applied = after.iter().map(|status| status.applied).max();
+    let deadline = now() + START_TIMEOUT;
     let is_back = |status: &&Status| status.leader.is_some() && Some(status.applied) >= applied;
     let are_back = || statuses().iter().filter(is_back).count() == members.len();
     while !are_back() && cluster.check().is_ok() && now() < deadline {
@@ -160,9 +162,12 @@ fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) 
     let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
     let mut holder = User::new(Some("bob"), members[0])?;
     holder.write(&[Operation::Grant { lease: LEASE, ttl: LEASE_TTL }])?;
-    let (end, lease, is_over) = (now() + options.length, encode_list(&[LEASE]), AtomicBool::new(false));
+    let end = now() + options.length;
+    let lease = encode_list(&[LEASE]);
+    let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let (members, is_over) = (&members, &is_over);
+        let members = &members;
+        let is_over = &is_over;
         let attackers = [Caller::Limited, Caller::Unauthenticated]
             .map(|caller| scope.spawn(move || Attacker::run(caller, members, options, is_over)));
         while now() < end && report.observe(cluster) {
@@ -201,7 +206,8 @@ impl<'a> Attacker<'a> {
         let random = ChaCha8Rng::seed_from_u64(options.seed ^ caller as u64);
         let mut attacker = Self { sender: Sender::new(caller, members[0])?, members, random, load: Load::default() };
         let is_own = |case: &Case| case.caller == caller;
-        let (cases, worst): (Vec<Case>, _) = (Case::all().into_iter().filter(is_own).collect(), worst());
+        let cases: Vec<Case> = Case::all().into_iter().filter(is_own).collect();
+        let worst = worst();
         let size = (options.quota / UNIT_BYTES) as usize;
         let mut stage = (caller == Caller::Limited).then(|| Stage::new(members[0], size)).transpose()?;
         for (state, case) in
@@ -230,7 +236,8 @@ impl<'a> Attacker<'a> {
                 return pause(PATIENCE);
             }
         };
-        let (start, waits) = (now(), case.request.effect == Effect::Waits);
+        let start = now();
+        let waits = case.request.effect == Effect::Waits;
         let mut moved_at = start;
         while now().since(start) < PATIENCE {
             let is_done = if waits { now().since(moved_at) > TICK.times(20) } else { exchange.has_response() };

@@ -127,7 +127,8 @@ pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 /// Flips a bit in the snapshot or in a new record of a running member. Its scrubber must find and replace the file.
 pub fn rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let (victim, data) = (cluster.describe(id), cluster.members.get(id).data.clone());
+    let victim = cluster.describe(id);
+    let data = cluster.members.get(id).data.clone();
     let reports = |cluster: &TestCluster| cluster.members.get(id).log().matches("a file is damaged").count();
     let reports_before = reports(cluster);
     for _ in 0..CORRUPTION_ATTEMPTS {
@@ -173,7 +174,8 @@ fn changed_bytes(earlier: BTreeMap<PathBuf, Vec<u8>>) -> impl Iterator<Item = (P
 /// the original must go on.
 pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let (victim, mut clone) = (cluster.describe(id), cluster.deployment().on_spare_host(id));
+    let victim = cluster.describe(id);
+    let mut clone = cluster.deployment().on_spare_host(id);
     pause_member(cluster, id)?;
     // Another thread may still be in a system call that renames a file.
     cluster.wait(Nanos::millis(100))?;

@@ -58,7 +58,8 @@ pub struct Deployment {
 impl Deployment {
     /// Returns once the cluster serves its users.
     pub fn start(root: &Path, chaos: &ChaosOptions, seed: u64) -> Result<(LocalCluster, Relay, Self), RunError> {
-        let (nodes, is_soak) = (chaos.nodes, chaos.soak);
+        let nodes = chaos.nodes;
+        let is_soak = chaos.soak;
         let hosts = enter_router(PEER_PORT).and_then(|()| (1..=nodes).chain([SPARE_HOST]).map(Host::new).collect());
         let action = "make network namespaces (--deployed needs root, util-linux and iproute2)";
         let hosts: Vec<Host> = hosts.map_err(|error| system_error(action, error))?;
@@ -131,7 +132,8 @@ impl Deployment {
     pub fn on_spare_host(&self, id: u8) -> MemberProcess {
         let host = self.hosts.last().expect("there is a spare host");
         let mut member = MemberProcess::new(&self.root.join("ios"), &self.root, id, (host.address, CLIENT_PORT).into());
-        (member.data, member.log_file) = (self.root.join("spare"), self.root.join("spare.log"));
+        member.data = self.root.join("spare");
+        member.log_file = self.root.join("spare.log");
         self.place(&mut member, host);
         member
     }

@@ -154,7 +154,8 @@ fn request(verb: &StoreCommand, serializable: bool) -> Request {
                 target_union: Some(operand),
                 ..Default::default()
             };
-            let (success, failure) = (branch([put(key, value)]), branch([exists(key)]));
+            let success = branch([put(key, value)]);
+            let failure = branch([exists(key)]);
             Request::RequestTxn(TxnRequest { compare: vec![compare], success, failure })
         }
         StoreCommand::Append { .. } => unreachable!("the store has no append operation, so the load draws none"),
@@ -195,7 +196,8 @@ fn answer(verb: &StoreCommand, revision: u64, response: &Response) -> CommandRep
 }
 
 fn metadata(pair: &KeyValue) -> Metadata {
-    let (created, modified) = (to_change_count(pair.create_revision), to_change_count(pair.mod_revision));
+    let created = to_change_count(pair.create_revision);
+    let modified = to_change_count(pair.mod_revision);
     Metadata { created, modified, version: pair.version.cast_unsigned() }
 }
 

@@ -41,7 +41,8 @@ impl Host {
     /// Connects a new host to the router, with the address 10.0.0.`number`.
     pub fn new(number: u8) -> io::Result<Self> {
         let host = Self::unconnected(Ipv4Addr::new(10, 0, 0, number))?;
-        let (address, pid) = (host.address, host.holder.id());
+        let address = host.address;
+        let pid = host.holder.id();
         let on_router = format!(
             "ip link add port{number} up type veth peer name eth0 netns {pid}
              ip address add {ROUTER} peer {address} dev port{number}"

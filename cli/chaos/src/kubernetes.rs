@@ -54,11 +54,13 @@ pub struct Kubernetes {
 impl Kubernetes {
     pub fn start(access: &Access, length: Nanos, seed: u64) -> Result<Self, CommandError> {
         let (latency_sender, latencies) = channel();
-        let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
+        let mut threads = Vec::new();
+        let mut stop_senders = Vec::new();
         for number in 0..=WRITERS {
             let (stop_sender, stop_signal) = channel();
             stop_senders.push(stop_sender);
-            let (mut access, latencies) = (access.for_client(number), latency_sender.clone());
+            let mut access = access.for_client(number);
+            let latencies = latency_sender.clone();
             // API servers have certificates.
             access.logs_in = false;
             let work = move || {
@@ -125,7 +127,8 @@ impl ApiServer {
         let mut due = self.clock.now();
         while self.sleep_until(due) {
             let started_at = self.clock.now();
-            let (node, pod) = (self.rng.random_range(0..nodes.len()), self.rng.random_range(0..pods.len()));
+            let node = self.rng.random_range(0..nodes.len());
+            let pod = self.rng.random_range(0..pods.len());
             match self.rng.random_range(0..40) {
                 0..30 => self.put(&mut heartbeats[node], 0)?,
                 30 => self.put(&mut nodes[node], 0)?,
@@ -197,14 +200,17 @@ impl ApiServer {
 
     /// Puts the object, or deletes it if `put` is `None`.
     fn write(&mut self, object: &mut Object, put: Option<PutRequest>) -> Result<(), String> {
-        let (key, value) = (&object.key, put.as_ref().map(|put| put.value.clone()));
+        let key = &object.key;
+        let value = put.as_ref().map(|put| put.value.clone());
         let delete = Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() });
         let get = Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
         let [success, failure] =
             [put.map_or(delete, Request::RequestPut), get].map(|request| vec![RequestOp { request: Some(request) }]);
-        let (target, target_union) = (CompareTarget::Mod.into(), Some(TargetUnion::ModRevision(object.revision)));
+        let target = CompareTarget::Mod.into();
+        let target_union = Some(TargetUnion::ModRevision(object.revision));
         let compare = vec![Compare { key: key.clone(), target, target_union, ..Default::default() }];
-        let (request, mut attempts) = (TxnRequest { compare, success, failure }, 0);
+        let request = TxnRequest { compare, success, failure };
+        let mut attempts = 0;
         let started_at = self.clock.now();
         let response: TxnResponse = self.call(|member| {
             attempts += 1;

@@ -135,11 +135,13 @@ impl Load {
         let clients = u64::from(chaos.clients);
         let interval = chaos.pace.max(Nanos(chaos.length.0 / (OPERATIONS_MAX / clients)));
         let shared = Arc::new(SharedState::default());
-        let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
+        let mut threads = Vec::new();
+        let mut stop_senders = Vec::new();
         for number in 0..clients {
             let (stop_sender, stop_signal) = channel();
             stop_senders.push(stop_sender);
-            let (shared, operations_max) = (shared.clone(), OPERATIONS_MAX / clients);
+            let shared = shared.clone();
+            let operations_max = OPERATIONS_MAX / clients;
             let access = access.for_client(number as usize);
             // A gRPC client cannot move between threads, so each thread creates its own worker.
             let spawned = std::thread::Builder::new().name(format!("client-{number}")).spawn(move || {
@@ -183,7 +185,9 @@ impl Load {
         let longest_gap = self.shared.gaps().longest();
         self.shared.should_stop.store(true, Ordering::Release);
         self.stop_senders.clear();
-        let (mut histories, mut lost_keys, mut write_once_keys) = (Vec::new(), Vec::new(), Vec::new());
+        let mut histories = Vec::new();
+        let mut lost_keys = Vec::new();
+        let mut write_once_keys = Vec::new();
         for thread in std::mem::take(&mut self.threads) {
             let record = thread.join().map_err(|_| CommandError::system("continue", "a client has panicked"))??;
             histories.push(record.history);
@@ -350,7 +354,8 @@ impl Worker {
             0..7 => vec![StoreCommand::Get { key }],
             7..12 => vec![StoreCommand::Put { key, value }],
             12..15 => {
-                let (writer, lag) = (self.rng.random_range(0..self.client_count), self.rng.random_range(0..5));
+                let writer = self.rng.random_range(0..self.client_count);
+                let lag = self.rng.random_range(0..5);
                 let expected = format!("{writer}-{}", self.operation_count.saturating_sub(lag));
                 vec![StoreCommand::Cas { key, expected: Some(expected.as_str().into()), value }]
             }

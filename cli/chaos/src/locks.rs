@@ -54,7 +54,8 @@ struct LockOrLeaseClient {
 
 impl LockAndLeaseClients {
     pub fn start(access: &Access, pace: Nanos, seed: u64) -> Result<Self, CommandError> {
-        let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
+        let mut threads = Vec::new();
+        let mut stop_senders = Vec::new();
         for number in 0..LOCK_CLIENTS + LEASE_CLIENTS {
             let store = access.for_client(number).store(TIMEOUT)?;
             let rng = ChaCha8Rng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0xd134_2543_de82_ef95));
@@ -238,8 +239,8 @@ impl LockOrLeaseClient {
             let refresh_sent_at = self.clock.now();
             match self.store.refresh(lease) {
                 Ok(true) => {
-                    (lease_use.refresh_sent_at, refresh_replied_at) =
-                        (refresh_sent_at, refresh_replied_at.map(|_| self.clock.now()))
+                    lease_use.refresh_sent_at = refresh_sent_at;
+                    refresh_replied_at = refresh_replied_at.map(|_| self.clock.now());
                 }
                 Ok(false) => {
                     lease_use.found_expired_at = Some(self.clock.now());

@@ -67,7 +67,8 @@ fn await_voter(
     id: u8,
     lost_disk: Option<DataDirectoryId>,
 ) -> Result<DataDirectoryId, RunError> {
-    let (mut agreed_disk, mut exit_error) = (None, None);
+    let mut agreed_disk = None;
+    let mut exit_error = None;
     let which_disk = if lost_disk.is_some() { "a new disk" } else { "one disk" };
     cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {which_disk} votes for n{id}"), |cluster| {
         let members = &mut cluster.members;

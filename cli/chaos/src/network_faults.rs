@@ -22,7 +22,8 @@ pub fn partition(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     ids.shuffle(&mut cluster.rng);
     let (one, other) = ids.split_at(cluster.rng.random_range(1..ids.len()));
     let cut = one.iter().flat_map(|a| other.iter().flat_map(|b| [(*a, *b), (*b, *a)])).collect();
-    let (one, other) = (names(one), names(other));
+    let one = names(one);
+    let other = names(other);
     cut_links(cluster, cut, &format!("between {one} and {other}"))
 }
 
@@ -45,7 +46,8 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, description: &str) -
         .for_each(|(from, to)| cluster.relay.set(*from, *to, LinkConditions { delivery, ..LinkConditions::default() }));
     let length = cluster.wait_between(DURATION.0, DURATION.1);
     cluster.relay.heal();
-    let (length, after) = (length?, cluster.relay.stats());
+    let length = length?;
+    let after = cluster.relay.stats();
     let bytes = (after.dropped_bytes - before.dropped_bytes) + (after.held_bytes - before.held_bytes);
     let effect = if drops_bytes { "lost" } else { "held" };
     if bytes == 0 {
@@ -61,7 +63,8 @@ pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     set_all_links(cluster, |_| LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
     let length = cluster.wait_between(STALL_DURATION.0, STALL_DURATION.1);
     cluster.relay.heal();
-    let (length, bytes) = (length?, cluster.relay.stats().held_bytes - before);
+    let length = length?;
+    let bytes = cluster.relay.stats().held_bytes - before;
     if bytes == 0 {
         no_effect("nothing was sent")
     } else {
@@ -75,7 +78,8 @@ pub fn slow_network(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     slow_all_links(cluster);
     let length = cluster.wait_between(DURATION.0, DURATION.1);
     cluster.relay.heal();
-    let (length, chunks) = (length?, cluster.relay.stats().delayed_chunks - before);
+    let length = length?;
+    let chunks = cluster.relay.stats().delayed_chunks - before;
     if chunks == 0 {
         no_effect("nothing was sent")
     } else {

@@ -30,7 +30,8 @@ pub fn burst(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Limits the bandwidth of all links, and writes a burst.
 pub fn narrow_link(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let (rate, before) = (cluster.rng.random_range(BOTTLENECK_RATE), cluster.relay.stats().throttled_bytes);
+    let rate = cluster.rng.random_range(BOTTLENECK_RATE);
+    let before = cluster.relay.stats().throttled_bytes;
     cluster.relay.limit(Some(rate));
     let (_, summary) = write_burst(cluster, rate as usize)?;
     match cluster.relay.stats().throttled_bytes - before {

@@ -40,8 +40,10 @@ pub fn transfer(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Adds a member on the spare host, removes an old one, and then reverses both. The new one leads at its removal.
 pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let (old, new) = (cluster.pick_member(), cluster.members.ids().end);
-    let (victim, mut spare) = (cluster.describe(old), cluster.deployment().on_spare_host(new));
+    let old = cluster.pick_member();
+    let new = cluster.members.ids().end;
+    let victim = cluster.describe(old);
+    let mut spare = cluster.deployment().on_spare_host(new);
     let join = ["--join", &cluster.members.get(u8::from(old == 0)).client.to_string()];
 
     cluster.deployment().configure(new + 1)?;

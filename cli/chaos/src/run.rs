@@ -284,7 +284,8 @@ fn check_load(observed: &Observations, injections: &[FaultRecord]) -> Result<(),
     if !observed.lost_keys.is_empty() {
         return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost_keys.join(", "))));
     }
-    let (watched, locks_and_leases) = (observed.watched.as_ref(), observed.locks_and_leases.as_ref());
+    let watched = observed.watched.as_ref();
+    let locks_and_leases = observed.locks_and_leases.as_ref();
     let watched = watched.map_err(|why| RunError::Violation(why.clone()))?;
     let locks_and_leases = locks_and_leases.map_err(|why| RunError::Violation(why.clone()))?;
     let fault_windows = injections.iter().map(|injection| FaultWindow {

@@ -77,7 +77,8 @@ fn timed<T, E: Display>(
     step: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, CommandError> {
     let mut clock = Clock::default();
-    let (started, result) = (clock.now(), step());
+    let started = clock.now();
+    let result = step();
     let took = clock.now().since(started);
     line(format!("{name}: {:.1?}", Duration::from(took)))?;
     let why = match result {

@@ -33,7 +33,8 @@ impl SlowDisks {
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
         let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
         let write_error = |error| format!("cannot write to {}: {error}", root.display());
-        let (source, library) = (root.join("slow_disk.c"), root.join("slow_disk.so"));
+        let source = root.join("slow_disk.c");
+        let library = root.join("slow_disk.so");
         fs::write(&source, SOURCE).map_err(write_error)?;
         let mut cc = Command::new("cc");
         cc.args(["-shared", "-fPIC", "-O2", "-pthread", "-o"]).arg(&library).arg(&source).arg("-ldl");

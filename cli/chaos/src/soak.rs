@@ -154,7 +154,8 @@ fn measure(member: &MemberProcess) -> Option<[f64; RESOURCES.len()]> {
     let status = fs::read_to_string(process.join("status")).ok()?;
     let field = |name| status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
     let descriptors = list_directory(&process.join("fd")).ok()?.len();
-    let (memory_kib, disk): (f64, _) = (field("VmRSS:")?, directory_size(&member.data).ok()?);
+    let memory_kib: f64 = field("VmRSS:")?;
+    let disk = directory_size(&member.data).ok()?;
     Some([memory_kib / 1024.0, descriptors as f64, field("Threads:")?, disk as f64 / MIB])
 }
 

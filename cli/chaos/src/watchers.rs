@@ -41,7 +41,8 @@ pub fn abridge(value: &[u8]) -> Vec<u8> {
 }
 
 fn watch(store: &Store, first: Revision) -> Result<TimedChanges, StoreError> {
-    let (mut timed_changes, mut clock) = (Vec::new(), Clock::default());
+    let mut timed_changes = Vec::new();
+    let mut clock = Clock::default();
     for change in store.watch_from("", first)? {
         let mut change = change?;
         change.value.iter_mut().for_each(|value| value.bytes = abridge(&value.bytes));
@@ -55,7 +56,8 @@ fn watch(store: &Store, first: Revision) -> Result<TimedChanges, StoreError> {
 
 /// After an error, the watch continues at the next member, behind the last complete response.
 fn watch_through_etcd(mut client: FailoverClient, first: Revision) -> Result<TimedChanges, String> {
-    let (mut timed_changes, mut clock) = (TimedChanges::new(), Clock::default());
+    let mut timed_changes = TimedChanges::new();
+    let mut clock = Clock::default();
     loop {
         let mut connection = client.connect(TIMEOUT).ok_or("no member answers")?;
         let next = timed_changes.last().map_or(first.0, |(change, _)| change.revision.0 + 1);
@@ -81,9 +83,11 @@ fn watch_through_etcd(mut client: FailoverClient, first: Revision) -> Result<Tim
 }
 
 fn to_change(event: Event) -> Change {
-    let (is_put, pair) = (event.r#type() == EventType::Put, event.kv.unwrap_or_default());
+    let is_put = event.r#type() == EventType::Put;
+    let pair = event.kv.unwrap_or_default();
     let [created, modified] = [pair.create_revision, pair.mod_revision].map(|number| Revision(number.cast_unsigned()));
-    let (version, lease) = (pair.version.cast_unsigned(), LeaseId(pair.lease.cast_unsigned()));
+    let version = pair.version.cast_unsigned();
+    let lease = LeaseId(pair.lease.cast_unsigned());
     let value = is_put.then(|| Value { bytes: abridge(&pair.value), created, modified, version, lease });
     Change { revision: modified, key: pair.key.to_vec(), value, previous: None }
 }
@@ -92,7 +96,8 @@ impl Watchers {
     pub fn start(access: &Access, first: Revision) -> Result<Self, CommandError> {
         let (sender, results) = channel();
         for number in 0..=access.endpoints.len() {
-            let (access, sender) = (access.for_client(number), sender.clone());
+            let access = access.for_client(number);
+            let sender = sender.clone();
             let store = (number < access.endpoints.len()).then(|| access.store(TIMEOUT)).transpose()?;
             let work = move || {
                 let result = match store {

@@ -51,7 +51,8 @@ impl MemberProcess {
     pub fn new(program: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
         let [config, data, log_file] =
             ["ios.toml", &format!("n{id}"), &format!("n{id}.log")].map(|name| root.join(name));
-        let (program, wrapper) = (program.to_owned(), Vec::new());
+        let program = program.to_owned();
+        let wrapper = Vec::new();
         Self { id, client, tls: None, config, data, log_file, program, wrapper, child: None, log_offset: 0 }
     }
 

@@ -78,11 +78,13 @@ impl Trial {
     }
 
     fn start_member(&self, id: u8) -> Process {
-        let (client, peer) = (self.cluster.client_address(id), |id| self.cluster.peer_address(id));
+        let client = self.cluster.client_address(id);
+        let peer = |id| self.cluster.peer_address(id);
         let mut command = self.cluster.command(&["serve", "--id", &id.to_string()]);
         command.arg("--data").arg(self.cluster.data(id));
         if self.setup == Setup::Etcd {
-            let (own, all) = (peer(id), [0, 1, 2].map(|id| format!("n{id}=http://{}", peer(id))).join(","));
+            let own = peer(id);
+            let all = [0, 1, 2].map(|id| format!("n{id}=http://{}", peer(id))).join(",");
             let flags = format!(
                 "--name n{id} --initial-cluster {all} --listen-peer-urls http://{own} --initial-advertise-peer-urls \
                 http://{own} --listen-client-urls https://{client} --advertise-client-urls https://{client} \
@@ -199,7 +201,8 @@ impl Drop for Trial {
 /// Each client holds one lock, for which all clients wait.
 fn exclusion(setup: Setup) {
     let mut trial = Trial::start(setup);
-    let (clients, mut processes) = (trial.clients(), Vec::new());
+    let clients = trial.clients();
+    let mut processes = Vec::new();
     // This lease blocks all locks until everybody is queued, however long that takes.
     let lease = trial.etcdctl("lease grant 600").split(' ').nth(1).unwrap().to_owned();
     for holder in &clients {
@@ -244,7 +247,8 @@ fn late_write(setup: Setup) {
 
 fn election(setup: Setup) {
     let trial = Trial::start(setup);
-    let (clients, mut candidates) = (trial.clients(), Vec::new());
+    let clients = trial.clients();
+    let mut candidates = Vec::new();
     for client in clients.iter().chain(&clients[..1]) {
         let file = format!("candidate{}", candidates.len());
         candidates.push((client, trial.run(client, &format!("elect app/chair {client}"), &file), file));

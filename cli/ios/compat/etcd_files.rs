@@ -102,7 +102,8 @@ fn rejection(place: &Cluster, file: &str) -> String {
 #[test]
 fn a_live_import_copies_users() {
     let ios = cluster();
-    let (etcd, address) = (filled_etcd(unique_loopback_address(), &ios), ios.etcd_address(0).to_string());
+    let etcd = filled_etcd(unique_loopback_address(), &ios);
+    let address = ios.etcd_address(0).to_string();
     for options in [&[][..], &["--etcd-user", "root:wrong"], &["--etcd-user", "app:a"]] {
         let refused = Import::start(&ios, &etcd.address, options).wait();
         assert!(refused.code == Some(4) && refused.notices.contains("--etcd-user"), "{refused:?}");
@@ -123,13 +124,16 @@ fn a_live_import_copies_users() {
 
 #[test]
 fn etcd_moves_to_ios_and_back_by_snapshots() {
-    let (place, host) = (blank(1), unique_loopback_address());
+    let place = blank(1);
+    let host = unique_loopback_address();
     let etcd = filled_etcd(host, &place);
-    let (original, path) = (contents(&etcd.address, &["lease"]), |name| place.root.path().join(name));
+    let original = contents(&etcd.address, &["lease"]);
+    let path = |name| place.root.path().join(name);
     run(&place, &page_line("save etcd.db", host));
     drop(etcd);
     let whole = fs::read(path("etcd.db")).unwrap();
-    let (mut flipped, end) = (whole.clone(), whole.len());
+    let mut flipped = whole.clone();
+    let end = whole.len();
     flipped[end / 2] ^= 1;
     let cuts = [100, end / 2, end - 32, end - 1].map(|length| (&whole[..length], "is cut off"));
     for (bytes, expected) in cuts.into_iter().chain([(&flipped[..], "is damaged")]) {
@@ -184,10 +188,12 @@ fn assert_etcd_fails(place: &Cluster, host: Ipv4Addr) {
 
 #[test]
 fn ios_etcd_starts_on_a_converted_or_restored_directory() {
-    let (place, [host, other]) = (blank(1), [(); 2].map(|()| unique_loopback_address()));
+    let place = blank(1);
+    let [host, other] = [(); 2].map(|()| unique_loopback_address());
     let start = |name, host| Process(shell(&place, &ios_etcd(name, host)).stderr(Stdio::null()).spawn().unwrap());
     let etcd = filled_etcd(host, &place);
-    let (address, original) = (etcd.address.clone(), contents(&etcd.address, &["lease"]));
+    let address = etcd.address.clone();
+    let original = contents(&etcd.address, &["lease"]);
     run(&place, &page_line("save etcd.db", host));
     assert!(rejection(&place, "etcd/member/snap/db").contains("running etcd"));
     send_request(&address, "put late 1");

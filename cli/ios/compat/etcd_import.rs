@@ -54,7 +54,8 @@ impl Etcd {
     }
 
     fn serve(address: Ipv4Addr, scheme: &str, directory: &Path, tls_options: Vec<String>) -> Self {
-        let (url, peers) = (format!("{scheme}://{address}:2379"), format!("http://{address}:2380"));
+        let url = format!("{scheme}://{address}:2379");
+        let peers = format!("http://{address}:2380");
         let mut command = etcd_command();
         command.args(["--log-level", "error", "--data-dir"]).arg(directory.join("etcd"));
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
@@ -82,7 +83,8 @@ impl Etcd {
 
 #[test]
 fn an_import_continues_after_etcd_restarts() {
-    let (target, address) = (cluster(), unique_loopback_address());
+    let target = cluster();
+    let address = unique_loopback_address();
     let etcd = Etcd::start(address, target.root.path());
     let lease = etcd.etcdctl(&["lease", "grant", "60"]);
     let lease = lease.split(' ').nth(1).expect("the id is the second word");
@@ -178,7 +180,8 @@ fn the_import_command_of_the_kubernetes_page_works() {
 
 #[test]
 fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
-    let (ios, address) = (cluster(), unique_loopback_address());
+    let ios = cluster();
+    let address = unique_loopback_address();
     let etcd = Etcd::start(address, ios.root.path());
     for key in ["a-deleted", "changed", "same", "z-deleted"] {
         etcd.etcdctl(&["put", key, "1"]);

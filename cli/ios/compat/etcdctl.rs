@@ -205,7 +205,9 @@ fn locks_of_etcdctl_and_ios_exclude_each_other() {
 fn clients_with_a_certificate_use_tls() {
     let root = tempfile::tempdir().unwrap();
     let path = |name: &str| root.path().join(name).display().to_string();
-    let (ca, cert, key) = (path("ca"), path("cert"), path("key"));
+    let ca = path("ca");
+    let cert = path("cert");
+    let key = path("key");
     let settings = format!("[tls]\ncertificate = \"{cert}\"\nkey = \"{key}\"\nclient_ca = \"{ca}\"\n");
     let mut cluster = Cluster::prepare(3, &settings);
     write_certificates(root.path(), cluster.addresses.iter().map(ToString::to_string).collect());

@@ -138,7 +138,8 @@ impl Kubernetes {
 
     /// All objects at `path`, read in pages of 10.
     fn list(&self, path: &str) -> Vec<Value> {
-        let (mut objects, mut next) = (Vec::new(), String::new());
+        let mut objects = Vec::new();
+        let mut next = String::new();
         loop {
             let page = self.expect(200, "GET", &format!("{path}?limit=10&continue={next}"), "");
             let items = page["items"].as_array().unwrap();

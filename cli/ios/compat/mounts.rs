@@ -47,7 +47,8 @@ impl SmallDisk {
     /// Moves the data of a stopped member to this disk, leaves a symbolic link at the old path, and returns
     /// the new path.
     fn move_data_here(&self, cluster: &Cluster, id: u8) -> PathBuf {
-        let (old, new) = (cluster.data(id), self.0.0.join("data"));
+        let old = cluster.data(id);
+        let new = self.0.0.join("data");
         assert_success(&Command::new("cp").arg("-a").arg(&old).arg(&new).output().unwrap());
         fs::remove_dir_all(&old).unwrap();
         symlink(&new, &old).unwrap();
@@ -215,7 +216,8 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     let hosts = cluster.root.path().join("hosts");
     fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
     // The member sees a different `/etc/hosts`, in its own mount namespace.
-    let (mut unshare, serve) = (tool("unshare"), cluster.command(&["serve"]));
+    let mut unshare = tool("unshare");
+    let serve = cluster.command(&["serve"]);
     clean(&mut unshare);
     unshare.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(&hosts);
     unshare.arg(serve.get_program()).args(serve.get_args()).arg("--data").arg(cluster.data(0));

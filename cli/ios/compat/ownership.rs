@@ -54,7 +54,8 @@ fn start(cluster: &Cluster, line: &str) -> Process {
 }
 
 fn as_etcd(cluster: &Cluster) -> String {
-    let (client, peer) = (cluster.client_address(0), cluster.peer_address(0));
+    let client = cluster.client_address(0);
+    let peer = cluster.peer_address(0);
     format!(
         "./ios etcd --data-dir n0 --listen-client-urls http://{client} --advertise-client-urls http://{client} \
          --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \

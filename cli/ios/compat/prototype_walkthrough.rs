@@ -53,7 +53,8 @@ fn prototype_page_transcript_matches() {
     let path = std::env::var("PATH").unwrap_or_default();
     shell.env("PATH", format!("{dir}:{path}")).env("IOS_CONFIG", "single.toml").env("IOS_TIMEOUT", "20s");
     let output = shell.args(["-c", &script]).current_dir(root.path()).stdin(Stdio::null()).output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let printed: Vec<&str> = stdout.split(&format!("{SEPARATOR}\n")).collect();
     for ((command, expected), printed) in steps.iter().zip(&printed) {
         assert_eq!(printed, expected, "{command}\n{stderr}");

@@ -38,7 +38,8 @@ fn readme_transcript_matches() {
     let endpoints: Vec<String> = (0..3).map(|id| format!("127.0.0.1:{}", dev.port + id)).collect();
     shell.env("IOS_ENDPOINTS", endpoints.join(",")).env("IOS_TIMEOUT", "20s").env("IOS_DEV_SOCKET", dev.socket());
     let output = shell.args(["-c", &script]).current_dir(root.path()).output().unwrap();
-    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(printed, expected, "{errors}");
 
     let (before, _) = README.split_once("/ui/>").expect("the README links to the console");

@@ -47,7 +47,8 @@ fn cluster_survives_a_read_only_file_system_of_one_member() {
 #[test]
 fn starting_member_is_live_but_not_ready() {
     let cluster = Cluster::prepare(1, "");
-    let (client, http) = (cluster.client_address(0), cluster.http_address(0));
+    let client = cluster.client_address(0);
+    let http = cluster.http_address(0);
     // Killing `strace` would not stop the member. So the member runs with `--until-eof`, and the test stops it by
     // closing its stdin.
     let serve = cluster.command(&["serve", "--until-eof"]);

@@ -114,7 +114,8 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
     source.issue_version_1("version-1", "ca", 30);
     source.start("self", "self.crt ca.crt");
     source.0.ios(&["put", "a", "1"]);
-    let (target, url) = (Cluster::start(1, ""), format!("https://{}", source.0.etcd_address(0)));
+    let target = Cluster::start(1, "");
+    let url = format!("https://{}", source.0.etcd_address(0));
     target.leader();
     let path = |name| source.0.root.path().join(name).display().to_string();
     let [authority, certificate, key] = ["self.crt", "version-1.crt", "version-1.key"].map(path);

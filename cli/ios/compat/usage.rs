@@ -17,7 +17,8 @@ fn timed_a_million_keys_are_measured_and_searched_within_a_second() {
         ("/v3/ios/search", search, json!({"pods/namespace-99/deployment-999999": 1})),
     ] {
         let started = Instant::now();
-        let ((rows, slowest), took) = (all_pages(&cluster, path, request), started.elapsed());
+        let (rows, slowest) = all_pages(&cluster, path, request);
+        let took = started.elapsed();
         println!("{path}: {took:?}, slowest page {slowest:?}");
         assert_eq!(rows, expected);
         assert!(took < Duration::from_secs(1) && slowest < Duration::from_millis(100));

@@ -143,13 +143,17 @@ fn is_valid(value: &[u8]) -> bool {
 
 /// Decodes Huffman-coded text. Returns `None` if it has a character that is not in [`HUFFMAN`].
 fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
-    let (mut text, mut code, mut length) = (Vec::new(), 0u32, 0);
+    let mut text = Vec::new();
+    let mut code = 0u32;
+    let mut length = 0;
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| u32::from(byte >> shift & 1))) {
-        (code, length) = (code << 1 | bit, length + 1);
+        code = code << 1 | bit;
+        length = length + 1;
         let mut rows = HUFFMAN.iter().filter(|(bits, ..)| *bits == length);
         if let Some(letter) = rows.find_map(|(_, first, letters)| letters.get(code.checked_sub(*first)? as usize)) {
             text.push(*letter);
-            (code, length) = (0, 0);
+            code = 0;
+            length = 0;
         } else if length >= 13 {
             return None;
         }
@@ -161,7 +165,8 @@ fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
 /// The position of the header block in a frame.
 fn header_block(frame: &[u8]) -> Option<Range<usize>> {
     let flags = frame[4];
-    let (mut start, mut end) = (FRAME_HEADER_LENGTH, frame.len());
+    let mut start = FRAME_HEADER_LENGTH;
+    let mut end = frame.len();
     if flags & PADDED != 0 {
         end = end.checked_sub(usize::from(*frame.get(start)?))?;
         start += 1;
@@ -175,7 +180,8 @@ fn header_block(frame: &[u8]) -> Option<Range<usize>> {
 /// The position of the authority's value, including its length prefix. `None` if the value is empty, or if the field is
 /// sent as an index into the table of earlier fields.
 fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usize>> {
-    let (mut at, bytes) = (header_block.start, &frame[..header_block.end]);
+    let mut at = header_block.start;
+    let bytes = &frame[..header_block.end];
     loop {
         let kind = *bytes.get(at)?;
         // The high bits select the representation: indexed, literal with indexing, table size update, or plain
@@ -237,7 +243,8 @@ mod tests {
     /// The output of the filter, which must not depend on how the input is split.
     fn filtered(bytes: &[u8]) -> Vec<u8> {
         let results = (1..=bytes.len()).map(|length| {
-            let (mut filter, mut out) = (AuthorityFilter::default(), BytesMut::new());
+            let mut filter = AuthorityFilter::default();
+            let mut out = BytesMut::new();
             bytes.chunks(length).for_each(|piece| filter.process(piece, &mut out));
             out.to_vec()
         });
@@ -252,7 +259,8 @@ mod tests {
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         // The fields are a method, a literal name and value, the authority, and one more field.
         let fields = |authority: &[u8]| [&[0x83, 0x40, 1, b'a', 2, b'b', b'c', 0x41][..], authority, &[0x84]].concat();
-        let (original, replaced) = (fields(b"\x0ahttp://a:1"), fields(&REPLACEMENT));
+        let original = fields(b"\x0ahttp://a:1");
+        let replaced = fields(&REPLACEMENT);
         let other_frames = [frame(0, 0, &original), frame(RST_STREAM, 0, &[0, 0, 0, 8])].concat();
         for (flags, head, tail) in [
             (0, &b""[..], &b""[..]),

@@ -145,7 +145,8 @@ impl Client {
         }
         let request = request.body(()).map_err(|error| CallError::new(Code::InvalidArgument, error))?;
         let (response, sender) = self.sender.send_request(request, false).map_err(CallError::unavailable)?;
-        let (head, buffer) = (HeaderMap::new(), BytesMut::new());
+        let head = HeaderMap::new();
+        let buffer = BytesMut::new();
         Ok(Some(ClientCall { sender, response: Some(response), head, body: None, buffer, end: None }))
     }
 }
@@ -224,7 +225,8 @@ impl ClientCall {
             match std::task::ready!(Pin::new(response).poll(context)) {
                 Ok(response) => {
                     let (head, body) = response.into_parts();
-                    (self.head, self.body) = (head.headers, Some(body));
+                    self.head = head.headers;
+                    self.body = Some(body);
                 }
                 Err(error) => self.end = Some(Err(CallError::unavailable(error))),
             }

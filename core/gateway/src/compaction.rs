@@ -58,7 +58,8 @@ pub(crate) struct Compactor {
 
 impl Compactor {
     pub fn new(retention: Retention) -> Self {
-        let (next_check, retry_at) = (Time::ZERO, Time::ZERO);
+        let next_check = Time::ZERO;
+        let retry_at = Time::ZERO;
         Self { retention, samples: VecDeque::new(), next_check, proposed: None, retry_at, counts: [0; 2] }
     }
 
@@ -110,12 +111,14 @@ impl Compactor {
     /// If the history exceeds its limit, estimates the compaction revision that shrinks it to 7/8 of the limit. The
     /// estimate assumes equally sized revisions; the next check corrects any error.
     fn revision_to_fit_budget(&self, member: &MemberStatus) -> Option<Revision> {
-        let (store_bytes, used) = (self.retention.store_bytes, member.usage.history.used);
+        let store_bytes = self.retention.store_bytes;
+        let used = member.usage.history.used;
         let limit = store_bytes.saturating_sub(member.usage.state.used).max(store_bytes / 16);
         if used <= limit {
             return None;
         }
-        let (oldest, newest) = (member.oldest_revision.0, member.status.revision.0);
+        let oldest = member.oldest_revision.0;
+        let newest = member.status.revision.0;
         let kept_revisions =
             u128::from(newest.saturating_sub(oldest)) * u128::from(limit - limit / 8) / u128::from(used);
         Some(Revision(newest - kept_revisions as u64))

@@ -132,7 +132,8 @@ impl Exchange {
                 let user_agent =
                     ["x-user-agent", "user-agent"].iter().find_map(|it| request.headers().get(*it)).cloned();
                 let credentials = credentials_of(request.headers());
-                let (path, undecoded) = (method.path.clone(), messages.is_none().then_some(method));
+                let path = method.path.clone();
+                let undecoded = messages.is_none().then_some(method);
                 events.push(Event::Open { stream, path, user_agent, credentials, options, undecoded });
                 let messages = messages.unwrap_or_else(|| vec![request.into_body()]);
                 events.extend(messages.into_iter().map(|message| Event::Message { stream, message }));
@@ -189,7 +190,8 @@ impl Exchange {
                     (VARY, HeaderValue::from_static("origin")),
                 ]);
             }
-            (self.head, self.has_queued_head) = (Some(head), true);
+            self.head = Some(head);
+            self.has_queued_head = true;
         }
     }
 
@@ -235,7 +237,8 @@ impl Exchange {
         if method.is_server_streaming || matches!(part, ReplyPart::First(..)) {
             self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
         }
-        let ((text, rendered_bytes), length) = (&mut self.pending_json, part.len());
+        let (text, rendered_bytes) = &mut self.pending_json;
+        let length = part.len();
         if method.is_server_streaming && text.is_empty() {
             text.extend(b"{\"result\":");
         }
@@ -345,7 +348,8 @@ fn response(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
 
 /// The response to a request that has failed. The fields have etcd's order, because scripts compare the text.
 pub(crate) fn rejection(status: StatusCode, error: &Error) -> Response<Bytes> {
-    let (text, code) = (json!(error.text), error.code as u32);
+    let text = json!(error.text);
+    let code = error.code as u32;
     response(status, format!(r#"{{"error":{text},"code":{code},"message":{text}}}"#))
 }
 
@@ -362,7 +366,8 @@ pub(crate) fn rejection_for_unauthenticated(error: &Error, is_json: bool) -> Res
 /// The last line of a stream that has failed.
 fn error_line(error: &Error) -> String {
     let status = error.code.http_status();
-    let (code, text) = (error.code as u32, json!(error.text));
+    let code = error.code as u32;
+    let text = json!(error.text);
     let (status, reason) = (status.as_u16(), json!(status.canonical_reason()));
     format!(r#"{{"error":{{"grpc_code":{code},"http_code":{status},"message":{text},"http_status":{reason}}}}}"#) + "\n"
 }

@@ -435,7 +435,9 @@ impl Gateway {
         // The call's write may have been executed, so use a status code that clients treat as an unknown outcome.
         let what = "the memory for clients is used up, and this call holds the most";
         let error = error::Error::beyond(error::Code::Unavailable, Limit::ClientsMemory, what);
-        let (protocol, mut events, mut freed) = (self.protocol_mut(connection)?, Vec::new(), 0);
+        let protocol = self.protocol_mut(connection)?;
+        let mut events = Vec::new();
+        let mut freed = 0;
         while freed < bytes
             && let Some((number, buffered)) = streams.pop()
         {
@@ -612,7 +614,8 @@ impl Gateway {
     /// Authenticates an HTTP request, and then passes it to the driver.
     fn accept_request(&mut self, connection: ConnectionId, request: HttpRequest) {
         let needs_auth_check = request.scope != Scope::Monitoring && self.is_auth_enabled();
-        let (header, bytes) = (credentials_of(request.request.headers()), request.request.body().len());
+        let header = credentials_of(request.request.headers());
+        let bytes = request.request.body().len();
         if !needs_auth_check || header.is_none() && bytes == 0 {
             return self.requests.push(request);
         }
@@ -885,7 +888,8 @@ impl Gateway {
                 let caller = self.caller_of(connection, request.headers().get(http::header::USER_AGENT));
                 *self.in_flight_counts.entry(connection).or_default() += 1;
                 self.unanswered_requests.insert(stream_id(stream), None);
-                let (id, scope) = (HttpRequestId(HttpOrigin::Client(stream_id(stream))), self.scope(connection));
+                let id = HttpRequestId(HttpOrigin::Client(stream_id(stream)));
+                let scope = self.scope(connection);
                 self.accept_request(connection, HttpRequest { id, scope, caller, request });
             }
             Event::LongBody { stream, credentials, is_json } => {

@@ -123,10 +123,13 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
     let header = GzDecoder::new(message);
     let mut rest = header.header().map(|_| *header.get_ref()).ok_or_else(|| failed("invalid gzip header"))?;
     let flags = TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY;
-    let (mut state, mut length, mut blocks) = (DecompressorOxide::new(), 0, 0);
+    let mut state = DecompressorOxide::new();
+    let mut length = 0;
+    let mut blocks = 0;
     loop {
         let (status, read, written) = decompress(&mut state, rest, plain, length, flags);
-        (rest, length) = (&rest[read..], length + written);
+        rest = &rest[read..];
+        length = length + written;
         match status {
             _ if length > limit => {
                 let text = format!("grpc: received message after decompression larger than max {limit}");

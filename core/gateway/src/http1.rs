@@ -75,7 +75,8 @@ impl Service<Request<Incoming>> for Handler {
         let Self { current, pipe, body_max } = self.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let (number, status) = (current.borrow().number.wrapping_add(1), current.borrow().status);
+            let number = current.borrow().number.wrapping_add(1);
+            let status = current.borrow().status;
             *current.borrow_mut() =
                 CurrentRequest { number, status, head_bytes: head_bytes(&head), ..CurrentRequest::default() };
             let is_within_limit = read_body(&head, body, body_max, &current).await?;
@@ -85,7 +86,8 @@ impl Service<Request<Incoming>> for Handler {
                 _ if !is_within_limit => current.borrow_mut().exchange.reject_long_body(body_max),
                 Ok(body) => {
                     let mut current = current.borrow_mut();
-                    (current.request, current.is_serving) = (Some(Request::from_parts(head, body)), true);
+                    current.request = Some(Request::from_parts(head, body));
+                    current.is_serving = true;
                 }
                 Err(rejection) => current.borrow_mut().exchange.respond(*rejection),
             }
@@ -105,7 +107,8 @@ async fn read_body(
     max: usize,
     current: &RefCell<CurrentRequest>,
 ) -> Result<bool, hyper::Error> {
-    let (mut body, mut length) = (pin!(body), 0);
+    let mut body = pin!(body);
+    let mut length = 0;
     if body.size_hint().lower() > max as u64 {
         return Ok(false);
     }
@@ -193,7 +196,8 @@ pub(crate) struct Http1Connection {
 
 impl Http1Connection {
     pub fn new(opened_at: Time, http_rules: Rc<HttpRules>, body_max: usize) -> Self {
-        let (pipe, current) = (Pipe::default(), Rc::<RefCell<CurrentRequest>>::default());
+        let pipe = Pipe::default();
+        let current = Rc::<RefCell<CurrentRequest>>::default();
         let http = http1::Builder::new()
             .half_close(true)
             .title_case_headers(true)
@@ -323,7 +327,9 @@ impl Protocol for Http1Connection {
                 return Err(result.map_or_else(|error| error.to_string(), |()| "the last response was sent".to_owned()));
             }
             if let Some(request) = request {
-                (self.phase, self.phase_started_at, self.has_request_begun) = (RequestPhase::Serving, now, false);
+                self.phase = RequestPhase::Serving;
+                self.phase_started_at = now;
+                self.has_request_begun = false;
                 self.serve(request, events);
             } else if !self.wake_flag.0.swap(false, Ordering::Relaxed) {
                 break;
@@ -340,7 +346,8 @@ impl Protocol for Http1Connection {
             false => RequestPhase::Idle,
         };
         if phase != self.phase {
-            (self.phase, self.phase_started_at) = (phase, now);
+            self.phase = phase;
+            self.phase_started_at = now;
         }
         Ok(())
     }

@@ -95,7 +95,8 @@ impl Method {
     /// Translates the JSON body of a request into protobuf messages. An empty body counts as one empty message, unless
     /// the method is client-streaming.
     pub fn decode(&self, body: &[u8]) -> Result<Vec<Bytes>, Error> {
-        let (mut messages, mut reader) = (Vec::new(), Deserializer::from_slice(body));
+        let mut messages = Vec::new();
+        let mut reader = Deserializer::from_slice(body);
         while reader.end().is_err() && (self.is_client_streaming || messages.is_empty()) {
             let message =
                 DynamicMessage::deserialize_with_options(self.request.clone(), &mut reader, &DESERIALIZE_OPTIONS);
@@ -154,7 +155,8 @@ impl Encoder {
 
     /// Consumes `part`, as far as `budget` allows. Returns the work.
     pub fn encode(&mut self, part: &mut Bytes, text: &mut Vec<u8>, budget: Work) -> Work {
-        let (mut object, mut work) = (Vec::new(), 0);
+        let mut object = Vec::new();
+        let mut work = 0;
         while let Some(message) = self.open.last_mut() {
             if message.bytes_left == 0 {
                 message.end_field(text);
@@ -170,7 +172,8 @@ impl Encoder {
             let (tag, wire_type) = decode_key(&mut rest).expect(VALID_REPLY);
             let number = decode_varint(&mut rest).expect(VALID_REPLY);
             let length = if wire_type == WireType::LengthDelimited { number as usize } else { 0 };
-            let (prefix, field) = (part.len() - rest.len(), message.descriptor.get_field(tag).expect(VALID_REPLY));
+            let prefix = part.len() - rest.len();
+            let field = message.descriptor.get_field(tag).expect(VALID_REPLY);
             message.bytes_left -= prefix + length;
             message.begin_value(&field, text);
             if prefix + length > part.len() || length > CHUNK_BYTES_MAX && field.kind().as_message().is_some() {
@@ -224,7 +227,8 @@ mod tests {
         let responses = [range, Response::ResponsePut(Default::default())].map(|it| ResponseOp { response: Some(it) });
         let transaction = TxnResponse { header: None, succeeded: true, responses: responses.to_vec() };
         let message = Bytes::from(transaction.encode_to_vec());
-        let (method, mut whole) = (&METHODS["/v3/kv/txn"], Vec::new());
+        let method = &METHODS["/v3/kv/txn"];
+        let mut whole = Vec::new();
         method.encode(message.clone(), &mut whole);
         // Split points: after `succeeded`, after the lengths of both nested messages, after each key-value pair, and
         // after the range response.

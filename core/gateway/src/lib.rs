@@ -8,7 +8,8 @@
 //! # use iosdb_core::{ConnectionId, Input, Time, message::ClientResponse};
 //! # use iosdb_gateway::{Gateway, Limits, MemberStatus};
 //! # fn example(now: Time, status: MemberStatus, received: &[u8], responses: Vec<(ConnectionId, ClientResponse)>) {
-//! let (mut gateway, client) = (Gateway::new("http", Limits::default(), 42), ConnectionId(0));
+//! let mut gateway = Gateway::new("http", Limits::default(), 42);
+//! let client = ConnectionId(0);
 //! gateway.connect(client);
 //! gateway.receive(client, received); // for example a Put over gRPC
 //! gateway.run_iteration(now, status.clone());

@@ -454,7 +454,8 @@ impl BatchBuilder {
         self.bytes[TIME_OF_DAY_OFFSET..HEADER_LEN].copy_from_slice(&time_of_day.to_le_bytes());
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEADER_LEN);
-        (self.count, self.last_caller_range) = (0, 0..0);
+        self.count = 0;
+        self.last_caller_range = 0..0;
         batch
     }
 
@@ -614,7 +615,8 @@ mod tests {
     /// Two changes: one at the first level, and one at a higher level.
     fn changes() -> [Change; 2] {
         let draft = ConfigurationSpec { window: 7, ..Default::default() };
-        let (disks, addresses) = (vec![DataDirectoryId(9)], vec![Default::default()]);
+        let disks = vec![DataDirectoryId(9)];
+        let addresses = vec![Default::default()];
         let first = Change::of_settings(Epoch(3), draft);
         [first.clone(), Change { level: feature_level::SYNTHETIC_FEATURE_LEVEL, disks, addresses, ..first }]
     }

@@ -40,7 +40,9 @@ pub struct EpochConfiguration {
 impl EpochConfiguration {
     /// The first epoch of every log.
     pub fn genesis(configuration: Configuration) -> Self {
-        let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), feature_level::FIRST_FEATURE_LEVEL);
+        let epoch = Epoch::ZERO;
+        let first = Index::ZERO.next();
+        let level = feature_level::FIRST_FEATURE_LEVEL;
         Self {
             epoch,
             first,
@@ -257,7 +259,8 @@ mod tests {
     fn a_membership_change_needs_disks_and_addresses_and_later_changes_keep_them() {
         let mut history = history(&[], 4);
         let draft = ConfigurationSpec { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
-        let (disks, addresses) = (vec![DataDirectoryId(3), DataDirectoryId(5)], vec![Addresses::default(); 2]);
+        let disks = vec![DataDirectoryId(3), DataDirectoryId(5)];
+        let addresses = vec![Addresses::default(); 2];
         let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
         let error = |change: Change| history.latest().with_change(&change).unwrap_err();
         assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::FeatureLevel(9));

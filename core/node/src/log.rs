@@ -259,8 +259,11 @@ impl Log {
         }
         self.spilled = self.spilled.split_off(&base.next());
         self.spilled_bytes = self.spilled.values().map(|spilled| spilled.location.bytes()).sum();
-        (self.evicted, self.evicted_bytes) = (VecDeque::new(), 0);
-        (self.first, self.commit_index, self.history) = (base.next(), base, history);
+        self.evicted = VecDeque::new();
+        self.evicted_bytes = 0;
+        self.first = base.next();
+        self.commit_index = base;
+        self.history = history;
         self.compacted_digests.clear();
         self.hashes = VecDeque::from([base_hash]);
         self.extend_prefix();
@@ -376,7 +379,9 @@ impl Log {
             return;
         }
         self.forget_spilled(index);
-        let (bytes, is_unknown, is_committed) = (entry.bytes(), entry.unknown.is_some(), entry.committed);
+        let bytes = entry.bytes();
+        let is_unknown = entry.unknown.is_some();
+        let is_committed = entry.committed;
         let old = mem::replace(self.entry_mut(index), entry);
         self.memory_bytes = self.memory_bytes - old.bytes() + bytes;
         self.bytes_added += bytes;
@@ -388,7 +393,8 @@ impl Log {
 
     pub fn mark_committed(&mut self, index: Index) {
         let entry = self.entry_mut(index);
-        (entry.committed, entry.certain) = (true, true);
+        entry.committed = true;
+        entry.certain = true;
         self.extend_prefix();
     }
 

@@ -113,7 +113,8 @@ impl<S: Service> SurvivingDisk<S> {
         disk: &mut dyn ReadDisk,
     ) -> Result<Self, OpenError> {
         let mut disk = UnsealedDisk::new(disk);
-        let (is_sealed, found) = (disk.is_sealed(), identity_in(&mut disk));
+        let is_sealed = disk.is_sealed();
+        let found = identity_in(&mut disk);
         let is_identity_lost = found.as_ref().is_err_and(JournalError::is_identity_lost);
         let is_outdated = salvage::is_snapshot_superseded(&mut disk);
         let (mut identity, mut disk) = match found {
@@ -140,7 +141,8 @@ impl<S: Service> SurvivingDisk<S> {
             return Err(OpenError::Diverged(index));
         }
         let log = CommittedLog::new(&recovered, identity.incarnation == Incarnation::FORKED);
-        let (state, mut answer) = ((replay.machine, replay.history), response_of(recovered));
+        let state = (replay.machine, replay.history);
+        let mut answer = response_of(recovered);
         answer.has_lost_state = state.0.applied() < answer.compacted_through;
         if is_identity_lost {
             let disks = genesis
@@ -307,7 +309,8 @@ impl<S: Service> Default for Recovery<S> {
 impl<S: Service> Recovery<S> {
     /// Adds a disk. All disks must be added before anything is executed, and those without an identity last.
     pub fn add(&mut self, disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
-        let (node, nonce) = (disk.identity.node, disk.identity.nonce);
+        let node = disk.identity.node;
+        let nonce = disk.identity.nonce;
         let bootstrapped = disk.identity.bootstrapped.ok_or(RecoveryError::NotBootstrapped(node))?;
         if disk.is_identity_lost && self.bootstrapped.is_some() {
             if !self.known_disks.contains(&nonce) {
@@ -333,7 +336,8 @@ impl<S: Service> Recovery<S> {
         let applied = disk.state.0.applied();
         let is_usable = !disk.answer.has_lost_state || disk.covered.contains_key(&Index(1));
         if is_usable && Some(applied) > self.state().map(Machine::applied) {
-            (self.state, self.recorded) = (Some(disk.state), disk.recorded);
+            self.state = Some(disk.state);
+            self.recorded = disk.recorded;
         }
         self.covered.extend(disk.covered);
         self.disks.insert(nonce, disk.answer);
@@ -487,7 +491,8 @@ mod tests {
     }
 
     fn entry(index: u64, view: View, committed: bool) -> PromiseEntry {
-        let (index, accepted) = (Index(index), Some((view, Batch::noop())));
+        let index = Index(index);
+        let accepted = Some((view, Batch::noop()));
         PromiseEntry { index, accepted, omitted: None, committed, unknown: None, certain: true }
     }
 
@@ -528,7 +533,9 @@ mod tests {
             let unknown = Some(Unknown { view: View::ZERO, digest, committed });
             PromiseEntry { accepted: None, unknown, ..entry(1, View::ZERO, false) }
         };
-        let (same, other, fetched) = (Batch::noop().digest(), Digest(7), || entry(2, View::ZERO, true));
+        let same = Batch::noop().digest();
+        let other = Digest(7);
+        let fetched = || entry(2, View::ZERO, true);
         assert!(contests(&[corrupted(other, false)]) && contests(&[corrupted(other, true)]));
         assert!(!contests(&[corrupted(same, false)]) && contests(&[corrupted(same, false), fetched()]));
         assert!(!contests(&[corrupted(same, true), fetched()]));

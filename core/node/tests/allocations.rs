@@ -52,7 +52,8 @@ struct Cost {
 }
 
 fn measure(work: impl FnOnce()) -> Cost {
-    let (live, allocations) = (LIVE_BYTES.load(Relaxed), ALLOCATIONS.load(Relaxed));
+    let live = LIVE_BYTES.load(Relaxed);
+    let allocations = ALLOCATIONS.load(Relaxed);
     PEAK_BYTES.store(live, Relaxed);
     work();
     Cost { peak_bytes: PEAK_BYTES.load(Relaxed) - live, allocations: ALLOCATIONS.load(Relaxed) - allocations }
@@ -141,7 +142,8 @@ fn healthy_link_allocates_per_chunk() {
 
     let mut builder = BatchBuilder::default();
     (0..500).for_each(|_| {
-        let (sequence, acked) = (Sequence(1), Sequence(0));
+        let sequence = Sequence(1);
+        let acked = Sequence(0);
         builder.push(&Command::Request { session, sequence, acked, payload: payload.clone() });
     });
     check_link(&accept(builder.finish(Timestamp::without_leader(Time(1)))), 1000, 3000);
@@ -156,7 +158,8 @@ fn accept(batch: Batch) -> PeerMessage {
 /// Checks that the repetitions together allocate at most `allocations_max` times.
 fn check_link<M: Framed>(message: &M, times: usize, allocations_max: usize) {
     let mut encoder = Encoder::default();
-    let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
+    let mut reader = FrameReader::<M>::default();
+    let mut payloads = SmallPayloads::default();
     let mut send = || {
         let mut received = 0;
         for mut chunk in encoder.encode(message).expect("below the limit").iter().map(Bytes::as_ref) {

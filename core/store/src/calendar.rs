@@ -65,7 +65,8 @@ impl Calendar {
             return;
         }
         let by = |shift: i64| time.shifted(shift.saturating_neg());
-        let (steady, is_first) = (by(self.shift()), !self.since.is_known());
+        let steady = by(self.shift());
+        let is_first = !self.since.is_known();
         let has_stepped = if is_first { steady < self.now } else { stepped_after.is_some() };
         if !has_stepped && steady <= IMPLAUSIBLE {
             return self.advance(steady, self.shift());
@@ -150,7 +151,8 @@ impl Calendar {
     pub(crate) fn decode(now: UnixTime, since: UnixTime, from: &mut Cursor<'_>) -> Option<Self> {
         let mut steps = Vec::new();
         while !from.is_empty() && steps.len() < STEPS_MAX {
-            let (at, shift) = (UnixTime(from.u64()?), from.u64()?.cast_signed());
+            let at = UnixTime(from.u64()?);
+            let shift = from.u64()?.cast_signed();
             steps.push(Step { at, shift, trusted_from: UnixTime(from.u64()?) });
         }
         let is_valid = from.is_empty() && steps.iter().map(|step| step.at).chain([now, LAST_TIME]).is_sorted();

@@ -27,7 +27,8 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
         limit => limit.checked_sub(u32::try_from(found.count).ok()?).filter(|rest| *rest > 0)?,
     };
     let at = if range.at == Revision(0) { revision } else { range.at };
-    let (keys, continuation) = (range.keys.starting_at(found.next), range.continuation.or(Some(0)));
+    let keys = range.keys.starting_at(found.next);
+    let continuation = range.continuation.or(Some(0));
     encode(&[Operation::Range(Range { keys, at, limit, continuation, ..range })]).ok()
 }
 

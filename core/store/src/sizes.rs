@@ -86,7 +86,9 @@ impl<'a> Codec<'a> for SizeQuery<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (prefix, cursor, limit) = (from.bytes()?, from.bytes()?, from.u32()?);
+        let prefix = from.bytes()?;
+        let cursor = from.bytes()?;
+        let limit = from.u32()?;
         let measure = match from.u8()? {
             0 => Measure::Keys { depth: from.u8()? },
             1 => Measure::History { depth: from.u8()? },
@@ -107,7 +109,8 @@ impl<'a> Codec<'a> for SizePage<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (rows, largest) = (List::new(from.bytes()?), List::new(from.bytes()?));
+        let rows = List::new(from.bytes()?);
+        let largest = List::new(from.bytes()?);
         let page = Self { rows, largest, cursor: from.flag()?.then_some(from.bytes()?) };
         (rows.is_valid() && largest.is_valid()).then_some(page)
     }
@@ -132,7 +135,8 @@ mod tests {
     #[test]
     fn a_long_search_text_is_invalid() {
         let is_valid = |length| {
-            let (text, mut bytes) = (alloc::vec![b'a'; length], Vec::new());
+            let text = alloc::vec![b'a'; length];
+            let mut bytes = Vec::new();
             SizeQuery { prefix: b"", measure: Measure::Matches(&text), cursor: b"", limit: 1 }.encode(&mut bytes);
             SizeQuery::decode(&mut Cursor::new(&bytes)).is_some()
         };

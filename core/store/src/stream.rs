@@ -255,7 +255,10 @@ impl RecordWriter {
 impl<'a> Page<'a> {
     /// One item for each position of the page; `None` for an invalid record.
     pub(crate) fn records(&self) -> impl Iterator<Item = (u64, Option<Record<'a>>)> + use<'a> {
-        let (mut from, mut authors, mut revision, mut time) = (Cursor::new(self.records), Vec::new(), 0_u64, 0_u64);
+        let mut from = Cursor::new(self.records);
+        let mut authors = Vec::new();
+        let mut revision = 0_u64;
+        let mut time = 0_u64;
         let mut next = move || {
             revision = revision.wrapping_add(take(&mut from)?);
             time = time.wrapping_add(take(&mut from)?);

@@ -50,7 +50,9 @@ mod tests {
         let flagged = encode_list(&[Operation::AllowLarge, swap.operation()]);
         assert_eq!(Summary::of_request(&flagged), expected(Some(Keys::One(b"k"))));
         let deep = (0..=DEPTH_MAX).fold(encode_list(&[swap.operation()]), |inner, _| {
-            let (compares, then, otherwise) = (List::new(b""), List::new(&inner), List::new(b""));
+            let compares = List::new(b"");
+            let then = List::new(&inner);
+            let otherwise = List::new(b"");
             encode_list(&[Operation::If { compares, then, otherwise }])
         });
         assert_eq!(Summary::of_request(&deep), expected(None));

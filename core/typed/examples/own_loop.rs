@@ -32,10 +32,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let ids = [0, 1, 2].map(NodeId);
     let draft = ConfigurationSpec { members: ids.into(), application: Sum::NAME.into(), ..Default::default() };
     let configuration = Configuration::new(draft)?;
-    let (mut now, mut members, mut inputs) = (Time::ZERO, Vec::new(), VecDeque::new());
+    let mut now = Time::ZERO;
+    let mut members = Vec::new();
+    let mut inputs = VecDeque::new();
     for id in ids {
         // A real driver takes the nonce and the seed from a source of random numbers.
-        let (mut disk, nonce, seed) = (RamDisk::default(), DataDirectoryId(u128::from(id.0) + 1), u64::from(id.0));
+        let mut disk = RamDisk::default();
+        let nonce = DataDirectoryId(u128::from(id.0) + 1);
+        let seed = u64::from(id.0);
         journal::format(id, nonce, &configuration).iter().for_each(|action| drop(disk.perform(action)));
         let config = NodeConfig { node: id, configuration: configuration.clone(), options: Options::default() };
         members.push((Node::open(config, Typed::new(Sum(0)), seed, now, &mut disk)?, disk));
@@ -43,7 +47,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 
     let from_client = |body| Input::Client { connection: ConnectionId(1), request: ClientRequest::new(0, body) };
-    let (mut first_request, mut outputs) = (Some(from_client(Body::Register)), Vec::new());
+    let mut first_request = Some(from_client(Body::Register));
+    let mut outputs = Vec::new();
     while members.iter().any(|(node, _)| node.service().state().0 != 5) {
         // When no input is ready, time jumps to the next deadline.
         let (id, input) = inputs.pop_front().unwrap_or_else(|| {
@@ -65,7 +70,9 @@ fn main() -> Result<(), Box<dyn Error>> {
                 }
                 Output::Reply { response: ClientResponse::Registered { session, .. }, .. } => {
                     let payload = Request::<Sum>::Command(5).encode()?.into();
-                    let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Nanos::FOREVER);
+                    let sequence = Sequence(1);
+                    let acked = Sequence(0);
+                    let timeout = Nanos::FOREVER;
                     inputs.push_back((id, from_client(Body::Write { session, sequence, acked, timeout, payload })));
                 }
                 Output::Reply { response: ClientResponse::Rejected { rejection, .. }, .. } => {

@@ -136,7 +136,8 @@ struct Container {
 
 /// All text strings in CBOR (RFC 8949, section 3). Invalid bytes end them, or yield nonsense.
 pub(crate) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
-    let (mut open, mut key_path) = (Vec::<Container>::new(), None);
+    let mut open = Vec::<Container>::new();
+    let mut key_path = None;
     let items = core::iter::from_fn(move || {
         while open.pop_if(|container| container.left == 0).is_some() {}
         let (head, argument) = take_head(&mut bytes)?;
@@ -155,8 +156,8 @@ pub(crate) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
             major::BYTES => _ = bytes.split_off(..argument.try_into().ok()?)?,
             major::STRING => {
                 let text = bytes.split_off(..argument.try_into().ok()?)?;
-                let (path, content) =
-                    (extend_path(path, text), if is_key { content_of(bytes) } else { Content::Other });
+                let path = extend_path(path, text);
+                let content = if is_key { content_of(bytes) } else { Content::Other };
                 key_path = is_key.then_some(path);
                 return Some(Some(Text { bytes: text, path, content }));
             }

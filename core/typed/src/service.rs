@@ -147,7 +147,8 @@ impl<M: StateMachine> Typed<M> {
     fn record_change(&mut self, cause: u64, reply: u64) {
         self.revision = self.revision.next();
         self.hash = hash_words([self.hash, cause, reply, self.state.checksum()]);
-        (self.deadline, self.size) = (self.state.deadline(), self.state.size());
+        self.deadline = self.state.deadline();
+        self.size = self.state.size();
     }
 
     fn fail(&mut self, why: String) {
@@ -243,7 +244,8 @@ impl<M: StateMachine> Service for Typed<M> {
     }
 
     fn snapshot_begin(&mut self) {
-        let (state, end) = (Some(self.state.clone()), [self.revision.0, self.hash, self.pause_end.0]);
+        let state = Some(self.state.clone());
+        let end = [self.revision.0, self.hash, self.pause_end.0];
         let version = Some(self.version).filter(|version| *version > 1);
         self.snapshot = Some(Snapshot { version, state, part: Vec::new(), offset: 0, bytes: 0, end });
     }
@@ -299,10 +301,12 @@ impl<M: StateMachine> Service for Typed<M> {
             }
             [END, words @ ..] if self.received.is_empty() => {
                 let ([revision, hash, pause_end], []) = words.as_chunks() else { return false };
-                (self.revision, self.hash) = (Revision(u64::from_le_bytes(*revision)), u64::from_le_bytes(*hash));
+                self.revision = Revision(u64::from_le_bytes(*revision));
+                self.hash = u64::from_le_bytes(*hash);
                 self.pause_end = Time(u64::from_le_bytes(*pause_end));
                 if self.failure.is_none() {
-                    (self.deadline, self.size) = (self.state.deadline(), self.state.size());
+                    self.deadline = self.state.deadline();
+                    self.size = self.state.size();
                 }
             }
             _ => return false,

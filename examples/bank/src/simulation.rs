@@ -6,7 +6,9 @@ use iosdb_sim::{Random, Request, Simulation};
 #[test]
 fn money_is_conserved() {
     let request = |random: &mut Random| {
-        let (from, to, amount) = (random.below(4), random.below(4), random.below(80));
+        let from = random.below(4);
+        let to = random.below(4);
+        let amount = random.below(80);
         match random.below(3) {
             0 => Request::Read(from),
             _ => Request::Write(Order::Transfer { from, to, amount }),

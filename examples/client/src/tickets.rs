@@ -30,7 +30,8 @@ pub fn run(addresses: &[String], tickets_per_thread: usize) -> Result<BTreeSet<i
         drawn.collect::<Result<Vec<_>, _>>()
     })?;
     store.close();
-    let (count, tickets) = (drawn.iter().flatten().count(), drawn.into_iter().flatten().collect::<BTreeSet<_>>());
+    let count = drawn.iter().flatten().count();
+    let tickets = drawn.into_iter().flatten().collect::<BTreeSet<_>>();
     assert_eq!(count, tickets.len(), "a number was drawn twice");
     Ok(tickets)
 }

@@ -48,7 +48,8 @@ impl StateMachine for Queue {
         match command {
             Command::Push(body) => {
                 self.last_id += 1;
-                let (id, attempt) = (self.last_id, 0);
+                let id = self.last_id;
+                let attempt = 0;
                 self.ready.insert(id, Job { id, attempt, body });
                 Reply::Pushed(id)
             }
@@ -101,7 +102,8 @@ async fn obey(queue: &Client<Queue>, line: &str) -> Result<Reply, Box<dyn std::e
         ["push", body] => Command::Push(body.into()),
         ["take", length] => return Ok(take(queue, length.parse::<Nanos>()?).await?),
         ["ack", id, attempt] => {
-            let (id, attempt) = (id.parse()?, attempt.parse()?);
+            let id = id.parse()?;
+            let attempt = attempt.parse()?;
             Command::Ack { id, attempt }
         }
         _ => return Err("type push BODY, take 30s, or ack ID ATTEMPT".into()),
@@ -115,7 +117,8 @@ pub fn run() -> Result<(), Box<dyn std::error::Error>> {
     let member = Member::<Queue>::start(&Config::load("ios.toml")?, id, format!("n{id}"), start)?;
     let tokio = tokio::runtime::Runtime::new()?;
     for line in io::stdin().lines() {
-        let (queue, line) = (member.clone(), line?);
+        let queue = member.clone();
+        let line = line?;
         tokio.spawn(async move {
             match obey(&queue, &line).await {
                 Ok(reply) => println!("{reply:?}"),

@@ -156,7 +156,8 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 fn client_requests() -> Vec<u8> {
     let session = fixture().session;
     let payload = iosdb_store::encode(&[Operation::get(b"A")]).expect("a small request");
-    let (sequence, acked) = (Sequence(3), Sequence(2));
+    let sequence = Sequence(3);
+    let acked = Sequence(2);
     let bootstrapped = config(0, MEMBERS, Seal::Lazy).configuration;
     let draft = ConfigurationSpec { window: 2, ..bootstrapped.spec().clone() };
     let disks: Vec<DataDirectoryId> = (1..=bootstrapped.members().len() as u128).map(DataDirectoryId).collect();

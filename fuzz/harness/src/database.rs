@@ -43,7 +43,8 @@ fn write(machine: &mut Machine<Store>) -> Vec<u8> {
 }
 
 fn expand(input: &[u8]) -> Vec<u8> {
-    let (mut file, mut bytes) = (Vec::new(), input.iter().copied());
+    let mut file = Vec::new();
+    let mut bytes = input.iter().copied();
     while let Some(byte) = bytes.next() {
         match (byte == RUN).then(|| bytes.next()).flatten() {
             None | Some(0) => file.push(byte),
@@ -67,7 +68,9 @@ fn shrink(mut file: &[u8]) -> Vec<u8> {
 /// Snapshots of Ios. The corpus also has files that etcd 3.5 wrote.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut machine = empty_machine();
-    let (store, revision, lease) = (machine.service_mut(), Revision(9), LeaseId(7));
+    let store = machine.service_mut();
+    let revision = Revision(9);
+    let lease = LeaseId(7);
     store.load_revision(revision).and_then(|()| store.load_lease(lease, Nanos::secs(5))).expect("a valid lease");
     store.load_auth(AuthRequest::AddUser { name: "ada", password: Some("$2a$04$") }).expect("a valid user");
     for key in [b"a", b"b", b"c"] {

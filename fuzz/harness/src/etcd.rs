@@ -24,13 +24,15 @@ const TURNS_MAX: usize = 100;
 
 /// For any input, the gateway must not panic and must eventually become idle.
 pub fn etcd_connection(bytes: &[u8]) {
-    let (mut gateway, mut store) = (Gateway::new("http", Limits::default(), 1), Store::new(StoreLimits::default()));
+    let mut gateway = Gateway::new("http", Limits::default(), 1);
+    let mut store = Store::new(StoreLimits::default());
     gateway.connect(CONNECTION);
     gateway.receive(CONNECTION, bytes);
     for turn in 0..TURNS_MAX {
         gateway.run_iteration(Time(1), member_status(store.revision()));
         gateway.take_output(CONNECTION);
-        let (mut inputs, requests) = (Vec::new(), gateway.take_requests());
+        let mut inputs = Vec::new();
+        let requests = gateway.take_requests();
         gateway.take_inputs(&mut inputs);
         if inputs.is_empty() && requests.is_empty() {
             return;
@@ -52,7 +54,8 @@ pub fn etcd_connection(bytes: &[u8]) {
 /// Imitates the node's response to a session registration, a write, or a read in the mode `Leader` or `Stale`. Other
 /// requests get no response.
 fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<ClientResponse> {
-    let (key, mut reply) = (request.key(), Vec::new());
+    let key = request.key();
+    let mut reply = Vec::new();
     let response = match request {
         ClientRequest { tag, body: Body::Register | Body::RequestOffer, .. } => {
             Ok(ClientResponse::Registered { tag, session: SessionId { index, position: 0 }, ttl: Nanos::secs(60) })
@@ -80,7 +83,8 @@ fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<Cl
 }
 
 fn member_status(revision: Revision) -> MemberStatus {
-    let (view, last) = (View { round: 1, node: NodeId(0) }, Index(1));
+    let view = View { round: 1, node: NodeId(0) };
+    let last = Index(1);
     let status = Status {
         node: NodeId(0),
         incarnation: Incarnation(1),

@@ -38,7 +38,8 @@ fn check_metadata(bytes: &[u8]) {
 }
 
 fn read_link<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<Result<Received, FrameError>> {
-    let (mut reader, mut payloads) = (LinkReader::default(), SmallPayloads::default());
+    let mut reader = LinkReader::default();
+    let mut payloads = SmallPayloads::default();
     let mut events = Vec::new();
     for mut part in parts {
         while let Some(event) = reader.read(&mut part, &mut payloads).transpose() {
@@ -79,7 +80,8 @@ fn check_stream<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
 }
 
 fn read_all<'a, M: Framed>(parts: impl IntoIterator<Item = &'a [u8]>) -> (Vec<M>, Option<FrameError>) {
-    let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
+    let mut reader = FrameReader::<M>::default();
+    let mut payloads = SmallPayloads::default();
     let mut messages = Vec::new();
     for mut part in parts {
         loop {
@@ -133,8 +135,8 @@ fn handshake() -> Box<Handshake> {
 }
 
 fn metadata() -> Metadata {
-    let (quarantine, former_members) =
-        (Some(Quarantine::TakenOver(handshake())), [(NodeId(1), Default::default())].into());
+    let quarantine = Some(Quarantine::TakenOver(handshake()));
+    let former_members = [(NodeId(1), Default::default())].into();
     Metadata { quarantine, former_members, ..Metadata::default() }
 }
 
@@ -208,7 +210,8 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
 
 /// Frames from clients and frames for clients.
 pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
-    let (tag, payload) = (3, Bytes::from_static(b"get A"));
+    let tag = 3;
+    let payload = Bytes::from_static(b"get A");
     let write = ClientRequest::new(
         0,
         Body::Write {

@@ -43,7 +43,8 @@ fn node_config(seal: Seal) -> NodeConfig {
 fn start(directory: Directory, seal: Seal) -> Result<Cluster, OpenError> {
     let mut cluster = cluster::formatted(1, seal);
     let member = cluster.member(NODE);
-    (member.disk, member.is_disk_paused) = (directory, true);
+    member.disk = directory;
+    member.is_disk_paused = true;
     cluster.start(NODE).map(|()| cluster)
 }
 
@@ -111,7 +112,8 @@ fn append(journal: &mut Journal, directory: &mut Directory, recovered: &Recovere
 
 /// Performs the disk operations of the journal until there are no more.
 fn settle(journal: &mut Journal, directory: &mut Directory) {
-    let (mut now, mut out) = (Time::ZERO, Vec::new());
+    let mut now = Time::ZERO;
+    let mut out = Vec::new();
     for _ in 0..SETTLE_ROUNDS_MAX {
         if journal.wants_flush() {
             journal.flush(now, &mut out);
@@ -286,7 +288,8 @@ fn directory_with_snapshots(fresh: Directory) -> Directory {
     assert!(cluster.elect(NODE));
     let session = cluster.register(NODE);
     let put = |sequence: u64| {
-        let (key, value) = (sequence.to_le_bytes(), [b'v'; 40]);
+        let key = sequence.to_le_bytes();
+        let value = [b'v'; 40];
         let payload = iosdb_store::encode(&[Operation::put(&key, &value)]).expect("a small request");
         ClientRequest::new(
             0,

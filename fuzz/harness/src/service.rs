@@ -24,7 +24,8 @@ pub fn service_request(bytes: &[u8]) {
 /// is run as a read or as a write.
 fn check_request(bytes: &[u8]) {
     let before = sample_store();
-    let (mut one, mut other) = (before.clone(), before.clone());
+    let mut one = before.clone();
+    let mut other = before.clone();
     let (changed, reply) = apply(&mut one, bytes);
     assert_eq!((changed, &reply), (apply(&mut other, bytes).0, &apply(&mut before.clone(), bytes).1));
     assert_eq!(one.fingerprint(), other.fingerprint());
@@ -90,7 +91,8 @@ fn encode(operations: &[Operation<'_>]) -> Bytes {
 
 /// Sample inputs for the fuzzer: requests, command lines and a reply.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
-    let (key, value) = (&b"A"[..], &b"2"[..]);
+    let key = &b"A"[..];
+    let value = &b"2"[..];
     let swap = Transaction::compare_and_set(key, Some(b"1"), value);
     let several = [Operation::put(b"C", value), swap.operation(), Operation::delete(b"B"), Operation::get(key)];
     let reads = [Operation::get(key), Operation::count(Keys::One(key)), Operation::count(Keys::ALL)];

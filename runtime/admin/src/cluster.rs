@@ -68,7 +68,9 @@ impl Cluster {
 
     /// Asks each member which configuration is in force, and returns the newest one.
     pub fn in_force(&self) -> Result<InForce, ClusterError> {
-        let (cluster, mut errors, mut answers) = (self.clone(), MemberErrors::default(), Vec::new());
+        let cluster = self.clone();
+        let mut errors = MemberErrors::default();
+        let mut answers = Vec::new();
         let ask = move |endpoint: &str| {
             send_request(cluster.at(endpoint), &ClientRequest::new(0, Admin::Membership), cluster.timeout)
         };

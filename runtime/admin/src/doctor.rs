@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn unreachable_cluster_reports_only_member_down() {
-        let (members, commit) = ([silent(0)], Err(NoCommit::NoResponse));
+        let members = [silent(0)];
+        let commit = Err(NoCommit::NoResponse);
         let diagnostics = all_diagnostics(&members, &commit, None);
         assert!(diagnostics.iter().all(|diagnostic| diagnostic.name == MEMBER_DOWN), "{diagnostics:?}");
         assert_eq!(summary(&diagnostics, &members, &commit), "2 problems found; members asked: 1; no member answers");

@@ -61,7 +61,8 @@ pub fn query_readiness(address: &str, timeout: Nanos) -> io::Result<(bool, Strin
     let deadline = clock.now() + timeout;
     let mut socket = connect(address, timeout)?;
     socket.write_all(format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-    let (mut answer, mut chunk) = (Vec::new(), [0; 1024]);
+    let mut answer = Vec::new();
+    let mut chunk = [0; 1024];
     while answer.len() < PROBE_BYTES_MAX {
         let time_left = Some(until(clock.now(), deadline)).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut)?;
         socket.set_read_timeout(Some(time_left))?;
@@ -312,7 +313,9 @@ mod tests {
         let applied_up_to = |applied| member(1, |report| report.status.applied = Index(applied));
         let health = ClusterHealth { members: vec![member(0, |_| ()), applied_up_to(3)], commit: Ok(Nanos::millis(1)) };
         let problem = |answers: Vec<PolledMember>| {
-            let (mut lines, mut rounds, mut answers) = (health.lines(), 0..answers.len(), answers.into_iter());
+            let mut lines = health.lines();
+            let mut rounds = 0..answers.len();
+            let mut answers = answers.into_iter();
             health.wait_for_catch_up(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
             lines.into_iter().find_map(|line| line.problem)
         };

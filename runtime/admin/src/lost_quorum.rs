@@ -128,7 +128,8 @@ pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
         Some(start) if start.has_etcd_flags() => format!("{text}: start it once with --force-new-cluster").into(),
         Some(start) => match pod_of(&start.startup_options.client) {
             Some((kubectl, pod)) => {
-                let (set, id) = (pod.rsplit_once('-').map_or(&*pod, |(set, _)| set), status.node.0);
+                let set = pod.rsplit_once('-').map_or(&*pod, |(set, _)| set);
+                let id = status.node.0;
                 let force = format!("{kubectl} set env statefulset/{set} IOS_FORCE_NEW_CLUSTER={id}");
                 LastResort::at(member, &text, [force, format!("{kubectl} delete pod {pod}")])
             }
@@ -178,8 +179,8 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
         stop.into_iter().chain([seal])
     };
     let mut commands: Vec<String> = survivors.iter().flat_map(seal).collect();
-    let (home, beside) =
-        (&survivors[0].1.startup_options.machine, survivors[0].1.startup_options.data.trim_end_matches('/'));
+    let home = &survivors[0].1.startup_options.machine;
+    let beside = survivors[0].1.startup_options.data.trim_end_matches('/');
     let mut disks = Vec::new();
     for (member, StartInfo { startup_options, .. }) in &survivors {
         let is_copied = startup_options.machine != *home;
@@ -193,7 +194,8 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
             text += &format!(" Without ssh, copy {}:{data} to {home}:{disk} in another way.", startup_options.machine);
             // Only a whole copy gets the name. gzip notices a transfer that broke off between two files.
             let pack = quoted(&format!("cd {data} && tar -czf - member"));
-            let (host, place) = (quoted(ssh_host(&member.endpoint, &startup_options.machine)), place(survivors[0].0));
+            let host = quoted(ssh_host(&member.endpoint, &startup_options.machine));
+            let place = place(survivors[0].0);
             let copy = format!(r#"ssh -- {host} {pack} | tar -C "$part" -xzf -"#);
             let create = format!(r#"part=$(mktemp -d -p "$(dirname {disk})")"#);
             commands.push(format!(r#"{create} && {copy} && mv -T "$part" {disk}{place}"#));
@@ -223,7 +225,8 @@ mod tests {
         members[1].start.as_mut().unwrap().startup_options.data.push('/');
         members[2].endpoint = "127.0.0.1:7200".to_owned();
         let remote = members[2].start.as_mut().unwrap();
-        (remote.is_local, remote.startup_options.machine) = (false, "there".to_owned());
+        remote.is_local = false;
+        remote.startup_options.machine = "there".to_owned();
         let diagnostic = recovery_diagnostic("", NodeSet::only(NodeId(0)), &members);
 
         let [LastResort { text, commands }] = diagnostic.last_resorts() else { panic!("{diagnostic:?}") };

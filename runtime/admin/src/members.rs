@@ -77,7 +77,8 @@ pub struct StartInfo {
 
 /// The cluster's time of day, from the first endpoint that answers.
 pub fn time_of_day(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
-    let (request, timeout) = (ClientRequest::new(1, Admin::Status), cluster.member_timeout());
+    let request = ClientRequest::new(1, Admin::Status);
+    let timeout = cluster.member_timeout();
     Ok(cluster.addresses()?.iter().find_map(|endpoint| match send_request(cluster.at(endpoint), &request, timeout) {
         Ok(ClientResponse::Status { status, .. }) => Some(status.time_of_day).filter(|time| time.is_known()),
         _ => None,
@@ -128,15 +129,18 @@ impl StartInfo {
 
 /// Asks the endpoints of `cluster` for their reports, and through them the members that they have links to.
 pub fn query_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
-    let (endpoints, own) = (cluster.addresses()?, cluster.clone());
+    let endpoints = cluster.addresses()?;
+    let own = cluster.clone();
     let mut race = Race::new(endpoints.clone(), move |endpoint| PolledMember::send_request(endpoint.to_owned(), &own));
     race.finish_within(Nanos::FOREVER);
-    let (mut members, mut asked) = (Vec::new(), BTreeSet::new());
+    let mut members = Vec::new();
+    let mut asked = BTreeSet::new();
     while let Some((endpoint, member)) = race.next() {
         if let (Ok(Report { status, client_addresses, .. }), None) = (&member.response, &member.through) {
             asked.insert((status.cluster, status.node));
             for &node in status.reachable.iter().filter(|node| asked.insert((status.cluster, **node))) {
-                let (address, cluster) = (client_addresses.get(&node).unwrap_or(&endpoint).clone(), cluster.clone());
+                let address = client_addresses.get(&node).unwrap_or(&endpoint).clone();
+                let cluster = cluster.clone();
                 race.add(endpoint.clone(), move |through| PolledMember::ask_through(through, node, address, &cluster));
             }
         }
@@ -167,8 +171,9 @@ pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
         // On this machine, the address may lead to a cluster that the user has not asked about.
         let found = member.status().and_then(|status| status.cluster);
         if let Some(other) = found.filter(|found| !clusters.is_empty() && !clusters.contains(found)) {
-            (member.response, member.node, member.is_connected) =
-                (Err(MemberError::OtherCluster(other).into()), None, false);
+            member.response = Err(MemberError::OtherCluster(other).into());
+            member.node = None;
+            member.is_connected = false;
         }
         members.push(member);
     }
@@ -205,7 +210,8 @@ pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
 /// this. No member counts as local, because the user's browser may be on any machine. A member is left out if it is
 /// running but has no link to the surveying member, because the surveying member already reports the missing link.
 pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
-    let (own_report, latency) = (&overview.own, overview.duration);
+    let own_report = &overview.own;
+    let latency = overview.duration;
     let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);
     let is_reachable_by_others =
         |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
@@ -310,7 +316,8 @@ impl PolledMember {
 
     fn ask_with(request: Body, endpoint: String, cluster: &Cluster) -> Self {
         let mut clock = Clock::default();
-        let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
+        let started: Time = clock.now();
+        let started_ns: u64 = unix_ns();
         let timeout = cluster.member_timeout();
         let answer = send_request(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
         let is_connected = !matches!(answer, Err(RequestError::NotDelivered(_)));

@@ -229,7 +229,8 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
             with_metadata(data, &|it| Verdict::fail_if(it.uid() == 0, owned_by_root())),
         ),
     ];
-    let (clients, peers) = (file.tls.for_clients(id), file.tls.for_peers(id));
+    let clients = file.tls.for_clients(id);
+    let peers = file.tls.for_peers(id);
     let keys = [(&clients, "the key for clients is private"), (&peers, "the key for members is private")];
     checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, check_private(&tls.as_ref()?.key)))));
     checks

@@ -94,7 +94,8 @@ fn forces_new_cluster(argument: &str) -> bool {
 }
 
 fn describe(command: String, config: String, data: &Path, client: String) -> Option<StartupOptions> {
-    let (machine, process) = (machine(), std::process::id());
+    let machine = machine();
+    let process = std::process::id();
     let (start, stop) = match (systemctl("restart").zip(systemctl("stop")), pod_of(&client)) {
         (Some(commands), _) => commands,
         (_, Some((kubectl, pod))) if pod == machine => (format!("{kubectl} delete pod {pod}"), String::new()),
@@ -164,7 +165,8 @@ mod tests {
     #[test]
     fn a_command_can_be_pasted_into_a_shell() {
         let data = Path::new("/data/it's n0");
-        let (config, listen) = (Some(Path::new("ios.toml")), Listen::default());
+        let config = Some(Path::new("ios.toml"));
+        let listen = Listen::default();
         let serve = ServeCommand { id: NodeId(3), config, data, listen: &listen, log: Some("debug") };
         let command = serve.text().unwrap();
         let here = env::current_dir().unwrap();

@@ -37,9 +37,13 @@ impl Situation {
         let reports = || members.iter().filter_map(|member| member.response.as_ref().ok());
         let leading = leader(members).and_then(|leader| leader.response.as_ref().ok());
         let source = leading.or_else(|| reports().max_by_key(|it| (it.quarantine.is_none(), it.status.view)))?;
-        let (heartbeat, election_timeout) = (source.heartbeat, source.election_timeout);
-        let (layout, leader) = (source.layout()?, leading.map(|report| report.status.node));
-        let (mut down, mut delays, mut lags) = (BTreeMap::new(), Delays::default(), BTreeMap::new());
+        let heartbeat = source.heartbeat;
+        let election_timeout = source.election_timeout;
+        let layout = source.layout()?;
+        let leader = leading.map(|report| report.status.node);
+        let mut down = BTreeMap::new();
+        let mut delays = Delays::default();
+        let mut lags = BTreeMap::new();
         for id in layout.members().iter() {
             let report = reports().find(|it| (it.status.cluster, it.status.node) == (source.status.cluster, id));
             match working(report, leading) {
@@ -63,7 +67,8 @@ impl Situation {
     /// The finding about a layout that survives no failure even if all its members work. Of one member, nobody expects
     /// that.
     pub fn diagnostic(&self) -> Option<Diagnostic> {
-        let (survival, draft) = (self.layout.survival(NodeSet::EMPTY), self.layout.configuration.spec());
+        let survival = self.layout.survival(NodeSet::EMPTY);
+        let draft = self.layout.configuration.spec();
         (survival.failures() == 0 && draft.members.len() > 1).then(|| {
             let description = format!("it survives no failure: the loss of {} would stop it", survival.stopping);
             let next_step = format!(
@@ -77,7 +82,8 @@ impl Situation {
 
     /// What is good to know, but no problem of its own: it follows from other findings, or may be intended.
     pub fn notes(&self) -> Vec<String> {
-        let (lost, survival) = (self.lost(), self.layout.survival(self.lost()));
+        let lost = self.lost();
+        let survival = self.layout.survival(self.lost());
         match (self.layout.fate(lost).progress, self.leader) {
             (Progress::GoesOn, _) => {}
             (Progress::UntilElection, Some(leader)) => {
@@ -116,7 +122,8 @@ pub fn shortfall(membership: &Membership, change: &Change) -> Option<String> {
     let zones: BTreeMap<_, _> = addresses.map(|(id, addresses)| (*id, addresses.zone.clone())).collect();
     let [before, after] = [&membership.in_force.draft, &change.draft]
         .map(|draft| Some(Layout::new(Configuration::new(draft.clone()).ok()?, zones.clone())));
-    let (before, after) = (before?, after?);
+    let before = before?;
+    let after = after?;
     let is_down =
         |id: &NodeId| *id != membership.node && membership.voters[id].silent.is_none_or(|it| it > SILENCE_MAX);
     let down: NodeSet = membership.voters.keys().copied().filter(is_down).collect();

@@ -53,7 +53,8 @@ impl Archive {
     ) -> Result<Self, BackupError> {
         let location = Location::of(target)?;
         let names = if location.is_directory() { location.list()? } else { Vec::new() };
-        let (mut timelines, mut backups) = (timelines(&names), Dated::all(Path::new(DIRECTORY_SERIES), &names));
+        let mut timelines = timelines(&names);
+        let mut backups = Dated::all(Path::new(DIRECTORY_SERIES), &names);
         if let Some(chosen) = chosen {
             timelines.retain(|timeline| timeline.cluster == chosen);
             backups.retain(|file| file.cluster == Some(chosen));
@@ -159,7 +160,8 @@ impl Archive {
         let last = self.backups.iter().rfind(is_newer);
         let Some(Dated { name, date, cluster: named, .. }) = last else { return Ok(None) };
         let backup = self.read_backup(&self.location.join(name))?;
-        let (cluster, revision) = (backup.head.cluster, backup.head.revision);
+        let cluster = backup.head.cluster;
+        let revision = backup.head.revision;
         if named.is_some_and(|named| named != cluster) {
             return Err(backup.file.defective(Defect::Misnamed));
         }
@@ -202,7 +204,8 @@ impl Archive {
                 .map_err(|error| BackupError::Segment { error: error.into(), period: *segment })?;
         }
         let time = backup.state.service().time_of_day().unwrap_or_default();
-        (backup.head.revision, backup.head.time) = (backup.state.revision(), utc(time.0.saturating_mul(1_000_000)));
+        backup.head.revision = backup.state.revision();
+        backup.head.time = utc(time.0.saturating_mul(1_000_000));
         Ok(backup)
     }
 }

@@ -28,7 +28,8 @@ pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -
         && path.is_file()
         && !file.is_standard_stream()
     {
-        let (plain, mut start) = (open_file(path, OFlags::RDONLY).map_err(file.error("read"))?, [0; MAGIC_END]);
+        let plain = open_file(path, OFlags::RDONLY).map_err(file.error("read"))?;
+        let mut start = [0; MAGIC_END];
         if plain.read_exact_at(&mut start, 0).is_ok() && is_database(&start) {
             let plain = lock(file, plain)?;
             let bytes = plain.metadata().map_err(file.error("read"))?.len();

@@ -85,7 +85,8 @@ impl Contents {
 
 /// Checks the checksum of the decompressed content of a backup, and returns its head.
 pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, BackupError> {
-    let (mut input, mut line) = (BufReader::new(input), Vec::new());
+    let mut input = BufReader::new(input);
+    let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(file.unreadable())?;
     let is_intact = ends_with_checksum(line.as_slice().chain(input)).map_err(file.unreadable())?;
     Head::parse(&line).filter(|_| is_intact).ok_or_else(|| file.defective(Defect::Corrupted))
@@ -107,9 +108,11 @@ pub(crate) fn read_store(
     decryption: &Decryption,
     configuration: &Configuration,
 ) -> Result<Backup, BackupError> {
-    let (mut input, mut start) = (input::open(file, decryption)?, Vec::new());
+    let mut input = input::open(file, decryption)?;
+    let mut start = Vec::new();
     input.by_ref().take(MAGIC_END as u64).read_to_end(&mut start).map_err(file.unreadable())?;
-    let (input, mut store) = (start.as_slice().chain(input), Store::default());
+    let input = start.as_slice().chain(input);
+    let mut store = Store::default();
     if !is_database(&start) {
         return decode(file, input, configuration, store);
     }

@@ -96,7 +96,8 @@ fn follow_cluster<S: Copy>(
     let worker = Worker { job: job.clone(), schedule, dir, cluster: catalog.cluster, is_replaced: Arc::default() };
     let (results, finished) = mpsc::channel();
     let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
-    let (options, mut clock) = (options(job, schedule), Clock::default());
+    let options = options(job, schedule);
+    let mut clock = Clock::default();
     let mut follower = ArchiveWriter::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
     let mut shutdown = None;
     loop {
@@ -165,7 +166,8 @@ fn prepare(job: &Job, dir: &Location) -> Result<Catalog, BackupError> {
         && own.is_none()
         && !has_ancestor(job, &timelines)?
     {
-        let (dir, archived) = (dir.to_string(), last.cluster);
+        let dir = dir.to_string();
+        let archived = last.cluster;
         return Err(Mistake::ForeignArchive { dir, archived, actual: cluster }.into());
     }
     // An unreadable base must not keep the follower from taking a new one.
@@ -204,7 +206,9 @@ impl Worker {
     ) -> (Sender<Task>, thread::JoinHandle<()>) {
         let (sender, tasks) = mpsc::channel();
         let work = move || {
-            let (mut connection, mut clock, mut next_reminder) = (None, Clock::default(), None);
+            let mut connection = None;
+            let mut clock = Clock::default();
+            let mut next_reminder = None;
             for task in tasks {
                 let result = self.perform(&task, &mut connection);
                 if matches!(result, Err(BackupError::OtherCluster)) {
@@ -230,7 +234,8 @@ impl Worker {
     }
 
     fn perform(&self, task: &Task, connection: &mut Option<Store>) -> Result<Done, BackupError> {
-        let (mut done, recipients) = (Done::default(), &self.job.recipients[..]);
+        let mut done = Done::default();
+        let recipients = &self.job.recipients[..];
         match task {
             Task::Read(request) | Task::Write(request) => done.reply = Some(self.send_request(connection, *request)?),
             Task::Store(object, content) => {
@@ -241,7 +246,8 @@ impl Worker {
             }
             Task::TakeBase => {
                 let copy = copy_from_any_source(&self.job, self.cluster, Destination::Base(&self.dir))?;
-                let (dir, revision) = (&self.dir, copy.head.revision);
+                let dir = &self.dir;
+                let revision = copy.head.revision;
                 (self.job.notify)(Notice::NewBase { dir, revision, bytes: copy.bytes });
                 done.base = copy.point;
                 // The segments before this base are never read back again.

@@ -30,7 +30,8 @@ pub struct PlainBackup {
 impl Archive {
     /// Checks all files of the directory. Damage is part of the result, and no error.
     pub fn inspect(&self) -> Result<Inspection, BackupError> {
-        let (mut corruption, mut backups) = (Corruption::default(), Vec::new());
+        let mut corruption = Corruption::default();
+        let mut backups = Vec::new();
         for Dated { name, .. } in &self.backups {
             if let Some(Backup { head, state, .. }) = corruption.check(self.read_backup(&self.location.join(name)))? {
                 backups.push(PlainBackup { name: name.clone(), head, keys: Contents::of(&state).keys });
@@ -91,7 +92,8 @@ fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), B
 /// Returns a catalog of the archive's undamaged objects, that is, its bases and segments. `ios backup --follow` may
 /// delete an old object before this function reads it. That is not an error; the object is left out.
 fn intact_objects(archive: &Archive, catalog: &Catalog, corruption: &mut Corruption) -> Result<Catalog, BackupError> {
-    let (bases, segments) = (catalog.bases.iter().copied(), catalog.segments.iter().copied());
+    let bases = catalog.bases.iter().copied();
+    let segments = catalog.segments.iter().copied();
     let mut unread: BTreeSet<_> = bases.map(Object::Base).chain(segments.map(Object::Segment)).collect();
     let mut intact = Vec::new();
     while let Some(object) = unread.pop_first() {
@@ -120,7 +122,8 @@ mod tests {
 
     #[test]
     fn an_object_that_is_pruned_meanwhile_is_neither_an_error_nor_corruption() {
-        let (root, mut corruption) = (tempfile::tempdir().unwrap(), Corruption::default());
+        let root = tempfile::tempdir().unwrap();
+        let mut corruption = Corruption::default();
         let [pruned, corrupted] = [1, 2].map(|position| {
             let name =
                 Object::Base(Point { position, time: UnixTime(1), revision: Revision(1), shift: 0 }).name(ClusterId(7));

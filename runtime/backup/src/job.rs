@@ -79,7 +79,8 @@ impl Job {
         let series = series_of(self, path)?.inspect(|series| remove_abandoned(series));
         // A wrong name is reported even if the cluster is down.
         let single_file = series.is_none().then(|| Target::of(path));
-        let (single_file, cluster) = (single_file.transpose()?, self.cluster_id()?);
+        let single_file = single_file.transpose()?;
+        let cluster = self.cluster_id()?;
         let destination = match &single_file {
             Some(target) => Destination::Plain(target),
             None => Destination::Series(series.as_deref().unwrap_or(path)),

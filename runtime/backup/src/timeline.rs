@@ -26,6 +26,7 @@ pub fn extent(timeline: &Catalog) -> Period {
 
 /// Whether `later` may have replaced `earlier`. A cluster that ran beside the other one, as in a drill, has not.
 pub fn continues(earlier: &Catalog, later: &Catalog) -> bool {
-    let (end, start) = (extent(earlier).end, extent(later).start);
+    let end = extent(earlier).end;
+    let start = extent(later).start;
     end.revision < start.revision && end.time_of_day() <= start.time_of_day()
 }

@@ -88,7 +88,8 @@ impl Value {
 
     pub(crate) fn from_pair(pair: Pair<'_>) -> Self {
         let Pair { value, metadata, .. } = pair;
-        let (created, modified) = (metadata.created, metadata.modified);
+        let created = metadata.created;
+        let modified = metadata.modified;
         Self { bytes: value.to_vec(), created, modified, version: metadata.version, lease: metadata.lease }
     }
 }

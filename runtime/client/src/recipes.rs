@@ -140,7 +140,8 @@ impl Recipes {
 
     fn step(&mut self, driver: &mut Driver, id: TaskId, input: RecipeInput) {
         let Some(running) = self.running.get_mut(&id) else { return };
-        let (mut out, mut is_finished) = (Vec::new(), false);
+        let mut out = Vec::new();
+        let mut is_finished = false;
         running.recipe.step(driver.now(), input, &mut out);
         for output in out {
             match output {

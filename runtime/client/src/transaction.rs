@@ -51,7 +51,8 @@ impl Transaction {
     }
 
     pub(crate) fn operation(&self) -> store::Operation<'_> {
-        let (compares, then) = (List::new(&self.compares), List::new(&self.then));
+        let compares = List::new(&self.compares);
+        let then = List::new(&self.then);
         store::Operation::If { compares, then, otherwise: List::new(&self.otherwise) }
     }
 }

@@ -68,7 +68,8 @@ impl<'t> Document<'t> {
         let root = DeTable::parse(self.text).map_err(|error| {
             self.error_at(error.span().map(|span| self.line_of(span.start)), error.message().trim().replace('\n', ", "))
         })?;
-        let (root, mut draft) = (root.get_ref(), SettingsBuilder::default());
+        let root = root.get_ref();
+        let mut draft = SettingsBuilder::default();
         self.check_keys(root, &sections(), |key| format!("unknown section or key \"{key}\""))?;
         self.check_variables()?;
         for section in sections() {
@@ -87,7 +88,8 @@ impl<'t> Document<'t> {
             tables.ok_or_else(|| self.error_at(Some(line), "member must be a list of tables: [[member]]"))?.iter()
         {
             self.read_table("member", Some(table), draft)?;
-            let (member, line) = (std::mem::take(&mut draft.member), self.line_of(table.span().start));
+            let member = std::mem::take(&mut draft.member);
+            let line = self.line_of(table.span().start);
             check_member(&member, &draft.file.members).map_err(|error| self.error_at(Some(line), error.to_string()))?;
             draft.file.members.push(member);
         }
@@ -100,7 +102,8 @@ impl<'t> Document<'t> {
         table: Option<&Value<'_>>,
         draft: &mut SettingsBuilder,
     ) -> Result<(), ConfigError> {
-        let (table_line, empty) = (table.map(|table| self.line_of(table.span().start)), DeTable::new());
+        let table_line = table.map(|table| self.line_of(table.span().start));
+        let empty = DeTable::new();
         let table = table.map_or(Some(&empty), |table| table.get_ref().as_table());
         let table =
             table.ok_or_else(|| self.error_at(table_line, format!("{section} must be a table: [{section}]")))?;

@@ -151,7 +151,8 @@ impl ClusterFile {
     /// `replace = "auto"` refuses `--init`, and the table `[tls]`, because its certificates are for other hosts.
     #[cfg(feature = "rewrite")]
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
-        let (name, text) = (path.display().to_string(), read_file(path)?);
+        let name = path.display().to_string();
+        let text = read_file(path)?;
         let members = Self::parse(&name, &text)?.members.len();
         let mut tables: toml::Table = text.parse().expect("the same text was just parsed successfully");
         tables.remove("member");

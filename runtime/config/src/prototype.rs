@@ -200,9 +200,11 @@ impl Translation {
                 .ok_or_else(|| entry.invalid_value("ip:peerport:clientport, such as 127.0.0.1:8090:8080"))?;
             self.add_member(id, entry, &peer, &client);
         }
-        let (peers, clients): (Vec<_>, Vec<_>) = (section("peers").collect(), section("clients").collect());
+        let peers: Vec<_> = section("peers").collect();
+        let clients: Vec<_> = section("clients").collect();
         if let Some(last) = peers.last().or(clients.last()).filter(|_| peers.len() != clients.len()) {
-            let (peers, clients) = (peers.len(), clients.len());
+            let peers = peers.len();
+            let clients = clients.len();
             return Err(last.error(format!(
                 "[peers] has {peers} addresses, but [clients] has {clients}; each server must be in both"
             )));

@@ -352,7 +352,8 @@ pub enum InvalidChange {
 /// Parses an argument of `ios cluster set`. The argument may have spaces and quotes, as in `ios.toml`.
 pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
     let (key, value) = text.split_once('=').ok_or(InvalidChange::Syntax)?;
-    let (key, mut draft) = (key.trim(), SettingsBuilder::default());
+    let key = key.trim();
+    let mut draft = SettingsBuilder::default();
     let Some((setting, change)) = SETTINGS.iter().filter(|it| it.key == key).find_map(|it| Some((it, it.change?)))
     else {
         let message = removed(|section, old_key| section == "cluster" && old_key == key);

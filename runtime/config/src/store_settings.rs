@@ -35,7 +35,8 @@ impl FromStr for EtcdVersion {
 impl ClusterFile {
     /// The keys that are set, but mean nothing to a member of another service.
     pub fn store_settings(&self) -> Vec<&'static str> {
-        let (default, members) = (Self::default(), &self.members);
+        let default = Self::default();
+        let members = &self.members;
         let history_bytes = |file: &Self| file.configuration.spec().history_bytes;
         let settings = [
             ("history_bytes", history_bytes(self) != history_bytes(&default)),

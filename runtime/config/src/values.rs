@@ -122,7 +122,8 @@ pub(super) fn parsed<T: FromStr<Err: Display> + Display + 'static>(expected: &st
 /// A string that must be one of the names in `choices`.
 pub(super) fn choice<T: Copy + PartialEq + 'static>(choices: &[(&'static str, T)]) -> ValueType<T> {
     let expected: Vec<_> = choices.iter().map(|(name, _)| quoted(name)).collect();
-    let (by_name, by_value) = (choices.to_vec(), choices.to_vec());
+    let by_name = choices.to_vec();
+    let by_value = choices.to_vec();
     let read = move |value: &DeValue<'_>| {
         let text = string(value)?;
         by_name.iter().find(|it| it.0 == text).map(|it| it.1).ok_or_else(|| format!("\"{text}\" is unknown"))

@@ -53,7 +53,8 @@ fn copy(
     _ = file.try_lock();
     let (snapshot, head) = source.begin(access, cluster)?;
     let (mut encoder, line) = Encoder::<(), Sha256>::begin(&head);
-    let (mut output, mut unsynced) = (GzEncoder::new(&file, Compression::fast()), 0);
+    let mut output = GzEncoder::new(&file, Compression::fast());
+    let mut unsynced = 0;
     let mut write = |bytes: &[u8]| -> io::Result<()> {
         output.write_all(bytes)?;
         unsynced += bytes.len() as u64;

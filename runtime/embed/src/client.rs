@@ -65,7 +65,8 @@ impl<M: StateMachine> Client<M> {
         timeout: Duration,
         mut is_enough: impl FnMut(&M::QueryReply) -> bool,
     ) -> Result<Option<M::QueryReply>, Error> {
-        let (request, mut clock) = (encode(Request::<M>::Query(query))?, Clock::default());
+        let request = encode(Request::<M>::Query(query))?;
+        let mut clock = Clock::default();
         let deadline = clock.now() + timeout.into();
         {
             let mut wait = pin!(self.repeat_until(&request, &mut is_enough));
@@ -117,7 +118,8 @@ impl<M: StateMachine> Client<M> {
     /// Ends `call` with an error when the member has stopped.
     pub(crate) async fn while_running<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let Some(running) = &self.running else { return call.await };
-        let (mut call, mut stop) = (pin!(call), pin!(running.closed()));
+        let mut call = pin!(call);
+        let mut stop = pin!(running.closed());
         poll_fn(|context| match stop.as_mut().poll(context) {
             Poll::Ready(()) => Poll::Ready(Err(self.check_running().expect_err("`end` is set first"))),
             Poll::Pending => call.as_mut().poll(context),

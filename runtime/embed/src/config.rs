@@ -35,7 +35,8 @@ impl Config {
 
 impl From<ClusterFile> for Config {
     fn from(file: ClusterFile) -> Self {
-        let (timeout, join_timeout) = (Duration::from_secs(10), Duration::from_secs(600));
+        let timeout = Duration::from_secs(10);
+        let join_timeout = Duration::from_secs(600);
         Self { file, tls: None, timeout, join_timeout, check_replay: true }
     }
 }

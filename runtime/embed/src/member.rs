@@ -98,7 +98,9 @@ impl<M: StateMachine + Send + 'static> Member<M> {
     /// Starts the member `id` of `config` with the directory `data`. Returns when it has read its data, and a disk that
     /// joins by [`Start::Join`] has its vote. If that is interrupted, the same `start` continues it.
     pub fn start(config: &Config, id: u8, data: impl AsRef<Path>, start: Start) -> Result<Self, Error> {
-        let (mut config, id, data) = (config.clone(), NodeId(id), data.as_ref());
+        let mut config = config.clone();
+        let id = NodeId(id);
+        let data = data.as_ref();
         check_settings(&config, id)?;
         let draft = ConfigurationSpec { application: M::NAME.into(), ..config.file.configuration.spec().clone() };
         config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
@@ -108,8 +110,8 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let reserved = config.file.reservations().map_err(Error::invalid)?;
         let settings = config.file.server_config(&reserved, id, data.into());
         let others = config.file.members.iter().filter(|member| member.id != id).map(|member| member.client.clone());
-        let (others, deadline) =
-            (Cluster { endpoints: others.collect(), ..config.cluster() }, now() + config.join_timeout.into());
+        let others = Cluster { endpoints: others.collect(), ..config.cluster() };
+        let deadline = now() + config.join_timeout.into();
         let program = &mut Embedded::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
         let marker = Some(data.join(BOOTSTRAP_FILE)).filter(|it| start == Start::Auto && it.exists());
         lifecycle::prepare(program, data, start.intent(marker.is_some(), rejoins))?;
@@ -119,9 +121,11 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         // The client learns the other addresses from this member, which knows them better than the file.
         let own_address = &config.file.member(id).expect("checked above").client;
         let cluster = Cluster { endpoints: vec![own_address.clone()], ..config.cluster() };
-        let (mut client, (is_running, running)) = (Client::of(cluster.clone())?, monitor(()));
+        let mut client = Client::of(cluster.clone())?;
+        let (is_running, running) = monitor(());
         client.running = Some(Arc::new(running));
-        let (failure, end) = (Arc::new(OnceLock::new()), client.end.clone());
+        let failure = Arc::new(OnceLock::new());
+        let end = client.end.clone();
         let reported = failure.clone();
         let service = Typed::<M>::default().on_failure(move |why| _ = reported.set(why.to_owned()));
         let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
@@ -129,7 +133,9 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let server = catch_unwind(AssertUnwindSafe(|| Server::start_with_doctor(settings, service, doctor::examine)));
         let server = server.map_err(|panic| Error::Stopped(describe_panic(&*panic)))?.map_err(start_error::<M>)?;
         let observer = server.observer();
-        let (leaders, local_reads, stopper) = (server.leaders(), server.local_reads(), server.stopper());
+        let leaders = server.leaders();
+        let local_reads = server.local_reads();
+        let stopper = server.stopper();
         let await_end = move || {
             _ = end.set(explain(server.join(), failure.get()));
             drop(is_running);
@@ -160,7 +166,8 @@ impl<M: StateMachine + Send + 'static> Member<M> {
     }
 
     pub async fn query_local_async(&self, query: M::Query) -> Result<M::QueryReply, Error> {
-        let (request, (publisher, result)) = (encode(Request::<M>::Query(query))?, monitor(None));
+        let request = encode(Request::<M>::Query(query))?;
+        let (publisher, result) = monitor(None);
         self.local_reads.submit(move |service| {
             let mut reply = Vec::new();
             let reply = service.map(|service| service.query(&request, &mut reply)).map(|()| reply);
@@ -201,7 +208,8 @@ impl<M: StateMachine + Send + 'static> Member<M> {
 
     /// Waits until this member has opened. That also proves that calls reach it.
     fn await_status(&self, cluster: &Cluster) -> Result<Status, Error> {
-        let (address, mut deadline) = (&cluster.endpoints[0], now() + cluster.timeout);
+        let address = &cluster.endpoints[0];
+        let mut deadline = now() + cluster.timeout;
         loop {
             self.client.check_running()?;
             match query_status(cluster.at(address), cluster.timeout) {
@@ -366,7 +374,8 @@ impl<M: StateMachine + Send> ServerBinary for Embedded<'_, M> {
 fn start_error<M: StateMachine>(error: ServerError) -> Error {
     match error {
         ServerError::Open { data, error: OpenError::Journal(JournalError::ForeignGenesis { .. }) } => {
-            let (data, name) = (data.display(), M::NAME);
+            let data = data.display();
+            let name = M::NAME;
             Error::Invalid(format!("data directory {data} is of another cluster, or of another `NAME` than {name:?}"))
         }
         ServerError::Open { error: OpenError::ReplayDiffers(_), .. } => Error::Invalid(format!(

@@ -17,7 +17,8 @@ impl Wake for Unpark {
 }
 
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
+    let mut future = pin!(future);
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(output) => return output,
@@ -28,7 +29,8 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Like [`block_on`], but parks the thread only once, for at most `timeout`.
 pub fn park_once_for<T>(future: impl Future<Output = T>, timeout: Duration) -> Poll<T> {
-    let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
+    let mut future = pin!(future);
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
     match poll() {
         Poll::Pending => {

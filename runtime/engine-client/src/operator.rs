@@ -103,7 +103,8 @@ impl Operator {
     ) -> Result<Self, ChangeError> {
         let tls = tls.into();
         let endpoints = parse_addresses(addresses, tls.is_some()).map_err(ChangeError::Invalid)?;
-        let (mut clock, timeout) = (Clock::default(), Nanos::from(timeout));
+        let mut clock = Clock::default();
+        let timeout = Nanos::from(timeout);
         let started = clock.now();
         let cluster = find_cluster(&endpoints, tls.as_ref(), timeout).map_err(ChangeError::Unreachable)?;
         Ok(Self {
@@ -183,7 +184,9 @@ impl Operator {
     }
 
     fn race_for_membership(&mut self, timeout: Nanos) -> Result<Membership, ChangeError> {
-        let (cluster, tls, mut newest) = (self.cluster, self.tls.clone(), None::<Membership>);
+        let cluster = self.cluster;
+        let tls = self.tls.clone();
+        let mut newest = None::<Membership>;
         let ask = move |endpoint: &str| {
             membership_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() }, timeout)
         };
@@ -232,7 +235,8 @@ impl Operator {
         mut check: impl FnMut(&Membership, &Change) -> Result<(), String>,
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
-        let (mut checked_epoch, mut report_at) = (None, Some(self.clock.now() + REPORT_DELAY));
+        let mut checked_epoch = None;
+        let mut report_at = Some(self.clock.now() + REPORT_DELAY);
         // The first membership that was read in the current epoch.
         let mut initial: Option<Membership> = None;
         loop {

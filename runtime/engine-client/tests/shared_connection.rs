@@ -43,7 +43,8 @@ impl Node {
     fn run_iteration(&mut self) {
         while let Ok((socket, _)) = self.listener.accept() {
             socket.set_nonblocking(true).unwrap();
-            let (reader, cluster) = (FrameReader::default(), self.cluster);
+            let reader = FrameReader::default();
+            let cluster = self.cluster;
             self.peers.push(Peer { socket, reader, cluster, writes: Vec::new() });
         }
         for peer in &mut self.peers {
@@ -139,7 +140,8 @@ fn a_slot_ignores_messages_from_a_connection_that_it_has_left() {
     let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = node.peers[1].writes[0].clone() else {
         unreachable!()
     };
-    let (request, rejection) = (RequestKey::Write(session, sequence), Rejection::Invalid("made up".to_owned()));
+    let request = RequestKey::Write(session, sequence);
+    let rejection = Rejection::Invalid("made up".to_owned());
     node.peers[0].send(&ClientResponse::Rejected { request, rejection });
     for _ in 0..20 {
         let limit = driver.now() + Nanos::millis(2);
@@ -160,7 +162,8 @@ fn a_slot_ignores_messages_from_a_connection_that_it_has_left() {
 
 #[test]
 fn an_unsolicited_member_list_reaches_every_slot_on_the_connection() {
-    let (mut old, mut new) = (Node::new(), Node::new());
+    let mut old = Node::new();
+    let mut new = Node::new();
     let address = |node: &Node| node.listener.local_addr().unwrap().to_string();
     let options = DriverOptions { sessions: 2, connections: 1, client: ClientOptions::default() };
     let mut driver = Driver::new(&[address(&old)], options).unwrap();

@@ -8,7 +8,8 @@
 //! use iosdb_net::{Listener, clock::Clock};
 //! use mio::{Events, Poll, Token};
 //!
-//! let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(8));
+//! let mut poll = Poll::new()?;
+//! let mut events = Events::with_capacity(8);
 //! let mut listener = Listener::bind("127.0.0.1:0", "clients")?.listen(None)?;
 //! let client = std::net::TcpStream::connect(listener.address()?)?;
 //! let (mut pipe, _address) = listener.accept(Clock::default().now()).remove(0);

@@ -162,7 +162,8 @@ impl Listener {
     /// not have.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
     pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {
-        let (mut clock, mut log_limiter) = (Clock::default(), LogLimiter::default());
+        let mut clock = Clock::default();
+        let mut log_limiter = LogLimiter::default();
         loop {
             let (address, error) = match names::resolve(name) {
                 Ok(address) => match bind_to(address) {

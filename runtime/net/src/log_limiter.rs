@@ -36,7 +36,8 @@ impl LogLimiter {
     /// one. Otherwise returns `None`.
     pub fn record(&mut self, now: Time) -> Option<u64> {
         if now.since(self.last_event_at) >= RESET_AFTER {
-            (self.logged_count, self.suppress_until) = (0, Time::ZERO);
+            self.logged_count = 0;
+            self.suppress_until = Time::ZERO;
         }
         self.last_event_at = now;
         if now < self.suppress_until {

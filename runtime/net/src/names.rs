@@ -108,7 +108,9 @@ impl<K: PartialEq> Resolver<K> {
             Entry::Occupied(waiting) => return waiting.into_mut().push(requester),
             Entry::Vacant(vacant) => vacant.insert(vec![requester]),
         };
-        let (sender, waker, query) = (self.sender.clone(), self.waker.clone(), name.to_owned());
+        let sender = self.sender.clone();
+        let waker = self.waker.clone();
+        let query = name.to_owned();
         if let Err(error) =
             spawn_lookup(name.to_owned(), move |addresses| send_and_wake(&sender, &waker, (query, addresses)))
         {

@@ -68,7 +68,8 @@ pub enum PipeError {
 impl Pipe {
     /// Wraps a connection that is established, or being established.
     pub fn new(socket: TcpStream) -> Self {
-        let (queue, coalesced) = (VecDeque::new(), BytesMut::new());
+        let queue = VecDeque::new();
+        let coalesced = BytesMut::new();
         Self {
             socket,
             is_tcp: true,

@@ -130,7 +130,8 @@ mod tests {
     fn the_timer_stays_set_for_later_deadlines_and_is_set_again_for_earlier_ones() {
         let Fixture { mut poll, mut events, mut clock, mut timer } = fixture();
         let now = clock.now();
-        let (soon, later) = (now + Nanos::millis(5), now + Nanos::secs(1000));
+        let soon = now + Nanos::millis(5);
+        let later = now + Nanos::secs(1000);
         for (deadline, expected) in [(later, later), (soon, soon), (later, soon)] {
             assert_eq!((timer.timeout(now, Some(deadline)), timer.fires_at), (None, expected));
         }

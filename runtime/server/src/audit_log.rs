@@ -110,7 +110,8 @@ impl AuditLog {
                 let tenant = caller.borrowed().tenant();
                 let is_new = denial.reason().is_some_and(|reason| self.admit_reason(tenant, reason));
                 if let Some(suppressed) = is_new.then_some(0).or_else(|| self.limiter_of(tenant).record(now)) {
-                    let (why, denial) = (denial.reason().map(tracing::field::display), denial.kind());
+                    let why = denial.reason().map(tracing::field::display);
+                    let denial = denial.kind();
                     tracing::warn!(target: "audit", %caller, %request, ?denial, why, suppressed, "refused");
                 }
             }

@@ -109,7 +109,8 @@ impl ClusterQueries {
         timeout: Nanos,
     ) -> Option<(u64, ClusterQueryRequest)> {
         let request = self.waiting.pop_front_if(|_| self.next_start <= now)?;
-        (self.next_start, self.last_number) = (now + INTERVAL, self.last_number.wrapping_add(1));
+        self.next_start = now + INTERVAL;
+        self.last_number = self.last_number.wrapping_add(1);
         let parts = members.iter().map(|member| (*member, NO_RESPONSE)).collect();
         self.running.insert(
             self.last_number,
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_silent_member_is_reported_and_its_late_response_reaches_no_other_client() {
-        let (mut cluster_queries, later) = (ClusterQueries::new(0), Time::ZERO + TIMEOUT);
+        let mut cluster_queries = ClusterQueries::new(0);
+        let later = Time::ZERO + TIMEOUT;
         assert!(cluster_queries.push(request("root")));
         let (first, _) = cluster_queries.start(Time::ZERO, &MEMBERS, TIMEOUT).unwrap();
         cluster_queries.record(first, NodeId(0), Ok(vec![1]));

@@ -55,7 +55,8 @@ impl UsageSampler {
     pub(crate) fn start(data: &Path) -> io::Result<Self> {
         let latest = Arc::new(Mutex::new(Usage::default()));
         let (_stop, stop_receiver) = channel();
-        let (shared_usage, data) = (latest.clone(), data.to_owned());
+        let shared_usage = latest.clone();
+        let data = data.to_owned();
         let sample_until_stopped = move || {
             loop {
                 let sample =

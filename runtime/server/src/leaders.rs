@@ -59,7 +59,8 @@ impl LeaderPublisher {
     pub(crate) fn observe(&mut self, leader: Option<NodeId>) {
         if std::mem::replace(&mut self.leader, leader) != leader {
             let mut latest = self.shared.latest();
-            (latest.leader, latest.changes) = (leader, latest.changes + 1);
+            latest.leader = leader;
+            latest.changes = latest.changes + 1;
             self.shared.changed.notify_all();
         }
     }

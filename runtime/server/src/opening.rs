@@ -68,7 +68,8 @@ fn serve(
     poll: &mut Poll,
     new_listeners: &Receiver<Option<(Listener, Scope)>>,
 ) -> io::Result<()> {
-    let (mut clock, mut events) = (Clock::default(), Events::with_capacity(64));
+    let mut clock = Clock::default();
+    let mut events = Events::with_capacity(64);
     // This queue stays empty, because no request is admitted.
     let mut inputs = VecDeque::new();
     loop {

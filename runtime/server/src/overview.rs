@@ -123,7 +123,9 @@ impl Collector {
             timeline.pop_front();
         }
         timeline.push_back(Arc::new(Loads { unix_ns: own.host.unix_ns, by_member: loads.collect() }));
-        let (duration, doctor, rendered) = (now.since(self.started.0), self.doctor, OnceLock::new());
+        let duration = now.since(self.started.0);
+        let doctor = self.doctor;
+        let rendered = OnceLock::new();
         self.latest = Some(Arc::new(Overview { own, duration, members, timeline, doctor, rendered }));
         self.deadline = Some(self.started.0 + INTERVAL);
     }

@@ -23,7 +23,8 @@ impl<const N: usize> Recent<N> {
 
     /// Zero without a sample.
     pub(crate) fn median(&self) -> Nanos {
-        let (mut samples, count) = (self.samples, self.count.clamp(1, N));
+        let mut samples = self.samples;
+        let count = self.count.clamp(1, N);
         *samples[..count].select_nth_unstable((count - 1) / 2).1
     }
 }

@@ -226,7 +226,8 @@ impl Server {
         service: S,
         doctor: Doctor,
     ) -> Result<Self, ServerError> {
-        let ((opened, result), (serves, first_service)) = (mpsc::channel(), mpsc::channel());
+        let (opened, result) = mpsc::channel();
+        let (serves, first_service) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
             // The gateway cannot move to another thread, so it is created on this thread.
@@ -234,7 +235,8 @@ impl Server {
                 Ok((mut event_loop, directory, waker, metrics)) => {
                     let (queued, local_reads) = QueuedReads::new(waker.clone());
                     let (observer, observations) = Observer::new(waker.clone(), metrics);
-                    (event_loop.local_reads, event_loop.observations) = (Some(queued), Some(observations));
+                    event_loop.local_reads = Some(queued);
+                    event_loop.observations = Some(observations);
                     let leaders = event_loop.leaders.subscribe();
                     let _ = opened.send(Ok((Stopper { stop, waker }, leaders, local_reads, observer)));
                     (event_loop, directory)
@@ -367,9 +369,10 @@ fn open<S: Service + Send>(
     let event_log =
         EventLog::open(clock.now(), &directory, node.membership()).map_err(system_error("start a thread"))?;
     let vocabulary = config.extension.as_ref().map_or(Vocabulary::OPAQUE, |extension| extension.vocabulary());
-    let (event_logger, slow_log) =
-        (NodeEventLogger::new(&metrics), SlowLog::new(config.options.slow_request, vocabulary));
-    let (stop, overview) = (stop.clone(), Collector::new(doctor));
+    let event_logger = NodeEventLogger::new(&metrics);
+    let slow_log = SlowLog::new(config.options.slow_request, vocabulary);
+    let stop = stop.clone();
+    let overview = Collector::new(doctor);
     let gate = GateDriver::start(directory.directory_handle().clone(), metadata, Directory::is_joining(&config.data))
         .map_err(system_error("start a thread"))?;
     let resources =
@@ -379,7 +382,8 @@ fn open<S: Service + Send>(
 
 /// Completes `config` from the stored metadata, and returns the metadata of this start.
 fn merge_metadata(config: &mut ServerConfig, directory: &mut Directory) -> Metadata {
-    let (mut metadata, me) = (directory.metadata(), config.node);
+    let mut metadata = directory.metadata();
+    let me = config.node;
     let is_joining = identity_in(directory).is_ok_and(|identity| identity.awaits_vote());
     for (id, Addresses { peer, client, .. }) in metadata.addresses.iter().filter(|(id, _)| **id != me) {
         // The file of a joiner may be outdated. Another peer address alone does not show that: it may be a proxy.
@@ -474,7 +478,8 @@ fn client_side_builder(
     seed: u64,
     metrics: &Registry,
 ) -> impl Fn(usize, Arc<Waker>) -> Clients + Clone + Send + use<> {
-    let (client_metrics, root_on_loopback) = (ClientMetrics::new(metrics), config.clients.root_on_loopback);
+    let client_metrics = ClientMetrics::new(metrics);
+    let root_on_loopback = config.clients.root_on_loopback;
     let new_gateway = config.extension.as_ref().map(|extension| extension.gateways(config, metrics));
     move |number, waker| {
         let limits = if number == 0 { limits } else { limits.of_worker() };
@@ -493,7 +498,8 @@ fn listen_while_opening(
     certificates: &PortCertificates,
     opening: &Opening<'_>,
 ) -> Result<(), ServerError> {
-    let (ports, certificates) = (&config.clients, certificates.clients.as_ref());
+    let ports = &config.clients;
+    let certificates = certificates.clients.as_ref();
     for port in &ports.metrics {
         opening.serve(port.bind("metrics")?.listen(None)?.with_tls(certificates.cloned()), Scope::Monitoring);
     }
@@ -613,7 +619,8 @@ fn open_node<S: Service>(
 
 /// The file may have the first settings of the cluster, or the current ones. Any others were probably meant to apply.
 fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Configuration, node: &Node<S>) {
-    let (file, known) = (config.configuration.spec(), [genesis.spec(), node.configuration().spec()]);
+    let file = config.configuration.spec();
+    let known = [genesis.spec(), node.configuration().spec()];
     let has_settings = |other: &ConfigurationSpec| {
         *other == ConfigurationSpec { members: other.members.clone(), roles: other.roles.clone(), ..file.clone() }
     };

@@ -112,7 +112,8 @@ impl SlowLog {
             && let Some(suppressed) = self.step_limiter.record(now)
         {
             let (caller, operation) = heaviest.map(|it| (display(&it.caller), it.operation)).unzip();
-            let (key, took_us) = (heaviest.and_then(Sample::escaped_key), micros(apply));
+            let key = heaviest.and_then(Sample::escaped_key);
+            let took_us = micros(apply);
             tracing::warn!(phase = "apply", took_us, caller, operation, key, suppressed, "slow requests");
         }
     }
@@ -141,8 +142,9 @@ mod tests {
 
     #[test]
     fn one_cause_does_not_hide_another() {
-        let (mut log, slow, now) =
-            (SlowLog::new(Nanos::millis(100), Vocabulary::OPAQUE), Nanos::secs(1), Time::ZERO + Nanos::secs(1));
+        let mut log = SlowLog::new(Nanos::millis(100), Vocabulary::OPAQUE);
+        let slow = Nanos::secs(1);
+        let now = Time::ZERO + Nanos::secs(1);
         log.log_step(Time::ZERO, now, None);
         for (queue, sync) in [(slow, Nanos::ZERO), (slow, Nanos::ZERO), (Nanos::ZERO, slow)] {
             let (index, first) = Default::default();

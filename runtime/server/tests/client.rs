@@ -33,10 +33,12 @@ impl SingleMember {
         let root = tempfile::tempdir().unwrap();
         // Use a random loopback address: all of 127.0.0.0/8 belongs to this machine.
         let [a, b, c, ..] = random().unwrap().to_le_bytes().map(|byte| byte.clamp(1, 254));
-        let (peers, clients) = (SocketAddr::from(([127, a, b, c], 7100)), SocketAddr::from(([127, a, b, c], 7200)));
+        let peers = SocketAddr::from(([127, a, b, c], 7100));
+        let clients = SocketAddr::from(([127, a, b, c], 7200));
         let node = NodeId(0);
         let configuration = Configuration::new(ConfigurationSpec { members: vec![node], ..Default::default() });
-        let (peers, data) = (BTreeMap::from([(node, peers.to_string())]), root.path().join("n0"));
+        let peers = BTreeMap::from([(node, peers.to_string())]);
+        let data = root.path().join("n0");
         let config = ServerConfig {
             options: Options { addresses, ..Options::default() },
             persistence: Persistence::None,

@@ -30,7 +30,8 @@ pub fn server_config(file: &ClusterFile, reserved: &Reservations, id: NodeId, da
 /// An empty store that stays within its reservation.
 pub fn store(reserved: &Reservations) -> Store {
     let StoreLimits { quota_bytes, request_bytes_max, compacted_bytes_max } = reserved.store;
-    let (key_bytes_max, value_bytes_max) = (reserved.clients.request_bytes, reserved.clients.request_bytes);
+    let key_bytes_max = reserved.clients.request_bytes;
+    let value_bytes_max = reserved.clients.request_bytes;
     Store::new(Limits { key_bytes_max, value_bytes_max, request_bytes_max, quota_bytes, compacted_bytes_max })
 }
 

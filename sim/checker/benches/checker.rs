@@ -60,7 +60,8 @@ fn median_micros(rounds: usize, mut run: impl FnMut()) -> f64 {
 
 fn report(histories: &[(String, History)], other_times: &BTreeMap<String, f64>) {
     println!("{:<16}{:>6}  {:<8}{:>11}{:>14}{:>12}", "history", "ops", "verdict", "us", "certified us", "vs. other");
-    let (mut log_sum, mut ratios) = (0.0, Vec::new());
+    let mut log_sum = 0.0;
+    let mut ratios = Vec::new();
     for (name, history) in histories {
         let mut verdict = "";
         let search_time = median_micros(ROUNDS, || {
@@ -128,7 +129,9 @@ enum Workload {
 /// Generates a linearizable history and the order in which its requests took effect.
 fn history(seed: u64, count: usize, clients: u64, unknown_percent: u64, workload: Workload) -> (History, Vec<usize>) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let (mut history, mut store, mut order) = (History::new(), Store::default(), Vec::new());
+    let mut history = History::new();
+    let mut store = Store::default();
+    let mut order = Vec::new();
     // For each client: its pending operation, and the answer once the operation has taken effect.
     let mut pending: Vec<Option<(usize, Option<Vec<CommandReply>>)>> = vec![None; clients as usize];
     let mut begun = 0;

@@ -95,8 +95,8 @@ fn clicks_lose_a_write_and_the_shrunk_file_replays() {
     browser.wait("!scenario.value.includes('set drop')");
     act(browser, "#save", "", "sim replay scenario-1.ios");
     let replay = Command::new(SIM).args(["replay", "scenario-1.ios"]).current_dir(&play.dir).output().unwrap();
-    let (printed, digest) =
-        (String::from_utf8(replay.stdout).unwrap(), browser.run("/digest \\w{16}/.exec(facts.textContent)[0]"));
+    let printed = String::from_utf8(replay.stdout).unwrap();
+    let digest = browser.run("/digest \\w{16}/.exec(facts.textContent)[0]");
     assert!(replay.status.success() && printed.contains("violation"), "{printed}");
     assert!(printed.contains(digest.as_str().unwrap()), "{digest} in {printed}");
 }
@@ -178,7 +178,8 @@ fn a_long_run_opens_on_its_overview_and_zooms_in_to_arrows() {
 #[test]
 fn a_foreign_page_cannot_use_the_server() {
     let (play, mut browser) = Play::start(&[]);
-    let (url, files) = (&play.url, || fs::read_dir(&play.dir).unwrap().count());
+    let url = &play.url;
+    let files = || fs::read_dir(&play.dir).unwrap().count();
     let (host, secret) = url.trim_start_matches("http://").split_once('/').unwrap();
 
     // This page has another origin, and even knows the secret. The browser's complaints about it are expected.
@@ -193,7 +194,8 @@ fn a_foreign_page_cannot_use_the_server() {
     assert_eq!(browser.run("document.querySelector('iframe').contentDocument === null"), true);
 
     let post = |path: &str, named_host: &str, origin: &str| {
-        let (mut stream, mut response) = (TcpStream::connect(host).unwrap(), String::new());
+        let mut stream = TcpStream::connect(host).unwrap();
+        let mut response = String::new();
         let head = format!("POST /{path} HTTP/1.1\r\nhost: {named_host}\r\norigin: http://{origin}\r\n");
         stream.write_all((head + "content-length: 6\r\n\r\nseed 1").as_bytes()).unwrap();
         stream.read_to_string(&mut response).unwrap();

@@ -44,7 +44,8 @@ impl FailureSaver {
             self.shrinks_left -= 1;
             small = save_shrunk(&self.dir.join(format!("{name}.small.ios")), failure)?;
         }
-        let (scenario, small) = (file.display().to_string(), small.map(|small| small.display().to_string()));
+        let scenario = file.display().to_string();
+        let small = small.map(|small| small.display().to_string());
         Ok(ViolationRecord { seed: *seed, oracle: violation.oracle.to_string(), scenario, small })
     }
 }

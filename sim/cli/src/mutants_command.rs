@@ -93,7 +93,8 @@ fn check_regressions(
     print: &dyn Fn(&str),
 ) -> Result<bool, String> {
     let check = |simulator: &Simulator| {
-        let (name, file) = (&simulator.spec.name, &files[&simulator.spec.name]);
+        let name = &simulator.spec.name;
+        let file = &files[&simulator.spec.name];
         Ok(match simulator.check_regression(file)? {
             Err(why) if renews => match simulator.renew_regression(file)? {
                 Some(oracle) => Ok(format!("{oracle}, RENEWED; check that its comment is still true")),

@@ -111,7 +111,8 @@ pub fn activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
 }
 
 fn describe_operations(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
-    let (answered, not_done) = (count_of(Counter::AllAnswered), count_of(Counter::AllNotDone));
+    let answered = count_of(Counter::AllAnswered);
+    let not_done = count_of(Counter::AllNotDone);
     // This includes what is pending when its client crashes or the run ends.
     let unknown = operations.saturating_sub(answered + not_done);
     format!(
@@ -123,8 +124,8 @@ fn describe_operations(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> St
 
 fn describe_checks(outcome: &Outcome) -> Vec<String> {
     let property_count = outcome.checks.iter().filter(|(_, count)| *count > 0).count() as u64;
-    let (checks, properties) =
-        (counted(outcome.checks.total(), "check", "checks"), counted(property_count, "property", "properties"));
+    let checks = counted(outcome.checks.total(), "check", "checks");
+    let properties = counted(property_count, "property", "properties");
     // The checker may have failed to decide whether the history is linearizable.
     let is_undecided = outcome.counters.get(Counter::Undecided) > 0;
     let is_checked = |oracle| outcome.checks.get(oracle) > 0 && !(is_undecided && oracle == Oracle::Linearizability);

@@ -243,7 +243,8 @@ impl Summary {
         if self.seeds != other.seeds {
             return Err(format!("seeds {} and {} are different campaigns", self.seeds, other.seeds));
         }
-        let ((mine, my_total), (theirs, their_total)) = (parse_shards(&self.shard)?, parse_shards(&other.shard)?);
+        let (mine, my_total) = parse_shards(&self.shard)?;
+        let (theirs, their_total) = parse_shards(&other.shard)?;
         if my_total != their_total {
             return Err(format!("shards {} and {} divide the seeds differently", self.shard, other.shard));
         }
@@ -495,7 +496,8 @@ mod tests {
         let text = "ios-scenario 1\nat 1ms heal\nwhen any leads nth=9 heal\nset drop any>any Accept\n";
         let scenario: Scenario = text.parse().unwrap();
         let mut outcome = fake_outcome(&scenario);
-        (outcome.fired, outcome.overrides_used) = (vec![true, true], vec![true]);
+        outcome.fired = vec![true, true];
+        outcome.overrides_used = vec![true];
         assert_eq!(
             (expectation_mismatch(&scenario, &outcome), first_ineffective_line(&scenario, &outcome)),
             (None, None)

@@ -211,7 +211,8 @@ type Instant = std::time::Instant;
 
 impl SweepProgress {
     fn start(args: &RunArgs, seed_count: u64) -> Self {
-        let (bar, failed) = (progress_bar(seed_count), AtomicBool::new(false));
+        let bar = progress_bar(seed_count);
+        let failed = AtomicBool::new(false);
         Self { began: Instant::now(), limit: args.limit, stops_at_first_failure: args.first, failed, bar }
     }
 

@@ -24,7 +24,8 @@ fn check(dir: &Path, args: &[&str], code: i32, expected: &str) -> String {
 #[test]
 fn the_seed_of_the_readme_is_worth_showing() {
     let (_, rest) = README.split_once(" --seed ").unwrap();
-    let (dir, seed) = (tempfile::tempdir().unwrap(), rest.lines().next().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let seed = rest.lines().next().unwrap();
     let report: serde_json::Value =
         serde_json::from_slice(&sim(dir.path(), &["--seed", seed, "--json"]).stdout).unwrap();
     let count = |name: &str| report["counters"][name].as_u64().unwrap();

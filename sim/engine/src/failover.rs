@@ -90,7 +90,8 @@ mod tests {
     fn percentiles_of_merged_histograms_are_those_of_all_samples() {
         let sample =
             |millis| Sample::new(LeaderFault::Crash, Milestone::Leader, Nanos::millis(millis), Nanos::millis(100));
-        let (mut times, mut slower) = (FailoverTimes::default(), FailoverTimes::default());
+        let mut times = FailoverTimes::default();
+        let mut slower = FailoverTimes::default();
         times.add(&(1..=98).map(sample).collect::<Vec<_>>());
         slower.add(&[sample(1234), sample(5000)]);
         times.merge(&slower);

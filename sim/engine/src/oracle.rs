@@ -278,7 +278,8 @@ mod tests {
 
     #[test]
     fn checks_add_up() {
-        let (mut one, mut two) = (Checks::default(), Checks::default());
+        let mut one = Checks::default();
+        let mut two = Checks::default();
         one.count(Oracle::Promise);
         two.count(Oracle::Promise);
         two.count(Oracle::Window);

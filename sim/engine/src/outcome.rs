@@ -496,7 +496,8 @@ mod tests {
         let mut names: Vec<_> = Counter::ALL.iter().map(|counter| counter.name()).collect();
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]));
-        let (mut one, mut two) = (Counters::default(), Counters::default());
+        let mut one = Counters::default();
+        let mut two = Counters::default();
         one.count(Counter::Pauses);
         two.add(Counter::Pauses, 4);
         two.count(Counter::Invalid);

@@ -156,8 +156,10 @@ impl<'a> Parser<'a> {
     }
 
     fn declare_symbol(&mut self, kind: &str) -> Parsed<()> {
-        let (is_state, is_ghost) = (kind != "fixed", kind == "ghost");
-        let (name, parameters) = (self.new_name()?.to_owned(), self.parenthesized(Self::bind)?);
+        let is_state = kind != "fixed";
+        let is_ghost = kind == "ghost";
+        let name = self.new_name()?.to_owned();
+        let parameters = self.parenthesized(Self::bind)?;
         let result = if !is_state && self.take(":") { Some(self.known_sort()?) } else { None };
         let words = self.next().strip_prefix('"').and_then(|words| words.strip_suffix('"'));
         let words = words.ok_or(format!("expected the meaning of `{name}` in quotes"))?.to_owned();
@@ -175,7 +177,8 @@ impl<'a> Parser<'a> {
     }
 
     fn definition(&mut self) -> Parsed<()> {
-        let (name, parameters) = (self.new_name()?, self.parenthesized(Self::bind)?);
+        let name = self.new_name()?;
+        let parameters = self.parenthesized(Self::bind)?;
         self.expect(":")?;
         let formula = self.formula()?;
         self.definitions.insert(name, (parameters, formula));
@@ -183,8 +186,10 @@ impl<'a> Parser<'a> {
     }
 
     fn action(&mut self) -> Parsed<()> {
-        let (name, parameters) = (self.new_name()?.to_owned(), self.parenthesized(Self::bind)?);
-        let (mut guards, mut updates) = (Vec::new(), Vec::new());
+        let name = self.new_name()?.to_owned();
+        let parameters = self.parenthesized(Self::bind)?;
+        let mut guards = Vec::new();
+        let mut updates = Vec::new();
         while self.take("require") {
             guards.push(self.named()?);
         }
@@ -202,7 +207,9 @@ impl<'a> Parser<'a> {
     }
 
     fn update(&mut self) -> Parsed<Update> {
-        let (adds, name, outer_scope_length) = (self.next() == "add", self.name()?, self.scope.len());
+        let adds = self.next() == "add";
+        let name = self.name()?;
+        let outer_scope_length = self.scope.len();
         let relation = self.symbol(name).filter(|symbol| self.model.symbols[*symbol].is_state);
         let relation = relation.ok_or(format!("`{name}` is not part of the state"))?;
         let arguments = self.parenthesized(|parser| match parser.take("every") {
@@ -297,7 +304,8 @@ impl<'a> Parser<'a> {
             let formula = self.formula()?;
             self.expect(")").map(|()| formula)
         } else if self.take("forall") || self.take("exists") {
-            let (outer_scope_length, variables) = (self.scope.len(), self.list(",", Self::bind)?);
+            let outer_scope_length = self.scope.len();
+            let variables = self.list(",", Self::bind)?;
             self.expect(".")?;
             let body = Box::new(self.formula()?);
             self.scope.truncate(outer_scope_length);
@@ -318,9 +326,11 @@ impl<'a> Parser<'a> {
 
     /// Parses one comparison, or a chain such as `u < v <= w`.
     fn comparisons(&mut self) -> Parsed<Formula> {
-        let (mut last, mut chain) = (self.term()?, Vec::new());
+        let mut last = self.term()?;
+        let mut chain = Vec::new();
         while chain.is_empty() || matches!(self.peek(), "<" | "<=") {
-            let (sign, right) = (self.next(), self.term()?);
+            let sign = self.next();
+            let right = self.term()?;
             let left = mem::replace(&mut last, right.clone());
             let sort = self.model.sort_of(&left);
             if sort != self.model.sort_of(&right) {

@@ -31,7 +31,8 @@ impl Interpretation for Numbers<'_> {
 /// The name of the first axiom in the model `text` that does not hold for [`Numbers`].
 fn false_axiom(text: &str) -> Option<String> {
     let mut model = parse(text).unwrap();
-    let (name, guards) = ("axioms".to_owned(), model.axioms.clone());
+    let name = "axioms".to_owned();
+    let guards = model.axioms.clone();
     model.actions = vec![Action { name, parameters: vec![], guards, updates: vec![], ghost_updates: vec![] }];
     let program = Program::new(model, &["axioms()"]).unwrap();
     State::initial(&program).step(&Numbers(program.model()), 0, &[]).err().map(str::to_owned)

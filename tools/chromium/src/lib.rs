@@ -47,7 +47,8 @@ impl Browser {
         command.args(["-c", r#"exec "$0" "$@" --user-data-dir="$HOME/profile" 3<&0 4>&1 </dev/null >&2"#, program]);
         command.args(FLAGS.split(' ')).envs([("HOME", home.path()), ("TMPDIR", home.path())]).process_group(0);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let (output, (sender, messages)) = (BufReader::new(process.stdout.take().unwrap()), channel());
+        let output = BufReader::new(process.stdout.take().unwrap());
+        let (sender, messages) = channel();
         let mut received = output.split(0).map_while(|bytes| serde_json::from_slice(&bytes.ok()?).ok());
         thread::spawn(move || received.try_for_each(|message| sender.send(message)));
         let mut browser = Self { process, messages, last_id: 0, tab: Value::Null, clicks: 0, _home: home };
@@ -150,7 +151,8 @@ impl Browser {
 
     pub fn press(&mut self, key: Key) {
         for kind in ["keyDown", "keyUp"] {
-            let (name, text) = (format!("{key:?}"), if key == Key::Enter { "\r" } else { "" });
+            let name = format!("{key:?}");
+            let text = if key == Key::Enter { "\r" } else { "" };
             let event = json!({"type": kind, "key": name, "windowsVirtualKeyCode": key as u8, "text": text});
             self.send("Input.dispatchKeyEvent", event);
         }

@@ -38,7 +38,8 @@ fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
 
 fn operation(method: &MethodDescriptor, path_number: usize, schemas: &mut Schemas) -> Value {
     let content = |schema| json!({"application/json": {"schema": schema}});
-    let (request, reply) = (message(&method.input(), schemas), message(&method.output(), schemas));
+    let request = message(&method.input(), schemas);
+    let reply = message(&method.output(), schemas);
     let (description, reply, error) = if method.is_server_streaming() {
         let line = json!({"anyOf": [{"type": "object", "properties": {"result": reply}}, reference("StreamError")]});
         ("A stream of JSON objects, one per line.", line, "StreamError")

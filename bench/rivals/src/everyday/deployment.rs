@@ -64,7 +64,8 @@ impl Deployment {
         if self.network.certificates.is_some() {
             in_time(self.enable_users(leader)).await?;
         }
-        let (client, mut tasks) = (self.address(leader).connect().await?, JoinSet::new());
+        let client = self.address(leader).connect().await?;
+        let mut tasks = JoinSet::new();
         for first in 0..FILL_CLIENTS {
             let client = client.clone();
             tasks.spawn_local(in_time(async move {

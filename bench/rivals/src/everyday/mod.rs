@@ -127,7 +127,8 @@ async fn measure_latency(
     security: Security,
     results: &mut Results,
 ) -> Result<(), BoxError> {
-    let (conditions, operations) = (options.conditions(round_trip_ms, security), options.operations(security));
+    let conditions = options.conditions(round_trip_ms, security);
+    let operations = options.operations(security);
     for condition in &conditions {
         operations.iter().for_each(|operation| results.expect(Row::Latency(*condition, *operation)));
     }
@@ -135,7 +136,8 @@ async fn measure_latency(
         Security::Plain => None,
         Security::Tls => Some(Arc::new(ios::issue_certificates(&paths.ios, client::USER).await?)),
     };
-    let (mut deployments, mut applications) = (Vec::new(), Vec::new());
+    let mut deployments = Vec::new();
+    let mut applications = Vec::new();
     for contender in Contender::ALL {
         let prepare = async {
             let network = Network::new(certificates.clone(), Duration::from_millis(round_trip_ms));

@@ -40,12 +40,15 @@ pub struct Application {
 
 impl Application {
     pub async fn start(contender: Contender, address: Address, leader: &Address) -> Result<Self, BoxError> {
-        let (client, observer, writer) = (address.connect().await?, address.connect().await?, leader.connect().await?);
+        let client = address.connect().await?;
+        let observer = address.connect().await?;
+        let writer = leader.connect().await?;
         let prefix = format!("{PREFIX}{:08x}/", fastrand::u32(..));
         // The first write of a client may cost more, and is an operation of its own.
         writer.put(&key(0)).await?;
         let lease = client.grant().await?;
-        let ((sender, events), mut watcher) = (broadcast::channel(EVENTS_MAX), JoinSet::new());
+        let (sender, events) = broadcast::channel(EVENTS_MAX);
+        let mut watcher = JoinSet::new();
         watcher.spawn_local(publish(observer.watch(&format!("{prefix}events/")).await?, sender));
         let mut locks = JoinSet::new();
         for number in 0..LOCKS {
@@ -95,7 +98,8 @@ impl Application {
     }
 
     async fn cause_event(&self) -> Result<Instant, BoxError> {
-        let (key, mut events) = (self.new_key("events"), self.events.resubscribe());
+        let key = self.new_key("events");
+        let mut events = self.events.resubscribe();
         let arrival = async {
             while events.recv().await? != key.as_bytes() {}
             Ok(Instant::now())

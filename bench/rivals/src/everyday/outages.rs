@@ -69,7 +69,9 @@ async fn first_success<A>(attempt: impl Fn() -> A) -> Result<Instant, BoxError>
 where
     A: Future<Output = Result<(), BoxError>> + 'static,
 {
-    let (mut ticks, mut attempts, mut last_error) = (interval(ATTEMPT_INTERVAL), JoinSet::new(), "none".into());
+    let mut ticks = interval(ATTEMPT_INTERVAL);
+    let mut attempts = JoinSet::new();
+    let mut last_error = "none".into();
     let success = in_time(async {
         loop {
             tokio::select! {

@@ -70,7 +70,8 @@ impl Results {
         let [native, as_etcd] = PROTOCOLS;
         let heading =
             |title: &str| format!("\n| {title} | {native} | {as_etcd} | {etcd} |\n| --- | --- | --- | --- |\n");
-        let (mut text, mut last_title) = ("## All medians\n".to_owned(), String::new());
+        let mut text = "## All medians\n".to_owned();
+        let mut last_title = String::new();
         for row in self.rows.keys() {
             let (title, label) = match row {
                 Row::Latency(condition, operation) => (condition.to_string(), operation.to_string()),
@@ -150,7 +151,8 @@ impl Results {
     }
 
     fn figure(&self, row: Row, contender: Contender) -> String {
-        let (cell, ratio) = (self.cell(row, contender), self.ratio(row, contender));
+        let cell = self.cell(row, contender);
+        let ratio = self.ratio(row, contender);
         let mut text = match cell.median() {
             value if value.is_nan() => return "**missing**".to_owned(),
             f64::INFINITY => return "**failed**".to_owned(),

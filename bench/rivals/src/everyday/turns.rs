@@ -35,7 +35,8 @@ pub async fn round(
     operations: &[Operation],
     rate: u32,
 ) -> Result<Vec<Sample>, BoxError> {
-    let (mix, mut samples) = (mix(operations, rate as usize), Vec::new());
+    let mix = mix(operations, rate as usize);
+    let mut samples = Vec::new();
     for group in applications.chunks(if rate <= INTERLEAVED_RATE_MAX { applications.len() } else { 1 }) {
         samples.extend(generate(group, mix.iter().copied(), rate).await?);
         sleep(TURN_PAUSE).await;
@@ -70,7 +71,8 @@ fn mix(operations: &[Operation], rate: usize) -> Vec<Operation> {
 
 /// Times one login after the other while the mix runs. Hashing slows the mix, so only its failures count.
 async fn log_in_beside(application: &Rc<Application>, mix: &[Operation], rate: u32) -> Result<Vec<Sample>, BoxError> {
-    let (is_done, mut samples) = (Cell::new(false), Vec::new());
+    let is_done = Cell::new(false);
+    let mut samples = Vec::new();
     let logins = async {
         for _ in 0..LOGINS {
             sleep(LOGIN_PAUSE).await;
@@ -92,8 +94,10 @@ async fn generate(
     rate: u32,
 ) -> Result<Vec<Sample>, BoxError> {
     let mean_gap = Duration::from_secs(1) / rate / applications.len() as u32;
-    let (timer, mut tasks) = (Timer::new()?, JoinSet::new());
-    let (mut due_at, mut woke_at) = (Instant::now(), Instant::now());
+    let timer = Timer::new()?;
+    let mut tasks = JoinSet::new();
+    let mut due_at = Instant::now();
+    let mut woke_at = Instant::now();
     for (operation, application) in operations.flat_map(|operation| iter::repeat(operation).zip(applications)) {
         // Fixed gaps would keep in step with the servers' timers.
         due_at += mean_gap.mul_f64(0.5 + fastrand::f64());

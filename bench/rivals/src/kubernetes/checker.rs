@@ -105,7 +105,8 @@ mod tests {
     /// Counts the lost, duplicated, reordered and wrong events of one watch. There are writes at revisions 11 to 13,
     /// and only the first was acknowledged.
     fn check(events: &[Event]) -> [u64; 4] {
-        let (mut checker, mut watch_revision) = (Checker::new(10), 10);
+        let mut checker = Checker::new(10);
+        let mut watch_revision = 10;
         checker.record_write(11, b"a");
         for event in events {
             checker.record_event(0, watch_revision, event);

@@ -46,7 +46,8 @@ impl Client {
     {
         let mut last_error = Status::deadline_exceeded("no answer");
         let attempts = async {
-            let (mut member, mut backoff) = (self.calls.fetch_add(1, Relaxed), Duration::ZERO);
+            let mut member = self.calls.fetch_add(1, Relaxed);
+            let mut backoff = Duration::ZERO;
             loop {
                 match etcd::call(&mut self.member(member), method, request.clone()).await {
                     // Retry every error except a compacted revision, which is permanent.
@@ -58,7 +59,8 @@ impl Client {
                 if !backoff.is_zero() {
                     sleep(backoff).await;
                 }
-                (member, backoff) = (member + 1, (backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF));
+                member = member + 1;
+                backoff = (backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
             }
         };
         timeout(self.timeout, attempts).await.unwrap_or(Err(last_error))

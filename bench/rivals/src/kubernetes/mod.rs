@@ -112,7 +112,8 @@ pub async fn compare(
     systems: &[(&str, System)],
     paths: &Paths,
 ) -> Result<(), BoxError> {
-    let (mut outcomes, mut failures) = (Vec::new(), Vec::new());
+    let mut outcomes = Vec::new();
+    let mut failures = Vec::new();
     for (name, system) in systems {
         eprintln!("starting {name}");
         match measure(options, length, *system, paths).await {
@@ -157,7 +158,8 @@ async fn measure(options: &Options, length: Duration, system: System, paths: &Pa
     let mut monitor = Monitor { run: run.clone(), servers, disk: Disk::containing(&paths.data)? };
     let (preload, _) = monitor.observe(&format!("{title}, preload"), false, writes::preload(&run)).await?;
 
-    let (lease, revision) = (writes::grant_lease(&run).await?, reads::current_revision(&run).await?);
+    let lease = writes::grant_lease(&run).await?;
+    let revision = reads::current_revision(&run).await?;
     run.stats().begin_load(revision);
     for api_server in 0..checker::API_SERVERS {
         for kind in Kind::ALL {

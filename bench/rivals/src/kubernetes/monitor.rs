@@ -35,9 +35,13 @@ impl Monitor {
         kill: bool,
         phase: impl Future<Output = Result<(), BoxError>>,
     ) -> Result<(Cost, Vec<Sample>), BoxError> {
-        let (start, usage, client_cpu_us) = (Instant::now(), self.servers.usage()?, cpu_time_us("self")?);
+        let start = Instant::now();
+        let usage = self.servers.usage()?;
+        let client_cpu_us = cpu_time_us("self")?;
         let disk_bytes = self.disk.bytes_written();
-        let (mut phase, mut samples, mut killed_member) = (pin!(phase), Vec::new(), None);
+        let mut phase = pin!(phase);
+        let mut samples = Vec::new();
+        let mut killed_member = None;
         let mut ticks = interval_at(start + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut kill_at = pin!(sleep(self.run.length / 2));
@@ -59,11 +63,12 @@ impl Monitor {
         // The last partial second may have too few writes for a percentile, so merge it with the previous sample.
         let mut last = self.sample(start);
         if let Some(previous) = samples.pop() {
-            (last.p99_ms, last.lag_p99_ms) =
-                (last.p99_ms.max(previous.p99_ms), last.lag_p99_ms.max(previous.lag_p99_ms));
+            last.p99_ms = last.p99_ms.max(previous.p99_ms);
+            last.lag_p99_ms = last.lag_p99_ms.max(previous.lag_p99_ms);
         }
         samples.push(last);
-        let (after, mut stats) = (self.servers.usage()?, self.run.stats());
+        let after = self.servers.usage()?;
+        let mut stats = self.run.stats();
         for member in (0..self.run.members.len()).filter(|member| self.servers.memory(*member)[0] == 0) {
             stats.fail("members that have exited", self.servers.last_log_lines(member).join(" <- "));
         }
@@ -81,7 +86,8 @@ impl Monitor {
     }
 
     fn sample(&self, start: Instant) -> Sample {
-        let (memory, mut stats) = ([0, 1, 2].map(|member| self.servers.memory(member)), self.run.stats());
+        let memory = [0, 1, 2].map(|member| self.servers.memory(member));
+        let mut stats = self.run.stats();
         for (peak, [_, highest]) in stats.peak_memory.iter_mut().zip(memory) {
             *peak = highest.max(*peak);
         }
@@ -137,7 +143,8 @@ pub async fn poll_member(run: Arc<Run>, member: usize, is_ios: bool) {
             let get = etcd::call::<_, ()>(&mut grpc, RANGE, reads::heartbeat(0, 0));
             if let Ok(Ok(())) = timeout(SAMPLE_INTERVAL, get).await {
                 let mut stats = run.stats();
-                (stats.restarted, stats.restart_time) = (None, Some(restarted_at.elapsed()));
+                stats.restarted = None;
+                stats.restart_time = Some(restarted_at.elapsed());
             }
             sleep(POLL_INTERVAL).await;
             continue;

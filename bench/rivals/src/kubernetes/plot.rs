@@ -23,7 +23,8 @@ pub fn draw(outcomes: &[Outcome]) -> Result<String, BoxError> {
     // The axis is logarithmic, because on a linear one the spike of an election would flatten everything else. The
     // space above the lines is for the legend.
     let log_axis = |metric| (values(metric).fold(1.0, f64::min)..highest(metric) * 4.0).log_scale();
-    let (latency, lag): (Metric, Metric) = (|sample| sample.p99_ms, |sample| sample.lag_p99_ms);
+    let latency: Metric = |sample| sample.p99_ms;
+    let lag: Metric = |sample| sample.lag_p99_ms;
     let memory: Metric = |sample| sample.memory.into_iter().max().unwrap_or(0) as f64 / MIB as f64;
     let mut svg = String::new();
     {

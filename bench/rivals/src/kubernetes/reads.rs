@@ -88,7 +88,8 @@ async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
         // With `physical`, the call lasts until the compaction is done. So the report can tell which gets overlap the
         // compaction.
         let request = CompactionRequest { revision, physical: true };
-        (revision, due_at) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_INTERVAL_SECONDS));
+        revision = run.stats().checker.revision();
+        due_at = Instant::now() + run.scaled(COMPACTION_INTERVAL_SECONDS);
         run.stats().in_progress.compaction = true;
         let outcome = run.bulk_client.call::<_, ()>("/etcdserverpb.KV/Compact", &request).await;
         // Give the other members time to finish their compaction.
@@ -106,18 +107,21 @@ async fn list(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     run.stats().in_progress.list = true;
     let outcome = list_all_kinds(&run).await;
     let mut stats = run.stats();
-    (stats.in_progress.list, stats.list_time) = (false, outcome.is_ok().then(|| started_at.elapsed()));
+    stats.in_progress.list = false;
+    stats.list_time = outcome.is_ok().then(|| started_at.elapsed());
     outcome
 }
 
 async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
     let mut revision = 0;
     for kind in Kind::ALL {
-        let (mut request, mut keys_to_come) = (RangeRequest { limit: KEYS_PER_PAGE, revision, ..kind.range() }, None);
+        let mut request = RangeRequest { limit: KEYS_PER_PAGE, revision, ..kind.range() };
+        let mut keys_to_come = None;
         loop {
             let page: RangeResponse = run.bulk_client.call(RANGE, &request).await?;
             if revision == 0 {
-                (revision, request.revision) = (page.header.revision, page.header.revision);
+                revision = page.header.revision;
+                request.revision = page.header.revision;
             }
             *keys_to_come.get_or_insert(page.count) -= page.kvs.len() as i64;
             match page.kvs.last() {

@@ -78,7 +78,8 @@ pub struct Stats {
 impl Stats {
     /// Ends the preload, whose last revision is `revision`.
     pub fn begin_load(&mut self, revision: i64) {
-        (self.checker, self.writes) = (Checker::new(revision), Latencies::default());
+        self.checker = Checker::new(revision);
+        self.writes = Latencies::default();
     }
 
     pub fn fail(&mut self, check: &'static str, cause: impl Display) {

@@ -57,7 +57,8 @@ async fn follow(
         if answer.events.is_empty() && !answer.created {
             *revision = answer.header.revision.max(*revision);
         }
-        let (now, mut stats) = (run.created_at.elapsed(), run.stats());
+        let now = run.created_at.elapsed();
+        let mut stats = run.stats();
         for event in &answer.events {
             stats.checker.record_event(api_server, *revision, event);
             *revision = event.kv.mod_revision.max(*revision);
@@ -72,12 +73,14 @@ async fn follow(
 /// Waits for the last events, and returns how many events were lost or wrongly delivered for each API server.
 pub async fn drain(run: &Run) -> Result<[Faults; API_SERVERS], BoxError> {
     let revision = reads::current_revision(run).await?;
-    let (mut fewest_lost, mut progress_at) = (u64::MAX, Instant::now());
+    let mut fewest_lost = u64::MAX;
+    let mut progress_at = Instant::now();
     loop {
         let faults = run.stats().checker.faults(revision);
         let lost = faults.iter().map(|faults| faults.lost).sum();
         if lost < fewest_lost {
-            (fewest_lost, progress_at) = (lost, Instant::now());
+            fewest_lost = lost;
+            progress_at = Instant::now();
         }
         if lost == 0 || progress_at.elapsed() > DRAIN_TIMEOUT {
             return Ok(faults);

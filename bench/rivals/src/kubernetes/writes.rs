@@ -81,7 +81,9 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
     let in_flight = Arc::new(Semaphore::new(limit as usize));
     // A fixed seed gives all systems the same sequence.
     let mut random = fastrand::Rng::with_seed(1);
-    let (mut turns, mut woke_at, mut tasks) = ([0; 4], start, JoinSet::new());
+    let mut turns = [0; 4];
+    let mut woke_at = start;
+    let mut tasks = JoinSet::new();
     for number in 0_u64.. {
         let permit = in_flight.clone().acquire_owned().await?;
         let due_at = match rate {

@@ -106,7 +106,8 @@ impl LockAndLeaseRecords {
         let mut lock_holds = self.lock_holds.clone();
         lock_holds.sort_by_key(|hold| hold.token);
         for pair in lock_holds.windows(2) {
-            let [LockHold { token, until, .. }, next] = [pair[0], pair[1]];
+            let LockHold { token, until, .. } = pair[0];
+            let next = pair[1];
             if token == next.token {
                 return Err(format!("two clients got the lock with the token {token}"));
             }
@@ -170,7 +171,8 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
             Some(value) if change.key.starts_with(LOCK_PREFIX) => _ = queue.insert(&change.key, value.created),
             None if change.key.starts_with(LOCK_PREFIX) => _ = queue.remove(&change.key[..]),
             Some(value) if change.key == FENCED_KEY => {
-                let (holder, token) = (queue.values().min().copied(), String::from_utf8_lossy(&value.bytes));
+                let holder = queue.values().min().copied();
+                let token = String::from_utf8_lossy(&value.bytes);
                 if holder.map(|holder| holder.to_string()).as_deref() != Some(&*token) {
                     let holder = holder.map_or("nobody".to_owned(), |holder| format!("the client with token {holder}"));
                     let revision = change.revision;
@@ -188,7 +190,8 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
 /// Collects the changes to the keys of locks, leases, bursts and Kubernetes. The history that is recorded for the
 /// linearizability check omits these changes.
 pub fn changes_outside_history(start: Revision, changes: &[Change]) -> LeftOut {
-    let (mut left_out, mut existing_keys) = (LeftOut::first(change_count(start)), BTreeSet::new());
+    let mut left_out = LeftOut::first(change_count(start));
+    let mut existing_keys = BTreeSet::new();
     let is_left_out = |change: &&Change| {
         [FENCED_KEY, BURST_KEY].contains(&&change.key[..])
             || [LOCK_PREFIX, LEASED_PREFIX, KUBERNETES_PREFIX].iter().any(|prefix| change.key.starts_with(prefix))

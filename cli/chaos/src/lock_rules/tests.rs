@@ -9,7 +9,8 @@ fn at(millis: u64) -> Time {
 }
 
 fn put(revision: u64, created: u64, key: &str, value: &str) -> Change {
-    let (created, modified) = (Revision(created), Revision(revision));
+    let created = Revision(created);
+    let modified = Revision(revision);
     let value = Value { bytes: value.into(), created, modified, version: 1, lease: LeaseId::NONE };
     Change { revision: modified, key: key.into(), value: Some(value), previous: None }
 }

@@ -230,7 +230,8 @@ impl Relay {
     /// addresses, and the routes of this host must deliver those connections locally.
     #[cfg(target_os = "linux")]
     pub fn intercept(members: &[SocketAddr], seed: u64) -> io::Result<Self> {
-        let (mut relay, hosts) = (Self::new(members.len() as u8, seed), members.to_vec());
+        let mut relay = Self::new(members.len() as u8, seed);
+        let hosts = members.to_vec();
         let socket = TcpListener::bind((Ipv4Addr::UNSPECIFIED, members[0].port()))?;
         socket2::SockRef::from(&socket).set_ip_transparent_v4(true)?;
         let id = move |address: SocketAddr| hosts.iter().position(|host| host.ip() == address.ip()).map(|id| id as u8);
@@ -256,7 +257,8 @@ impl Relay {
         identify: impl Fn(&TcpStream) -> Option<(u8, u8)> + Send + 'static,
     ) -> io::Result<()> {
         self.addresses.push(socket.local_addr()?);
-        let (pairs, is_stopped) = (self.pairs.clone(), self.is_stopped.clone());
+        let pairs = self.pairs.clone();
+        let is_stopped = self.is_stopped.clone();
         spawn_thread(move || {
             // On an error the connection is closed at once, and the member connects again.
             for dialer_end in socket.incoming().take_while(|_| !is_stopped.load(Ordering::Acquire)).flatten() {
@@ -358,7 +360,9 @@ impl PairProxy {
         let connection = Arc::new(RelayedConnection { ends, is_closed: AtomicBool::new(false) });
         for direction in 0..2 {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
-            let (link, reading, writing) = (self.links[direction].clone(), connection.clone(), connection.clone());
+            let link = self.links[direction].clone();
+            let reading = connection.clone();
+            let writing = connection.clone();
             let reader_link = link.clone();
             spawn_thread(move || reading.read(direction, &reader_link, &queue))?;
             spawn_thread(move || writing.write(direction, &link, &chunks))?;
@@ -378,7 +382,9 @@ impl RelayedConnection {
     }
 
     fn read(&self, direction: usize, link: &Link, queue: &SyncSender<(Time, Vec<u8>)>) {
-        let (mut clock, mut scratch, mut previous_due) = (Clock::default(), vec![0; CHUNK_SIZE], Time::ZERO);
+        let mut clock = Clock::default();
+        let mut scratch = vec![0; CHUNK_SIZE];
+        let mut previous_due = Time::ZERO;
         while let Ok(read @ 1..) = (&self.ends[direction]).read(&mut scratch) {
             link.throttle(&mut clock, read as u64);
             previous_due = link.due_time(clock.now(), previous_due);
@@ -389,7 +395,8 @@ impl RelayedConnection {
     }
 
     fn write(&self, direction: usize, link: &Link, chunks: &Receiver<(Time, Vec<u8>)>) {
-        let (mut clock, mut has_dropped_bytes) = (Clock::default(), false);
+        let mut clock = Clock::default();
+        let mut has_dropped_bytes = false;
         while let Ok((due_time, bytes)) = chunks.recv() {
             match link.next_action(&mut clock, due_time, bytes.len() as u64, &self.is_closed) {
                 ChunkAction::Drop => has_dropped_bytes = true,

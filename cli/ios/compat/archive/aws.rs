@@ -120,7 +120,8 @@ impl State {
 
 /// Answers one request. Returns false if that was the request for a tunnel.
 fn serve(stream: &mut (impl Read + Write), scheme: &str, state: &Mutex<State>) -> io::Result<bool> {
-    let (mut reader, mut head) = (BufReader::new(&mut *stream), String::new());
+    let mut reader = BufReader::new(&mut *stream);
+    let mut head = String::new();
     while reader.read_line(&mut head)? > 2 {}
     let [method, target, ..] = head.split(' ').collect::<Vec<_>>()[..] else { return Ok(true) };
     if method == "CONNECT" {
@@ -249,7 +250,8 @@ fn key_of(url: &str) -> &str {
 
 #[test]
 fn each_source_of_credentials_takes_precedence_over_the_later_ones() {
-    let (aws, mut variables) = (Aws::start(blank(1)), String::new());
+    let aws = Aws::start(blank(1));
+    let mut variables = String::new();
     for (more, key, has_token) in [
         ("AWS_ACCESS_KEY_ID=", "instance", true),
         (CONTAINER, "container1", true),

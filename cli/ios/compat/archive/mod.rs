@@ -48,7 +48,8 @@ struct S3 {
 
 impl S3 {
     fn start() -> Self {
-        let (root, host) = (tempfile::tempdir().unwrap(), unique_loopback_address());
+        let root = tempfile::tempdir().unwrap();
+        let host = unique_loopback_address();
         fs::write(root.path().join("s3.json"), IDENTITIES).unwrap();
         write_certificates(root.path(), vec![host.to_string()]);
         // The components of SeaweedFS talk through Unix sockets in /tmp, whose names contain the port but not the host.
@@ -93,7 +94,8 @@ impl S3 {
         let key = format!("-access_key={id} -secret_key={id}-secret -actions=Read,Write,List");
         let change = if is_valid { &key } else { "-delete" };
         fs::write(self.file("orders"), format!("s3.configure -user={id} {change} -apply\n")).unwrap();
-        let (master, orders) = (format!("-master={}:{}", self.host, self.master_port), self.file("orders"));
+        let master = format!("-master={}:{}", self.host, self.master_port);
+        let orders = self.file("orders");
         require(tool("weed").args(["shell", &master]).stdin(fs::File::open(orders).unwrap()));
         let probe = || self.curl("/ready", &format!("-u {id}:{id}-secret")).output().unwrap();
         eventually("S3 knows of the change", || probe().status.success() == is_valid);
@@ -115,7 +117,8 @@ impl S3 {
 
 #[test]
 fn an_encrypted_archive_is_not_continued_in_plaintext() {
-    let (cluster, archive) = (Cluster::start(1, ""), Archive { target: "archive".to_owned(), variables: Vec::new() });
+    let cluster = Cluster::start(1, "");
+    let archive = Archive { target: "archive".to_owned(), variables: Vec::new() };
     cluster.ios(&["put", "conf/a", "first"]);
     // The `age-keygen` of most systems cannot make such a key.
     let follow = concat!("backup --follow TARGET --recipient ", include_str!("../post-quantum-recipient"));
@@ -167,9 +170,11 @@ fn frozen_encrypted_backups_are_decrypted() {
 
 #[test]
 fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
-    let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
+    let s3 = S3::start();
+    let cluster = Cluster::start(1, "");
     let mut archive = s3.archive("a+b&ü", format!("https://{}:8443", s3.host));
-    let (dir, store) = ("/a%2Bb%26%C3%BC", client(&cluster));
+    let dir = "/a%2Bb%26%C3%BC";
+    let store = client(&cluster);
     // Fill the first page of the listing with a thousand other objects, so that the backups are on the second page.
     require(&mut s3.curl(&format!("{dir}/[1-1000]"), "-X PUT"));
     archive.expect(&cluster, "put small 1", 0, "");
@@ -199,7 +204,8 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
 /// One follower runs throughout. Its bucket has Object Lock.
 #[test]
 fn an_archive_over_tls_outlives_changes_of_its_key_and_is_restored() {
-    let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
+    let s3 = S3::start();
+    let cluster = Cluster::start(1, "");
     require(&mut s3.curl("-locked", "-X PUT -H x-amz-bucket-object-lock-enabled:true"));
     let rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
     let lock = format!("<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}");
@@ -254,7 +260,8 @@ fn an_archive_over_tls_outlives_changes_of_its_key_and_is_restored() {
 
 #[test]
 fn a_wrong_certificate_key_or_bucket_is_named() {
-    let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
+    let s3 = S3::start();
+    let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     // This user may not create buckets, which SeaweedFS would do unasked.
     s3.set_key("writer", true);
@@ -302,8 +309,10 @@ struct Link {
 
 /// Starts a TCP proxy in front of a port of S3. Returns its address, and the link by which a test cuts its connections.
 fn relay(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
-    let (host, listener) = (s3.host, TcpListener::bind("127.0.0.1:0").unwrap());
-    let (endpoint, shared) = (listener.local_addr().unwrap(), Arc::<Mutex<Link>>::default());
+    let host = s3.host;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = listener.local_addr().unwrap();
+    let shared = Arc::<Mutex<Link>>::default();
     let link = shared.clone();
     thread::spawn(move || {
         for near in listener.incoming().flatten() {
@@ -335,7 +344,8 @@ impl Load {
     fn start(cluster: &Cluster) -> Arc<Self> {
         let shared = Arc::<Self>::default();
         for _ in 0..4 {
-            let (load, store) = (Arc::downgrade(&shared), client(cluster));
+            let load = Arc::downgrade(&shared);
+            let store = client(cluster);
             thread::spawn(move || {
                 while load.upgrade().is_some_and(|load| load.write(&store)) {
                     thread::sleep(Duration::from_millis(25));
@@ -347,8 +357,10 @@ impl Load {
 
     /// Makes one write. Returns whether it succeeded.
     fn write(&self, store: &Store) -> bool {
-        let (_writing, number) = (self.pause.read().unwrap(), self.writes.fetch_add(1, Relaxed));
-        let (key, value) = (format!("key/{}", number % 211), number.to_string());
+        let _writing = self.pause.read().unwrap();
+        let number = self.writes.fetch_add(1, Relaxed);
+        let key = format!("key/{}", number % 211);
+        let value = number.to_string();
         match number % 20 {
             0 => store.range(key).delete().is_ok(),
             1 => store.grant(100 * TIMEOUT).and_then(|lease| store.put_with_lease(key, value, lease)).is_ok(),
@@ -371,16 +383,20 @@ impl Load {
 /// Archives a cluster under faults, destroys it, and restores it. Returns how much was lost: the time from the last
 /// archived change of `counter` to the cluster's destruction.
 fn play_disaster(options: &str) -> Nanos {
-    let (s3, mut cluster) = (S3::start(), Cluster::start(3, ""));
-    let ((endpoint, link), options) = (relay(&s3, 8333), format!("{options} --recipient {}", s3.recipient));
-    let (archive, load) = (s3.archive("ios", format!("http://{endpoint}")), Load::start(&cluster));
+    let s3 = S3::start();
+    let mut cluster = Cluster::start(3, "");
+    let (endpoint, link) = relay(&s3, 8333);
+    let options = format!("{options} --recipient {}", s3.recipient);
+    let archive = s3.archive("ios", format!("http://{endpoint}"));
+    let load = Load::start(&cluster);
     let follower = archive.follow(&cluster, &options);
     let mut moments = load.points_in_time(&cluster).to_vec();
 
     // `ios backup --follow` is killed and restarted. Then the cluster's leader is killed and restarted.
     drop(follower);
     moments.extend(load.points_in_time(&cluster));
-    let (follower, leader) = (archive.follow(&cluster, &options), cluster.leader());
+    let follower = archive.follow(&cluster, &options);
+    let leader = cluster.leader();
     cluster.kill(leader);
     cluster.start_member(leader);
     moments.extend(load.points_in_time(&cluster));

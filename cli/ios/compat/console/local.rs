@@ -57,7 +57,8 @@ fn only_the_first_user_of_the_link_gets_in_and_outlives_the_member() {
 
 #[test]
 fn the_file_with_the_link_is_private_and_goes_with_the_command() {
-    let (cluster, temporary) = (Cluster::start(1, ""), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(1, "");
+    let temporary = tempfile::tempdir().unwrap();
     cluster.leader();
     let mut command = cluster.command(&["ui"]);
     command.env("BROWSER", "true").env("TMPDIR", temporary.path());

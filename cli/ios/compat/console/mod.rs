@@ -85,7 +85,8 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     cluster.ios(&["put", "color", "blue"]);
     let mut browser = Browser::open("about:blank");
     let leader = cluster.leader();
-    let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     browser.visit(&console_of(&cluster, leader));
     browser.expect(".figure", "3 of 3 members up");
     // `new_tab` switches to the new tab, and returns the previous one.
@@ -212,7 +213,8 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     const MARKUP: &str = r#""><img src=x onerror=hacked=1>"#;
     let cluster = Cluster::start(1, "");
     let address = cluster.client_address(cluster.leader());
-    let (script, user_agent) = (format!("<script>hacked=1</script>{MARKUP}"), format!("User-Agent: {MARKUP}\r\n"));
+    let script = format!("<script>hacked=1</script>{MARKUP}");
+    let user_agent = format!("User-Agent: {MARKUP}\r\n");
     let key: String = MARKUP.bytes().map(|byte| format!("%{byte:02x}")).collect();
     let put = |key: &str, value: &[u8]| {
         assert_eq!(send_request(address, &format!("PUT /keys/{key}"), &user_agent, value).0, 200)

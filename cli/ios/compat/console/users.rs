@@ -145,7 +145,8 @@ fn a_certificate_logs_in_and_no_other_site_can_use_it() {
         pk12util -d ~/.pki/nssdb -i root.p12 -W test
     "#;
     tool("pk12util");
-    let (dev, home) = (Dev::start(&["-n", "1", "--tls"]), tempfile::tempdir().unwrap());
+    let dev = Dev::start(&["-n", "1", "--tls"]);
+    let home = tempfile::tempdir().unwrap();
     let mut setup = tool("sh");
     setup.args(["-ec", SETUP, crate::fixture::IOS]).env("HOME", home.path()).current_dir(dev.root());
     assert_success(&setup.output().unwrap());

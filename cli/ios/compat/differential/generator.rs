@@ -102,7 +102,8 @@ impl Generator {
     }
 
     pub fn put(&mut self) -> PutRequest {
-        let (ignore_value, ignore_lease) = (self.one_in(10), self.one_in(10));
+        let ignore_value = self.one_in(10);
+        let ignore_lease = self.one_in(10);
         PutRequest {
             key: self.key(),
             value: self.sometimes(if ignore_value { 10 } else { 1 }, |this| this.pick(&VALUES).into()),

@@ -123,7 +123,8 @@ impl Comparison {
     #[track_caller]
     fn assert_same<T: PartialEq + Debug>(&self, request: &impl Debug, ios: &T, etcd: &T) {
         let truncated = |value: &dyn Debug| format!("{value:?}").chars().take(8000).collect::<String>();
-        let (calls, Generator { revision, compacted_revision, .. }) = (self.calls, &self.generator);
+        let calls = self.calls;
+        let Generator { revision, compacted_revision, .. } = &self.generator;
         assert!(
             ios == etcd,
             "call {calls}, revision {revision}, compacted at {compacted_revision}\nrequest: {}\nIos:  {}\netcd: {}",
@@ -389,7 +390,8 @@ fn assert_listed(observed: BTreeMap<&'static str, usize>, heading: &str) {
 
 #[test]
 fn ios_and_etcd_differ_only_in_the_listed_ways() {
-    let (requests, seed) = (env_number("IOS_DIFFERENTIAL_REQUESTS", 2000), env_number("IOS_DIFFERENTIAL_SEED", 1));
+    let requests = env_number("IOS_DIFFERENTIAL_REQUESTS", 2000);
+    let seed = env_number("IOS_DIFFERENTIAL_SEED", 1);
     let (mut comparison, _servers) = Comparison::start(seed);
     let idle = comparison.begin_idle_streams();
     comparison.check_first_compaction();

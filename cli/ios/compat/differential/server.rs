@@ -41,7 +41,8 @@ impl Server {
         let mut call = self.open(method);
         requests.iter().for_each(|request| call.send(request));
         call.close();
-        let (mut responses, started_at) = (Vec::new(), Instant::now());
+        let mut responses = Vec::new();
+        let started_at = Instant::now();
         loop {
             match call.poll_next()? {
                 Poll::Ready(Some(response)) => responses.push(response),

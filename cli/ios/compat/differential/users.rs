@@ -102,7 +102,8 @@ impl Comparison {
     }
 
     fn is_empty_in_ios(&mut self, id: i64) -> bool {
-        let (user, request) = (self.users.current, pb::LeaseTimeToLiveRequest { id, keys: true });
+        let user = self.users.current;
+        let request = pb::LeaseTimeToLiveRequest { id, keys: true };
         self.act_as(ROOT);
         let replies = self.servers[0].call::<pb::LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", &[request]);
         self.act_as(user);
@@ -117,7 +118,8 @@ impl Comparison {
         requests: &[impl Message],
         results: &mut [Result<Vec<R>, CallError>; 2],
     ) {
-        let (user, denied) = (self.users.current, results.each_ref().map(is_denied));
+        let user = self.users.current;
+        let denied = results.each_ref().map(is_denied);
         let leases = Vec::from_iter(requests.iter().flat_map(|request| used_leases(method, request)));
         if user != ROOT {
             self.users.verdicts.entry(method.to_owned()).or_default()[usize::from(denied[0])] += 1;
@@ -209,7 +211,8 @@ impl Comparison {
 
     /// Sends a random request about users or roles. The request changes nothing unless the current user is `root`.
     fn random_management(&mut self) {
-        let (user, role) = (self.generator.pick(&USERS[1..]).to_owned(), self.generator.pick(&ROLES));
+        let user = self.generator.pick(&USERS[1..]).to_owned();
+        let role = self.generator.pick(&ROLES);
         match self.generator.below(40) {
             0..8 => _ = self.manage("UserGrantRole", &pb::AuthUserGrantRoleRequest { user, role: role.into() }),
             8..13 => {
@@ -226,7 +229,8 @@ impl Comparison {
             _ => {
                 let [ios, etcd] = self.permissions(role);
                 self.assert_same(&role, &ios, &etcd);
-                let (granted, new) = (etcd.unwrap_or_default(), self.generator.permission());
+                let granted = etcd.unwrap_or_default();
+                let new = self.generator.permission();
                 // Roles keep about three permissions each.
                 match granted.get(self.generator.below(6) as usize) {
                     Some(old) => self.revoke_permission(role, old.clone()),
@@ -310,7 +314,8 @@ impl Comparison {
 
 #[test]
 fn authorization_differs_from_etcd_only_as_documented() {
-    let (requests, seed) = (env_number("IOS_DIFFERENTIAL_REQUESTS", 1000), env_number("IOS_DIFFERENTIAL_SEED", 1));
+    let requests = env_number("IOS_DIFFERENTIAL_REQUESTS", 1000);
+    let seed = env_number("IOS_DIFFERENTIAL_SEED", 1);
     let (mut comparison, _servers) = Comparison::start(seed);
     comparison.turn_on_authentication();
     let mut streams = [ROOT, 1, 2, 3].map(|user| {

@@ -42,7 +42,8 @@ fn revision_of(event: &Event) -> i64 {
 
 impl Stream {
     pub fn open(server: &mut Server) -> Self {
-        let (call, control_responses) = (server.open("Watch/Watch"), VecDeque::new());
+        let call = server.open("Watch/Watch");
+        let control_responses = VecDeque::new();
         Self {
             call,
             control_responses,
@@ -73,7 +74,8 @@ impl Stream {
     }
 
     fn on_response(&mut self, mut response: WatchResponse) {
-        let (id, revision) = (response.watch_id, response.header.unwrap().revision);
+        let id = response.watch_id;
+        let revision = response.header.unwrap().revision;
         if response.created || response.canceled {
             self.watch_revisions.remove(&id);
             normalize_identity(&mut response.header);
@@ -122,7 +124,8 @@ impl Comparison {
     }
 
     pub fn create_watch(&mut self, create: &WatchCreateRequest) {
-        let (request, start) = (RequestUnion::CreateRequest(create.clone()), create.start_revision);
+        let request = RequestUnion::CreateRequest(create.clone());
+        let start = create.start_revision;
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
         let created = self.compare_control(&request);
         if created.canceled {

@@ -29,7 +29,8 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// The exit code, the output, and the time that the run takes.
 fn run(options: &str, script: &str) -> (i32, String, Duration) {
-    let (directory, started) = (tempfile::tempdir().unwrap(), Instant::now());
+    let directory = tempfile::tempdir().unwrap();
+    let started = Instant::now();
     let mut command = with_script(directory.path(), options, script);
     command.env("PATH", search_path()).env("NODE_PATH", format!("{ROOT}/target/etcd3/node_modules"));
     let (code, printed) = code_and_text(command.env("PYTHONDONTWRITEBYTECODE", "1").current_dir(&directory));
@@ -95,7 +96,8 @@ fn release_the_repaired_twins_pass_with_ten_seeds() {
 #[test]
 fn release_the_recipes_pass_with_ten_seeds() {
     let examples = format!("{ROOT}/docs/examples");
-    let (python, node) = (format!("python3 {examples}/python/example.py"), format!("node {examples}/node/example.js"));
+    let python = format!("python3 {examples}/python/example.py");
+    let node = format!("node {examples}/node/example.js");
     for example in [python, node, GO_PROGRAM.display().to_string()] {
         let script = format!(
             "hold() {{ until {example} lock job 8 >> steps 2> errors$1; do grep ' lost' errors$1 || exit; done; }}

@@ -55,7 +55,8 @@ struct Client {
 
 impl Client {
     fn command(&self, method: &str, path: &str, body: &str) -> Command {
-        let (mut command, url) = (tool(&self.program[0]), format!("{}{path}", self.url));
+        let mut command = tool(&self.program[0]);
+        let url = format!("{}{path}", self.url);
         command.args(&self.program[1..]);
         if self.program[0] != "curl" {
             command.args([method, &url, body]).args(&self.certificate_files);
@@ -110,7 +111,8 @@ fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
 
 /// The clients to compare. The first one speaks HTTP/1.1 without TLS.
 fn clients(cluster: &Cluster, certificate_files: &[String]) -> Vec<Client> {
-    let (plain, tls) = (format!("http://{}", cluster.http_address(0)), format!("https://{}", cluster.etcd_address(0)));
+    let plain = format!("http://{}", cluster.http_address(0));
+    let tls = format!("https://{}", cluster.etcd_address(0));
     let client = |program: &[&str], url: &String, version| {
         let program = program.iter().map(ToString::to_string).collect();
         Client { program, url: url.clone(), version, certificate_files: certificate_files.to_vec() }

@@ -65,7 +65,8 @@ fn maintenance_page_replaces_two_members() {
     let [join, change] = claimed("docs/operations/maintenance.md");
     let mut site = Site::with_cluster();
     for id in [3, 4] {
-        let (mut machine, host) = (Terminal::open(&site.network), format!("10.0.0.{}", id + 1));
+        let mut machine = Terminal::open(&site.network);
+        let host = format!("10.0.0.{}", id + 1);
         let member = format!("[[member]]\nid = {id}\npeer = \"{host}:7100\"\nclient = \"{host}:7200\"\n");
         machine.write("ios.toml", &format!("[tls]\ninsecure = true\n{}{member}", configuration()));
         machine.run(&format!("{SLOW_ELECTIONS}; ip address add {host}/24 dev bridge0"));

@@ -102,7 +102,8 @@ fn release_patroni_fails_over() {
     tool("patroni");
     let [first, second, failover] = claimed("docs/recipes/kubernetes.md");
     let network = Network::enter();
-    let (mut cluster, mut terminal) = (Terminal::open(&network), Terminal::open_as_nobody(&network));
+    let mut cluster = Terminal::open(&network);
+    let mut terminal = Terminal::open_as_nobody(&network);
     cluster.start_cluster();
     cluster.elect_n0();
     let page = read("docs/recipes/kubernetes.md");

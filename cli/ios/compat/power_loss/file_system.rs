@@ -107,7 +107,8 @@ impl FileSystem {
 
     /// Everything that can be reached from the root.
     pub fn image(&self) -> Image {
-        let (mut image, mut directories) = (Image::new(), vec![(PathBuf::new(), ROOT)]);
+        let mut image = Image::new();
+        let mut directories = vec![(PathBuf::new(), ROOT)];
         while let Some((path, directory)) = directories.pop() {
             for (name, inode) in self.names.get(&directory).into_iter().flatten() {
                 if self.directories.contains(inode) {
@@ -136,7 +137,8 @@ pub fn write_image(root: &Path, image: &Image) {
 
 /// The content of the real directory `root`.
 pub fn read_image(root: &Path) -> Image {
-    let (mut image, mut directories) = (Image::new(), vec![root.to_owned()]);
+    let mut image = Image::new();
+    let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
             let content = path.is_file().then(|| fs::read(&path).unwrap());

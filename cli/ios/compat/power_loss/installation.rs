@@ -33,7 +33,8 @@ fn outline(image: &Image) -> Vec<String> {
 
 /// Verifies every state, and returns the last one of each outline.
 fn states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<Image> {
-    let (mut distinct, mut count) = (BTreeMap::new(), 0);
+    let mut distinct = BTreeMap::new();
+    let mut count = 0;
     assert_safe(recording, |root, facts| {
         let image = read_image(root);
         distinct.insert(outline(&image), image);
@@ -85,7 +86,8 @@ fn a_join_goes_on() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     machine.cluster.start_member(0);
     put(&mut machine.client(), "a", &value_of("a"));
-    let (id, leader) = (machine.cluster.add_machine(), machine.cluster.client_address(0).to_string());
+    let id = machine.cluster.add_machine();
+    let leader = machine.cluster.client_address(0).to_string();
     let mut join = machine.command(&["serve", "--until-eof", "--id", "1", "--join", &leader]);
     let await_data = |cluster: &Cluster| {
         eventually("the member has the data", || cluster.status(id).is_some_and(|status| status.revision.0 == 2));
@@ -129,10 +131,12 @@ fn a_restore_goes_on() {
 #[test]
 fn a_restore_for_ios_etcd_goes_on() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
-    let (backup, data) = (machine.backup(), machine.root.join(DATA));
+    let backup = machine.backup();
+    let data = machine.root.join(DATA);
     let mut restore = machine.command(&["restore", &backup, "--for-etcd"]);
     recording.run(&restore, DONE);
-    let (staged, complete) = (read_image(&machine.root), fs::read(Directory::backup_path(&data)).unwrap());
+    let staged = read_image(&machine.root);
+    let complete = fs::read(Directory::backup_path(&data)).unwrap();
     let has_backup = |root: &Path| fs::read(Directory::backup_path(&root.join(DATA))).is_ok_and(|it| it == complete);
     let is_unstaged = |root: &Path, facts: &[&str]| facts.is_empty() && is_blank(root);
     for image in states(&recording, |root, facts| require(has_backup(root) || is_unstaged(root, facts), "no backup")) {
@@ -143,8 +147,9 @@ fn a_restore_for_ios_etcd_goes_on() {
 
     write_image(&machine.root, &staged);
     recording.skip_crash_points();
-    let (client, peer, mut etcd) =
-        (machine.cluster.client_address(0), machine.cluster.peer_address(0), Command::new("env"));
+    let client = machine.cluster.client_address(0);
+    let peer = machine.cluster.peer_address(0);
+    let mut etcd = Command::new("env");
     clean(&mut etcd);
     etcd.args(["IOS_JOURNAL_SEGMENT_BYTES=20480", "IOS_JOURNAL_SEGMENT_RECORDS=8", IOS, "etcd", "--data-dir"])
         .arg(&data);

@@ -76,7 +76,8 @@ impl Machine {
 
     /// Starts the member, writes `count` keys, and stops it. Records each key as acknowledged once its write returns.
     fn serve(&self, recording: &mut Recording, prefix: &str, count: usize) {
-        let (mut member, mut client) = (self.start(), self.client());
+        let mut member = self.start();
+        let mut client = self.client();
         for key in (0..count).map(|number| format!("{prefix}{number}")) {
             put(&mut client, &key, &value_of(&key));
             member.acknowledge(&key);
@@ -128,7 +129,8 @@ fn open(root: &Path) -> Result<Directory, String> {
 fn require_keys(root: &Path, configured: &Configuration, keys: &[&str]) -> Result<(), String> {
     let mut directory = open(root)?;
     let mut options = Options::default();
-    (options.journal.segment_bytes, options.journal.segment_records) = (1 << 16, 64);
+    options.journal.segment_bytes = 1 << 16;
+    options.journal.segment_records = 64;
     let mut cluster: RamCluster<Store> =
         RamCluster::formatted(directory.genesis(configured), options, Store::default(), ());
     let files = directory.files().unwrap().into_iter().map(|(file, size)| DiskAction::Create {
@@ -228,7 +230,9 @@ fn a_sealed_member_keeps_its_data_and_never_starts_again() {
 fn a_backup_replaces_the_old_backup_atomically() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     machine.cluster.start_member(0);
-    let (mut client, file, mut versions) = (machine.client(), machine.root.join("backup"), vec![None]);
+    let mut client = machine.client();
+    let file = machine.root.join("backup");
+    let mut versions = vec![None];
     for key in ["a", "b"] {
         put(&mut client, key, &value_of(key));
         recording.run(&machine.cluster.command(&["backup", file.to_str().unwrap()]), DONE);
@@ -272,7 +276,8 @@ fn a_new_member_keeps_its_genesis_and_is_joining_until_it_votes() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     machine.cluster.start_member(0);
     machine.cluster.leader();
-    let (id, leader) = (machine.cluster.add_machine(), machine.cluster.client_address(0).to_string());
+    let id = machine.cluster.add_machine();
+    let leader = machine.cluster.client_address(0).to_string();
     let mut member = Running::start(&machine.command(&["serve", "--until-eof", "--id", "1", "--join", &leader]));
     eventually("the member has joined", || machine.cluster.status(id).is_some_and(|status| status.leader.is_some()));
     member.acknowledge("the new member may become a voter");
@@ -310,7 +315,8 @@ fn new_segments_and_backups_are_synced_in_chunks() {
 #[test]
 fn an_idle_member_syncs_its_directory() {
     let (machine, mut recording) = Machine::formatted(SMALL_FILES);
-    let (member, data) = (machine.start(), Directory::disk_path(&machine.root.join(DATA)));
+    let member = machine.start();
+    let data = Directory::disk_path(&machine.root.join(DATA));
     let syncs_at_start = member.syncs_of(&data);
     eventually("the member syncs its directory again", || member.syncs_of(&data) > syncs_at_start);
     recording.finish(member);

@@ -163,7 +163,8 @@ impl Recording {
                 change_parent(self, path, link_new(path));
             }
             ("unlink" | "unlinkat", [path]) => {
-                let (removed, parent) = (self.inode(path), self.inode(path.parent().unwrap()));
+                let removed = self.inode(path);
+                let parent = self.inode(path.parent().unwrap());
                 self.changes.iter_mut().filter(|it| it.settled_by == removed).for_each(|it| it.settled_by = parent);
                 change_parent(self, path, Effect::Unlink(name(path)));
             }
@@ -203,7 +204,8 @@ impl Recording {
 
     fn push(&mut self, call: &Call, path: &Path, inode: Inode, effect: Effect) -> &mut Change {
         self.page_cache.apply(inode, &effect, Survival::Kept);
-        let (thread, description) = (call.thread, format!("{} {}", call.name, path.display()));
+        let thread = call.thread;
+        let description = format!("{} {}", call.name, path.display());
         self.changes.push(Change {
             inode,
             settled_by: inode,
@@ -281,7 +283,8 @@ impl Recording {
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
         let bad_state = self.crash_points().into_iter().find_map(|at| {
             let acknowledged = self.acknowledgements.iter().filter(|(position, _)| *position <= at);
-            let (facts, unsynced): (Vec<_>, _) = (acknowledged.map(|(_, fact)| &fact[..]).collect(), self.unsynced(at));
+            let facts: Vec<_> = acknowledged.map(|(_, fact)| &fact[..]).collect();
+            let unsynced = self.unsynced(at);
             let mut seen = BTreeSet::new();
             survival_patterns(unsynced.len(), at as u64).into_iter().find_map(|pattern| {
                 let survivals = unsynced.iter().copied().zip(pattern).collect();

@@ -40,12 +40,15 @@ pub fn traced(program: &Command, trace: &Path) -> Command {
 
 /// Returns the calls in the order in which they ended. `position` is the byte position at which `trace` begins.
 pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
-    let (mut calls, mut unfinished) = (Vec::new(), BTreeMap::new());
+    let mut calls = Vec::new();
+    let mut unfinished = BTreeMap::new();
     for line in trace.lines() {
-        let (line_start, ended_at) = (position, position + line.len());
+        let line_start = position;
+        let ended_at = position + line.len();
         position = ended_at + 1;
         let (thread, text) = line.split_once(' ').expect("a line begins with a thread id");
-        let (thread, text) = (thread.parse().unwrap(), text.trim_start());
+        let thread = thread.parse().unwrap();
+        let text = text.trim_start();
         if let Some(head) = text.strip_suffix(" <unfinished ...>") {
             unfinished.insert(thread, (line_start, head));
             continue;
@@ -74,7 +77,8 @@ impl Call {
 
     /// The path arguments. Each is resolved against the directory descriptor that precedes it, if any.
     pub fn paths(&self) -> Vec<PathBuf> {
-        let (mut paths, mut directory) = (Vec::new(), PathBuf::new());
+        let mut paths = Vec::new();
+        let mut directory = PathBuf::new();
         for argument in self.arguments.split(", ") {
             if let Some((_, path)) = argument.split_once('<') {
                 directory = decode_path(path.split_once('>').unwrap().0);

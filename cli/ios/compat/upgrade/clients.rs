@@ -194,11 +194,13 @@ pub fn send_etcd_transaction(cluster: &Cluster, id: u8) {
 
 /// Calls a method of etcd's service `KV` in JSON, as the user `app`.
 fn post(cluster: &Cluster, id: u8, method: &str, body: &Value) -> Value {
-    let (address, [ca, certificate, key]) = (cluster.members.get(id).client, ROOT_FILES.map(|it| cluster.path(it)));
+    let address = cluster.members.get(id).client;
+    let [ca, certificate, key] = ROOT_FILES.map(|it| cluster.path(it));
     let config = tls::client_config(&ca, Some((&certificate, &key)), b"http/1.1").unwrap();
     let session = tls::connect(config.into(), &address.to_string()).unwrap();
     let mut stream = rustls::StreamOwned::new(session, connect(address));
-    let (body, login) = (body.to_string(), STANDARD.encode(format!("app:{PASSWORD}")));
+    let body = body.to_string();
+    let login = STANDARD.encode(format!("app:{PASSWORD}"));
     let headers = format!("Host: {address}\r\nAuthorization: Basic {login}\r\nConnection: close");
     let request = format!("POST /v3/kv/{method} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).unwrap();

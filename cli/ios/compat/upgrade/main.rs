@@ -77,7 +77,8 @@ fn assert_permissions(cluster: &Cluster) {
 
 #[test]
 fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
-    let (old, new) = (&old_binary(), Path::new(IOS));
+    let old = &old_binary();
+    let new = Path::new(IOS);
     let mut cluster = start_old_cluster(old);
     let clients = Clients::start(&cluster, old);
     // A rollback must work until the cluster version is raised, even after all members have run the new binary.
@@ -98,7 +99,8 @@ fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
 
 #[test]
 fn a_backup_of_the_old_version_is_restored() {
-    let (old, new) = (&old_binary(), Path::new(IOS));
+    let old = &old_binary();
+    let new = Path::new(IOS);
     let cluster = start_old_cluster(old);
     (0..3).for_each(|id| send_etcd_transaction(&cluster, id));
     cluster.ios(old, "put app/leased value --ttl 1h");

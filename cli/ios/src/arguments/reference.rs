@@ -70,7 +70,8 @@ type Described = BTreeMap<(String, String), String>;
 /// Lists the arguments of a command. For an option that an earlier command describes, it links to that command.
 fn arguments(path: &str, command: &Command, described: &mut Described) -> String {
     let is_listed = |it: &&Arg| !it.is_hide_set() && !["help", "version"].contains(&it.get_id().as_str());
-    let (mut text, mut shared) = (String::new(), BTreeMap::<String, Vec<String>>::new());
+    let mut text = String::new();
+    let mut shared = BTreeMap::<String, Vec<String>>::new();
     for argument in command.get_arguments().filter(is_listed) {
         let (name, meaning) = describe(argument);
         let first = described.entry((name.clone(), meaning.clone())).or_insert_with(|| path.to_owned());
@@ -142,7 +143,9 @@ fn shell_commands(line: &str) -> Vec<Vec<OsString>> {
         let (inner, after) = rest.split_once(')').unwrap();
         return [shell_commands(inner), shell_commands(&format!("{before}1{after}"))].concat();
     }
-    let (mut commands, mut word, mut is_quoted) = (vec![Vec::new()], String::new(), false);
+    let mut commands = vec![Vec::new()];
+    let mut word = String::new();
+    let mut is_quoted = false;
     for character in line.chars().chain([' ']) {
         if character == '\'' {
             is_quoted = !is_quoted;

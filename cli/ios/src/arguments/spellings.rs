@@ -163,7 +163,8 @@ fn applies_to(command: &str, commands: &str) -> bool {
 
 /// If `words` begin with the pattern, returns its placeholders, each with the text that it matched.
 fn match_pattern<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec<(&'static str, &'w [u8])>> {
-    let (mut words, mut captures) = (words.iter().map(|word| word.as_bytes()), Vec::new());
+    let mut words = words.iter().map(|word| word.as_bytes());
+    let mut captures = Vec::new();
     for part in pattern.split(' ') {
         let word = words.next()?;
         if !part.starts_with(char::is_uppercase) {

@@ -233,7 +233,8 @@ fn options_of(command: &clap::Command) -> Vec<&str> {
 
 fn check_help_below(path: &str, parent: &clap::Command, global: &[&str]) {
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
-        let (path, own) = (format!("{path} {}", command.get_name()), options_of(command));
+        let path = format!("{path} {}", command.get_name());
+        let own = options_of(command);
         let bare = command.is_arg_required_else_help_set().then(|| path.clone());
         for line in [format!("{path} -h"), format!("{path} --help"), format!("help {path}")].into_iter().chain(bare) {
             let help = help_of(&format!("ios {line}"));
@@ -249,7 +250,8 @@ fn check_help_below(path: &str, parent: &clap::Command, global: &[&str]) {
 #[test]
 fn help_of_a_command_lists_its_own_options_and_points_to_the_global_ones() {
     let program = Arguments::command();
-    let (global, help) = (options_of(&program), help_of("ios --help"));
+    let global = options_of(&program);
+    let help = help_of("ios --help");
     assert!(global.iter().all(|option| lists(&help, option)), "{help}");
     check_help_below("", &program, &global);
     assert!(lists(&help_of("ios tls renew --help"), "dir"), "`ios --help` lacks the options of `ios tls`");

@@ -49,17 +49,22 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
 
 fn inspect_directory(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
     let Inspection { backups: plain_backups, timelines, corruption } = archive.inspect()?;
-    let (mut text, mut backups) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut backups = Vec::new();
     for PlainBackup { name, head, keys } in plain_backups {
         text += &format!("backup    {name}: revision {}, {keys} keys\n", head.revision);
         backups.push(json!({ "file": name, "time": head.time, "revision": head.revision.0, "keys": keys }));
     }
-    let (mut report, mut has_gaps) = (json!({ "backups": backups }), false);
+    let mut report = json!({ "backups": backups });
+    let mut has_gaps = false;
     let mut archives = Vec::new();
     for (catalog, intact) in timelines {
-        let (cluster, bases, segments) = (catalog.cluster, catalog.bases.len(), catalog.segments.len());
+        let cluster = catalog.cluster;
+        let bases = catalog.bases.len();
+        let segments = catalog.segments.len();
         text += &format!("cluster   {cluster}\narchive   {bases} bases, {segments} segments\n");
-        let (covered, gaps) = (intact.covered(), intact.gaps());
+        let covered = intact.covered();
+        let gaps = intact.gaps();
         for (number, period) in covered.iter().enumerate() {
             text += &format!("covers    {period}\n");
             text.extend(gaps.get(number).map(|gap| format!("gap       {gap}\n")));

@@ -35,7 +35,9 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     }
     let path = arguments.file.as_deref().expect("there is a file or a subcommand");
     let &Backup { stale, every, keep, warn_after, flush_every, keep_for, .. } = arguments;
-    let (cluster, client, recipients) = (global.cluster(), client_options(), arguments.recipient.clone());
+    let cluster = global.cluster();
+    let client = client_options();
+    let recipients = arguments.recipient.clone();
     let job = Job {
         cluster,
         client,

@@ -52,7 +52,8 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let origin = iosdb_server::restore(&data, id, &config.configuration, state, policy)
         .map_err(|error| write_error(error, global, &data))?;
     report_owner(&data);
-    let (config_file, listen) = (global.config.as_deref(), Listen::default());
+    let config_file = global.config.as_deref();
+    let listen = Listen::default();
     let command = ServeCommand { id, config: config_file, data: &data, listen: &listen, log: None };
     let restored_keys = if arguments.drop_leases { keys - leased_keys } else { keys };
     notice(format_args!("restored {id} of a new cluster with {restored_keys} keys, as of revision {}", head.revision));
@@ -120,7 +121,8 @@ fn write_error(error: ServerError, global: &Global, data: &Path) -> CommandError
 fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandError> {
     let archive = arguments.identity.open(&arguments.file)?;
     let backup = archive.state_at(arguments.at.map(Into::into))?;
-    let (Contents { keys, leases, .. }, revision) = (Contents::of(&backup.state), backup.head.revision);
+    let Contents { keys, leases, .. } = Contents::of(&backup.state);
+    let revision = backup.head.revision;
     let source = describe(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);
     etcd_data::stage(data, backup, archive.configuration)?;
     notice(format_args!("restored {keys} keys and {leases} leases, as of revision {revision}\n{source}"));

@@ -124,7 +124,9 @@ fn lease(number: u32) -> LeaseId {
 impl Worker {
     fn new(background: BackgroundLoad, mut driver: Driver) -> Self {
         let started_at = driver.now();
-        let (writes, early_events, pending_writes) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let writes = BTreeMap::new();
+        let early_events = BTreeMap::new();
+        let pending_writes = BTreeSet::new();
         Self { background, driver, started_at, writes, early_events, pending_writes, event_latency: histogram() }
     }
 
@@ -134,7 +136,8 @@ impl Worker {
         self.started_at = self.driver.now();
         // The send cannot fail, because `start` is waiting for it.
         let _ = ready.send(());
-        let (mut refresh_at, mut write_at) = (self.started_at + REFRESH_INTERVAL, self.started_at);
+        let mut refresh_at = self.started_at + REFRESH_INTERVAL;
+        let mut write_at = self.started_at;
         while !stop.load(Ordering::Relaxed) {
             let now = self.driver.now();
             if now >= refresh_at {
@@ -242,7 +245,8 @@ impl Worker {
         self.execute(count, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH_INTERVAL.times(2) }])?;
         let keys: Vec<Vec<u8>> = (0..count).map(|number| key("leased", number)).collect();
         self.execute(count, |number| {
-            let (key, lease) = (&keys[number as usize], PutLease::To(lease(number)));
+            let key = &keys[number as usize];
+            let lease = PutLease::To(lease(number));
             vec![Operation::Put(Put { key, value: Some(b""), lease, previous: false })]
         })?;
         Ok(())
@@ -265,7 +269,9 @@ impl Worker {
         count: u32,
         request: impl Fn(u32) -> Vec<Operation<'a>>,
     ) -> Result<Revision, CommandError> {
-        let (mut sent, mut completed, mut highest) = (0, 0, Revision(0));
+        let mut sent = 0;
+        let mut completed = 0;
+        let mut highest = Revision(0);
         while completed < count {
             while sent < count && ((sent - completed) as usize) < IN_FLIGHT_MAX {
                 self.submit(&request(sent));

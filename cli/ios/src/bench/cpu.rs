@@ -118,7 +118,9 @@ fn listening_sockets() -> BTreeMap<SocketAddr, u64> {
 fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
     const LISTENING: &str = "0A";
     let fields: Vec<&str> = line.split_whitespace().collect();
-    let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+    let local = fields.get(1)?;
+    let state = fields.get(3)?;
+    let inode = fields.get(9)?;
     if *state != LISTENING {
         return None;
     }

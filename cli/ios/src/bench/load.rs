@@ -133,7 +133,8 @@ fn run_requests(
     mut request: impl FnMut(u64) -> (ExecutionMode, Bytes),
 ) -> Result<(), CommandError> {
     let concurrency = u64::from(plan.sessions().0 * CLIENTS_PER_SESSION);
-    let (mut submitted, mut completed) = (0, 0);
+    let mut submitted = 0;
+    let mut completed = 0;
     while completed < count {
         while submitted < count && submitted - completed < concurrency {
             let deadline = driver.now() + plan.timeout;

@@ -69,7 +69,8 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
 fn background_load(bench: &BenchRun, workload: &Workload) -> Option<BackgroundLoad> {
     let window = if let Length::Time(window) = workload.length { window } else { Nanos::ZERO };
     let refresh_duration = bench.load.warm_up + Nanos(window.0 / 2);
-    let (watches, leases) = (bench.watches, bench.leases);
+    let watches = bench.watches;
+    let leases = bench.leases;
     (watches + leases > 0).then_some(BackgroundLoad {
         watches,
         watched_writes_per_second: bench.watched_writes,

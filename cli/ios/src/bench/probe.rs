@@ -51,7 +51,8 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     } else {
         None
     };
-    let (endpoints, client_error) = (endpoints(&global)?, |error| CommandError::system("run a client", error));
+    let endpoints = endpoints(&global)?;
+    let client_error = |error| CommandError::system("run a client", error);
     check_ports(&endpoints)?;
     // A `Store` would add the hand-over to its thread to each latency.
     let mut driver = Driver::new(&endpoints, client_options().into()).map_err(client_error)?.with_tls(tls());

@@ -59,7 +59,8 @@ pub fn run(
         measurement.kbps(),
         measurement.window.0 as f64 / 1e9
     ));
-    let (not_done, unknown) = (&measurement.not_done, &measurement.unknown);
+    let not_done = &measurement.not_done;
+    let unknown = &measurement.unknown;
     add_line(format!("done {}, not done {}, unknown {}", measurement.done(), not_done.count, unknown.count));
     for (outcome, failures) in [("not done", not_done), ("unknown", unknown)] {
         if let Some(why) = &failures.last_reason {

@@ -35,7 +35,10 @@ impl Schedule {
     pub fn record_send(&mut self) {
         match self {
             Schedule::Closed { idle_clients, .. } => drop(idle_clients.pop_front()),
-            Schedule::Open { next, idle_clients, .. } => (*next, *idle_clients) = (*next + 1, *idle_clients - 1),
+            Schedule::Open { next, idle_clients, .. } => {
+                *next = *next + 1;
+                *idle_clients = *idle_clients - 1;
+            }
         }
     }
 

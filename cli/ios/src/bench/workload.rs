@@ -49,7 +49,9 @@ pub enum Length {
 
 impl Default for Workload {
     fn default() -> Self {
-        let (keys, key_size, value_size) = (10_000, 16, 64);
+        let keys = 10_000;
+        let key_size = 16;
+        let value_size = 64;
         Self { reads: 0, interval: Nanos::ZERO, keys, key_size, value_size, length: Length::Time(Nanos::secs(6)) }
     }
 }
@@ -244,7 +246,8 @@ mod tests {
     fn requests_have_the_configured_sizes_and_read_share() {
         let workload = Workload { reads: 25, keys: 10, key_size: 9, value_size: 3, ..Workload::default() };
         let mut requests = RequestGenerator::new(&workload);
-        let (mut reads, mut keys) = (0, std::collections::BTreeSet::new());
+        let mut reads = 0;
+        let mut keys = std::collections::BTreeSet::new();
         for _ in 0..1000 {
             let (is_read, request) = requests.next_request();
             let (key, value) = match List::new(&request).items().next().unwrap() {

@@ -225,7 +225,8 @@ fn send_stdin(socket: &UnixStream) -> io::Result<()> {
         true => File::open("/dev/null")?.into(),
         false => io::stdin().as_fd().try_clone_to_owned()?,
     };
-    let (descriptors, mut space) = ([stdin.as_fd()], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let descriptors = [stdin.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)), "the buffer has room for one descriptor");
     sendmsg(socket, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;

@@ -79,7 +79,8 @@ pub fn descendants(spared: &[Process]) -> Vec<Process> {
 /// kernel.
 pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, report: impl FnOnce(String)) {
     let mut clock = Clock::default();
-    let (report_at, mut report) = (clock.now() + KILL_TIMEOUT, Some(report));
+    let report_at = clock.now() + KILL_TIMEOUT;
+    let mut report = Some(report);
     loop {
         let processes = descendants(spared);
         processes.iter().for_each(|process| _ = kill_process(process.pid, Signal::KILL));

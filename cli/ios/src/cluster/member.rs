@@ -120,7 +120,8 @@ pub struct Move {
 }
 
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
-    let (mut operator, timeout) = (global.cluster().operator()?, global.cluster().member_timeout());
+    let mut operator = global.cluster().operator()?;
+    let timeout = global.cluster().member_timeout();
     operator.on_wait(|why| notice(format_args!("waiting, up to --timeout: {why}")));
     let (edit, force) = match command.clone() {
         MemberCommand::Ls => return list(global, &operator.membership()?),
@@ -181,8 +182,8 @@ impl Reserve {
             if is_wildcard(&peer) {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
             }
-            let (role, zone) =
-                (self.placement.role(global, membership, *id)?, self.placement.zone.clone().unwrap_or_default());
+            let role = self.placement.role(global, membership, *id)?;
+            let zone = self.placement.zone.clone().unwrap_or_default();
             let addresses = Addresses { peer: Some(peer), zone, ..Addresses::default() };
             edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote, role });
         }
@@ -267,7 +268,8 @@ fn rows<'a>(
 
 impl Row<'_> {
     fn cells(&self) -> Vec<String> {
-        let (addresses, silent) = (self.addresses, self.disk.and_then(|disk| disk.silent));
+        let addresses = self.addresses;
+        let silent = self.disk.and_then(|disk| disk.silent);
         let disk = self.disk.map_or_else(|| "-".to_owned(), |disk| short_nonce(disk.nonce));
         let last_contact = silent.map(|silent| match silent.0 / Nanos::secs(1).0 {
             0 => "now".to_owned(),

@@ -54,7 +54,8 @@ impl NewPlacement {
     pub fn role(&self, global: &Global, membership: &Membership, id: NodeId) -> Result<ConfiguredRole, CommandError> {
         let reserved = membership.reservations.get(&id).map(|reservation| reservation.role);
         let configured = || {
-            let (cluster, address) = (global.cluster(), membership.learners.get(&id)?.addresses.client.as_ref()?);
+            let cluster = global.cluster();
+            let address = membership.learners.get(&id)?.addresses.client.as_ref()?;
             let report = query_report(cluster.at(address), cluster.member_timeout());
             let report = report.inspect_err(|why| notice(format_args!("warning: {id} does not tell its role: {why}")));
             Some(report.ok()?.host.configured_role).filter(|role| *role != ConfiguredRole::Voter)

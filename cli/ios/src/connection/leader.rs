@@ -50,7 +50,8 @@ impl Leader {
 /// Sends `request` to the leader, and returns its answer. While members answer but none leads, the search is repeated
 /// until the timeout. That is safe, because a refused request has no effect.
 pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientResponse), CommandError> {
-    let (mut clock, timeout) = (Clock::default(), global.timeout);
+    let mut clock = Clock::default();
+    let timeout = global.timeout;
     let started = clock.now();
     let not_found = |why: Unreachable| CommandError::unreachable("no leader was found; ", why);
     let endpoints = endpoints(global)?;
@@ -60,7 +61,8 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
             .map(|(connection, node)| Leader { node, connection })
     };
     loop {
-        let (mut errors, mut race) = (MemberErrors::default(), Race::new(endpoints.clone(), find));
+        let mut errors = MemberErrors::default();
+        let mut race = Race::new(endpoints.clone(), find);
         let is_rejection = |error: &MemberError| matches!(error, MemberError::Refused(_));
         while let Some((endpoint, found)) = race.next() {
             let error = match found.map(|mut leader| (leader.follow_and_ask(request), leader)) {

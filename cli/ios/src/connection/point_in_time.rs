@@ -55,7 +55,8 @@ impl PointInTime {
             PointInTime::Revision(revision) => return Ok(revision),
             PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => time,
         };
-        let ((revision, current), future) = (search(store, time)?, future());
+        let (revision, current) = search(store, time)?;
+        let future = future();
         // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
         // be older than the requested moment, so `revision` cannot be trusted.
         if revision < current && time < future && search(store, future)?.0 == revision {

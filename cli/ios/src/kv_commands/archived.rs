@@ -43,7 +43,8 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Option<Exit>, Command
         }
         KvCommand::Export { prefix, at, .. } => {
             let backup = archive.state_at(at.map(Until::from))?;
-            let (cluster, prefix) = (backup.head.cluster, prefix.as_deref().unwrap_or_default().as_bytes());
+            let cluster = backup.head.cluster;
+            let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
             dump::export_of(cluster, &client_of(backup), prefix, None)
         }
         KvCommand::History(arguments) => history(global, &archive, arguments),
@@ -114,7 +115,8 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
 
 impl Search<'_> {
     fn print_timeline(&mut self) -> Result<(), CommandError> {
-        let (catalog, gaps) = (self.catalog, self.catalog.gaps());
+        let catalog = self.catalog;
+        let gaps = self.catalog.gaps();
         for (number, period) in catalog.covered().into_iter().enumerate().rev() {
             if let Some(gap) = gaps.get(number).filter(|gap| self.needs(**gap)) {
                 notice(format_args!("warning: the archive has a gap from {gap}, whose changes are not shown"));
@@ -141,7 +143,8 @@ impl Search<'_> {
     /// segments are enough to reach the limit. For a key that rarely changes, each replay spans twice as many bases as
     /// the previous one, so only a few bases are loaded.
     fn print(&mut self, Period { start, mut end }: Period) -> Result<(), CommandError> {
-        let (after, mut bases_per_replay) = (self.after, 1);
+        let after = self.after;
+        let mut bases_per_replay = 1;
         let mut bases: Vec<_> = self.catalog.bases.range(start..=end).filter(|it| self.until.reaches(**it)).collect();
         bases.drain(..bases.iter().rposition(|base| after.is_some_and(|it| it.reaches(**base))).unwrap_or(0));
         while let Some(&start) = bases.drain(bases.len().saturating_sub(bases_per_replay)..).next()
@@ -159,7 +162,8 @@ impl Search<'_> {
     /// older changes. In that case the replay is repeated, and stops before the oldest change already printed, so that
     /// the older changes can be printed too.
     fn print_from(&mut self, base: Point, mut until: Until) -> Result<u64, CommandError> {
-        let (mut bytes, mut needs_older) = (0, true);
+        let mut bytes = 0;
+        let mut needs_older = true;
         while needs_older && !self.printer.is_full() {
             let backup = self.archive.replay(&self.catalog.plan_from(base, until), Some(self.query.keys))?;
             let oldest = backup.state.service().oldest();

@@ -37,13 +37,15 @@ pub fn list(
     Delete { key, .. }: &Delete,
     prefix: Option<&[u8]>,
 ) -> Result<Exit, CommandError> {
-    let (key, mut end) = (key.as_deref().unwrap_or_default().as_bytes(), Vec::new());
+    let key = key.as_deref().unwrap_or_default().as_bytes();
+    let mut end = Vec::new();
     let keys = prefix.map_or(Keys::One(key), |prefix| Keys::with_prefix(prefix, b"", &mut end));
     lists::list(store, global, keys, &Selection { keys_only: true, ..Selection::default() })
 }
 
 pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
-    let (mut deleted, mut revisions) = (0, Vec::new());
+    let mut deleted = 0;
+    let mut revisions = Vec::new();
     let mut writer = Writer::new(global, store);
     let result = delete(&mut writer, prefix, |count, revision| {
         deleted += count;
@@ -104,7 +106,8 @@ fn delete(
 }
 
 fn undo_command(prefix: &[u8], revisions: &[Revision]) -> Option<String> {
-    let (first, last) = (revisions.first()?, revisions.last()?);
+    let first = revisions.first()?;
+    let last = revisions.last()?;
     // Other clients may have written between two of the revisions. With `--deleted`, the undo restores only deleted
     // keys, and leaves the puts of those clients alone.
     let revisions = if first == last { first.to_string() } else { format!("{first}..{last} --deleted") };

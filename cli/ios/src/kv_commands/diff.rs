@@ -17,13 +17,15 @@ use iosdb_store::{ChangeQuery, ExecutionError, Keys};
 use std::collections::BTreeMap;
 
 pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, CommandError> {
-    let (from, to) = (arguments.from.revision(store)?, point_in_time::resolve(arguments.to, store)?);
+    let from = arguments.from.revision(store)?;
+    let to = point_in_time::resolve(arguments.to, store)?;
     if to.is_some_and(|to| to < from) {
         return Err(CommandError::new(Exit::Usage, "--from must be older than --to"));
     }
     let mut range_end = Vec::new();
     let keys = Keys::with_prefix(arguments.prefix.required(arguments.prefix_argument.as_ref())?, b"", &mut range_end);
-    let (first, mut last) = (Revision(from.0.saturating_add(1)), to.unwrap_or(Revision(u64::MAX)));
+    let first = Revision(from.0.saturating_add(1));
+    let mut last = to.unwrap_or(Revision(u64::MAX));
     // The last change of each key, with `previous` taken from its first change.
     let mut merged: BTreeMap<Vec<u8>, PastChange> = BTreeMap::new();
     for page in store.changes(ChangeQuery { first, last, ..ChangeQuery::new(keys) }) {
@@ -52,7 +54,8 @@ pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, Com
         if global.output == Some(Format::Json) {
             line(to_json(past))?;
         } else {
-            let (key, time) = (cell(&change.key), time_text(past));
+            let key = cell(&change.key);
+            let time = time_text(past);
             line(format_args!("{verb} {key}  revision {}  {time}  {author}", change.revision))?;
             data(changed_lines(old, new).as_bytes())?;
         }

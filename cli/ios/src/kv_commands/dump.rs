@@ -55,7 +55,8 @@ fn cluster_id(global: &Global) -> Result<ClusterId, CommandError> {
 
 /// Like `export`, for a caller that already knows the cluster's id.
 pub fn export_of(cluster: ClusterId, store: &Store, prefix: &[u8], at: Option<Revision>) -> Result<Exit, CommandError> {
-    let (mut exported, mut omitted) = (0_u64, 0_u64);
+    let mut exported = 0_u64;
+    let mut omitted = 0_u64;
     let mut ttls = BTreeMap::new();
     let mut has_started = false;
     for page in store.range(prefix).at(at.unwrap_or_default()).pages(Part::Entries) {
@@ -346,7 +347,8 @@ pub fn import(
     let path = path.unwrap_or(Path::new("-"));
     let file = open_seekable(path)?;
     let mut reader = Reader::open(&file, path, scope).map_err(nothing_written)?;
-    let (mut longest, mut file_leases) = (0, BTreeSet::new());
+    let mut longest = 0;
+    let mut file_leases = BTreeSet::new();
     while let Some(ExportEntry { key, value, lease }) = reader.next().map_err(nothing_written)? {
         file_leases.extend(lease.map(|(lease, _)| lease));
         longest = longest.max(key.len()).max(value.len());
@@ -366,7 +368,8 @@ pub fn import(
     if !file_leases.is_empty() && (revision.0 <= 1 || reader.header.cluster != Some(cluster_id(global)?.to_string())) {
         file_leases.clear();
     }
-    let (leases, live) = (BTreeMap::new(), live_leases(store, file_leases).map_err(nothing_written)?);
+    let leases = BTreeMap::new();
+    let live = live_leases(store, file_leases).map_err(nothing_written)?;
     let writer = operations::Writer::new(global, store);
     let mut import =
         Import { writer, written: 0, deleted: 0, leased: 0, has_lost_results: false, revision, leases, live };
@@ -474,7 +477,8 @@ impl Import<'_> {
 
     /// Executes each write on the condition that its key has no lease. Returns how many were executed.
     fn write_unless_leased(&mut self, writes: Vec<(&[u8], Operation<'_>)>) -> Result<u64, CommandError> {
-        let (mut batch, mut executed) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut executed = 0;
         for (number, &(key, write)) in (1..).zip(&writes) {
             let transaction = Transaction::default().then(write);
             if key.len() <= CONDITION_KEY_BYTES_MAX {
@@ -537,7 +541,8 @@ impl Import<'_> {
 
 /// Reads the entries for one request. Also returns whether the end of the export was reached.
 fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), CommandError> {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     while entries.len() < IMPORT_BATCH_KEYS && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
         // The key counts twice: for the put, and for its condition.

@@ -47,7 +47,8 @@ impl Runner {
         // The command may start a daemon, which must keep running.
         let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
         let launcher = Launcher::new(global, &["sh".into(), "-c".into(), command.into()], policy)?;
-        let ((sender, events), watch_loop) = (channel(), std::thread::current());
+        let (sender, events) = channel();
+        let watch_loop = std::thread::current();
         let notify = Arc::new(move |event| {
             // Sending fails only while `ios` is exiting.
             let _ = sender.send(event);

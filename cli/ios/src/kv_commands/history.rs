@@ -114,7 +114,8 @@ impl<'a> Printer<'a> {
         // The positions of the entries that may still grow.
         let mut open = Vec::from_iter(0..self.waiting.len());
         for past in changes {
-            let (id, key) = (OperationId::of(past), &past.change.key);
+            let id = OperationId::of(past);
+            let key = &past.change.key;
             if self.arguments.author.as_ref().is_some_and(|name| !is_named(&id.author, name)) {
                 continue;
             }
@@ -128,7 +129,8 @@ impl<'a> Printer<'a> {
                 }
                 None if self.room == 0 => self.is_limited = true,
                 None => {
-                    let (newest, counts) = (vec![past.clone()], [(verb(past), 1)].into());
+                    let newest = vec![past.clone()];
+                    let counts = [(verb(past), 1)].into();
                     open.push(self.waiting.len());
                     self.waiting.push_back(Entry { id, newest, counts, keys: [key.clone(), key.clone()] });
                     self.room -= 1;
@@ -154,7 +156,8 @@ impl<'a> Printer<'a> {
     }
 
     fn print(&mut self, count: usize) -> Result<(), CommandError> {
-        let (format, entries) = (self.format, Vec::from_iter(self.waiting.drain(..count)));
+        let format = self.format;
+        let entries = Vec::from_iter(self.waiting.drain(..count));
         let is_first = count > 0 && std::mem::take(&mut self.is_empty);
         if format == Format::Json {
             return data(
@@ -188,7 +191,8 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
         last: point_in_time::resolve(arguments.to, store)?.unwrap_or(Revision(u64::MAX)),
         ..printer.query(&mut range_end)?
     };
-    let (mut is_limited, mut oldest) = (false, Revision(0));
+    let mut is_limited = false;
+    let mut oldest = Revision(0);
     for page in store.changes(query) {
         let page = page.map_err(CommandError::from).map_err(|mut error| {
             if query.keys == Keys::ALL && error.is_denial() {
@@ -197,7 +201,8 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
             error
         })?;
         printer.add(&page.changes)?;
-        (is_limited, oldest) = (page.more || printer.is_limited, page.oldest);
+        is_limited = page.more || printer.is_limited;
+        oldest = page.oldest;
         if printer.is_full() {
             break;
         }

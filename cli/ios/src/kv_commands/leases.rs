@@ -42,12 +42,15 @@ pub fn run(store: &Store, global: &Global, command: &LeaseCommand) -> Result<Exi
 fn print(global: &Global, subcommand: &str, lease: LeaseId, executed: &Executed) -> Result<(), CommandError> {
     let (text, mut object, table) = match &executed.result {
         OperationResult::Granted { lease, ttl } => {
-            let (id, ttl) = (lease.to_string(), Nanos::from(*ttl));
+            let id = lease.to_string();
+            let ttl = Nanos::from(*ttl);
             let table = columns(&["LEASE", "TTL"], &[vec![id.clone(), ttl.to_string()]]);
             (id.clone().into_bytes(), json!({"lease": id, "ttl_ns": ttl.0}), table)
         }
         OperationResult::Lease(LeaseInfo { ttl, remaining, keys }) => {
-            let (id, ttl, left_ns) = (lease.to_string(), Nanos::from(*ttl), Nanos::from(*remaining).0);
+            let id = lease.to_string();
+            let ttl = Nanos::from(*ttl);
+            let left_ns = Nanos::from(*remaining).0;
             let left = Nanos::millis(left_ns / 1_000_000);
             let text = [&[format!("{left} of {ttl} left").into_bytes()], &keys[..]].concat().join(&b'\n');
             let objects: Value = keys.iter().map(|key| bytes_object("key", key)).collect();
@@ -133,7 +136,8 @@ mod tests {
 
     #[test]
     fn failed_refresh_is_retried_promptly() {
-        let (ttl, sent_at) = (Nanos::secs(9), Time::ZERO + Nanos::secs(100));
+        let ttl = Nanos::secs(9);
+        let sent_at = Time::ZERO + Nanos::secs(100);
         assert_eq!(next_refresh(sent_at, Some(ttl), sent_at + Nanos::secs(2)), sent_at + Nanos::secs(3));
         let failed_at = sent_at + Nanos::secs(5);
         assert_eq!(next_refresh(sent_at, None, failed_at), failed_at + Nanos::millis(100));

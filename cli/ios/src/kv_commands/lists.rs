@@ -29,11 +29,13 @@ pub fn list(
     let range =
         store.select(keys).at(point_in_time::resolve(at, store)?.unwrap_or_default()).limit(limit.unwrap_or(u32::MAX));
     let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
-    let (mut is_truncated, mut revision) = (false, Revision(0));
+    let mut is_truncated = false;
+    let mut revision = Revision(0);
     for page in range.pages(if keys_only { Part::Keys } else { Part::Entries }) {
         let page = page?;
         data(&listing.page(&page.entries))?;
-        (is_truncated, revision) = (page.next.is_some(), page.revision);
+        is_truncated = page.next.is_some();
+        revision = page.revision;
     }
     data(&listing.end(is_truncated, revision))?;
     if is_truncated {

@@ -116,7 +116,8 @@ fn get(store: &Store, global: &Global, command: &KvCommand) -> Result<Exit, Comm
         unreachable!("the caller passes only `KvCommand::Get`")
     };
     let usage = |why| Err(CommandError::new(Exit::Usage, why));
-    let (first_key, mut prefix_end) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
+    let first_key = key.as_ref().map_or(&b""[..], |key| key.as_bytes());
+    let mut prefix_end = Vec::new();
     let keys = match (prefix.of(key.as_ref())?, end) {
         (Some(prefix), _) if *count_only => return lists::count(store, global, prefix, selection.at),
         _ if *count_only => return usage("--count-only requires --prefix; see also: ios count, ios exists KEY"),
@@ -179,7 +180,8 @@ fn put_with_ttl(
     value: &[u8],
     ttl: Nanos,
 ) -> Result<Exit, CommandError> {
-    let (mut put, granted) = (put.clone(), connection::grant(store, ttl)?);
+    let mut put = put.clone();
+    let granted = connection::grant(store, ttl)?;
     if let KvCommand::Put { lease, .. } = &mut put {
         *lease = Some(PutLease::To(granted));
     }

@@ -65,7 +65,8 @@ impl OperationId {
             && let Some((first, name)) = program.strip_prefix('#').and_then(|rest| rest.split_once(' '))
             && let Some(first) = first.parse().ok().map(Revision).filter(|first| *first <= id.first)
         {
-            (id.first, *program) = (first, name.to_owned());
+            id.first = first;
+            *program = name.to_owned();
         }
         id
     }
@@ -100,7 +101,8 @@ pub fn widen([lowest, highest]: &mut [Vec<u8>; 2], key: &[u8]) {
 }
 
 fn query(keys: Keys<'_>) -> ChangeQuery<'_> {
-    let (first, last) = (Revision(0), Revision(u64::MAX));
+    let first = Revision(0);
+    let last = Revision(u64::MAX);
     ChangeQuery {
         keys,
         first,
@@ -143,13 +145,18 @@ pub fn stretches(store: &Store, keys: Keys<'_>, revision: Revision) -> Result<(V
     let one = ChangeQuery { last: revision, limit: 1, ..query(keys) };
     let mut id = find(store, one, |past| past.change.revision == revision)?.as_ref().map(OperationId::of);
     let first = id.as_ref().map_or(revision, |id| id.first);
-    let (mut stretches, mut is_adjacent, mut is_compacted) = (Vec::<Stretch>::new(), false, false);
-    let (hasher, mut stretch_of_key) = (RandomState::new(), BTreeMap::new());
+    let mut stretches = Vec::<Stretch>::new();
+    let mut is_adjacent = false;
+    let mut is_compacted = false;
+    let hasher = RandomState::new();
+    let mut stretch_of_key = BTreeMap::new();
     'scan: for page in store.changes(query(keys)) {
         let page = page?;
         is_compacted = first < page.oldest;
         for past in page.changes {
-            let (its_id, revision, key) = (OperationId::of(&past), past.change.revision, &past.change.key);
+            let its_id = OperationId::of(&past);
+            let revision = past.change.revision;
+            let key = &past.change.key;
             if revision < first {
                 break 'scan;
             }

@@ -181,7 +181,9 @@ fn a_key_is_created_only_if_it_is_absent() {
 #[test]
 fn raw_output_is_only_the_value_bytes() {
     let get = |key: &str| {
-        let (key, prefix, selection) = (Some(key.into()), Prefix::default(), Selection::default());
+        let key = Some(key.into());
+        let prefix = Prefix::default();
+        let selection = Selection::default();
         KvCommand::Get {
             source: Default::default(),
             key,

@@ -57,8 +57,12 @@ pub fn run(
     let grace = Nanos(arguments.ttl.0 / 3).min(GRACE_MAX);
     let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
     let (sender, events) = super::events()?;
-    let (timeout, mut clock) = (global.timeout, Clock::default());
-    let (started_at, holding, predecessor, last_error) = (clock.now(), None, None, None);
+    let timeout = global.timeout;
+    let mut clock = Clock::default();
+    let started_at = clock.now();
+    let holding = None;
+    let predecessor = None;
+    let last_error = None;
     let mut holder = Holder {
         store,
         timeout,
@@ -107,7 +111,8 @@ pub fn run(
 
 impl Holder<'_> {
     fn enqueue(&mut self) -> Result<(), CommandError> {
-        (self.holding, self.predecessor) = (None, None);
+        self.holding = None;
+        self.predecessor = None;
         let options = LockRequestOptions {
             target: Some(self.target.clone()),
             ttl: self.arguments.ttl,
@@ -169,7 +174,8 @@ impl Holder<'_> {
                 self.predecessor = Some(predecessor.to_vec());
             }
             Report::Held(holding) | Report::Unconfirmed(holding) => {
-                (self.holding, self.predecessor) = (Some(holding), None)
+                self.holding = Some(holding);
+                self.predecessor = None;
             }
             Report::Retrying { why } => self.report_retry(why),
             Report::Ended(End::Failed(why)) => {
@@ -219,7 +225,8 @@ impl Holder<'_> {
         let sender = self.sender.clone();
         let notify = move |event| drop(sender.send(LockEvent::Command(event)));
         let command = launcher.start(&environment, self.deadline(holding), notify)?;
-        let (mut is_lost, mut survivors) = (false, None);
+        let mut is_lost = false;
+        let mut survivors = None;
         loop {
             match self.events.recv().expect("the holder has a sender") {
                 LockEvent::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {

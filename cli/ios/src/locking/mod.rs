@@ -124,11 +124,13 @@ fn printable(value: &[u8]) -> String {
 
 fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandError> {
     signals::exit_on_stop()?;
-    let (store, (sender, reports)) = (connect(global)?, channel());
+    let store = connect(global)?;
+    let (sender, reports) = channel();
     store.run_recipe(|_| Observer::new(name), move |report| drop(sender.send(report)))?;
     let mut clock = Clock::default();
     let first_response_deadline = clock.now() + global.timeout;
-    let (mut has_first_response, mut last_error) = (false, "no member answered in time".to_owned());
+    let mut has_first_response = false;
+    let mut last_error = "no member answered in time".to_owned();
     loop {
         let now = clock.now();
         let wake_at = if has_first_response { now + CLUSTER_CHECK_INTERVAL } else { first_response_deadline };

@@ -37,7 +37,8 @@ struct Registration<'a> {
 pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, CommandError> {
     let launcher = Launcher::new(global, &arguments.command, Policy { grace: GRACE_MAX, allows_daemons: false })?;
     let (sender, events) = super::events()?;
-    let (key, value) = (arguments.key.as_bytes(), arguments.value.as_bytes());
+    let key = arguments.key.as_bytes();
+    let value = arguments.value.as_bytes();
     let mut registration = Registration { key, value, ttl: arguments.ttl, lease: None, is_written: false };
     let result = registration.renew(store).and_then(|_| {
         thread::scope(|scope| {
@@ -99,9 +100,11 @@ impl Registration<'_> {
     /// Renews the registration three times per TTL, until the sender of `stop` is dropped. Fails if the cluster was
     /// replaced.
     fn keep_alive(&mut self, store: &Store, stop: &Receiver<()>) -> Result<(), CommandError> {
-        let (mut clock, interval) = (Clock::default(), Nanos(self.ttl.0 / 3));
+        let mut clock = Clock::default();
+        let interval = Nanos(self.ttl.0 / 3);
         // An error's exit code serves as its kind: consecutive errors of the same kind are reported only once.
-        let (mut renew_at, mut last_error_exit) = (clock.now() + interval, None);
+        let mut renew_at = clock.now() + interval;
+        let mut last_error_exit = None;
         while stop.recv_timeout(until(clock.now(), renew_at)) == Err(RecvTimeoutError::Timeout) {
             let started = clock.now();
             renew_at = started + interval;
@@ -130,7 +133,8 @@ impl Registration<'_> {
         let lease = match self.lease {
             Some(lease) if store.refresh(lease)? => lease,
             _ => {
-                (self.lease, self.is_written) = (None, false);
+                self.lease = None;
+                self.is_written = false;
                 *self.lease.insert(grant(store, self.ttl)?)
             }
         };

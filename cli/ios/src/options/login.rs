@@ -85,7 +85,8 @@ fn usage(why: &str) -> CommandError {
 
 /// Reads a line from standard input. On a terminal, shows `prompt` and disables echo.
 pub fn read_line(prompt: &str) -> Result<String, CommandError> {
-    let (stdin, mut line) = (io::stdin(), String::new());
+    let stdin = io::stdin();
+    let mut line = String::new();
     let mut read = || -> io::Result<usize> {
         let Ok(original_settings) = tcgetattr(&stdin) else { return stdin.read_line(&mut line) };
         let mut without_echo = original_settings.clone();

@@ -220,7 +220,8 @@ pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Nanos, text: &str) -> R
     let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
     let span = span.map_err(|error| error.to_string())?;
     let count = u32::try_from(span.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
-    let (min, max) = (unit.times(MIN.into()), unit.times(MAX.into()));
+    let min = unit.times(MIN.into());
+    let max = unit.times(MAX.into());
     count.filter(|_| span.0.is_multiple_of(unit.0)).ok_or(format!("must be from {min} to {max}, in steps of {unit}"))
 }
 

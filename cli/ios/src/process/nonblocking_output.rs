@@ -101,7 +101,8 @@ impl Stream {
         loop {
             state = self.changed.wait_while(state, |state| state.is_idle()).unwrap_or_else(PoisonError::into_inner);
             state.is_writing = true;
-            let (pending, dropped) = (std::mem::take(&mut state.pending), std::mem::take(&mut state.dropped));
+            let pending = std::mem::take(&mut state.pending);
+            let dropped = std::mem::take(&mut state.dropped);
             drop(state);
             write(&pending);
             if dropped > 0 {

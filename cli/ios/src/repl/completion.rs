@@ -51,7 +51,8 @@ impl LineHelper {
             return BTreeSet::new();
         };
         while let Some(subcommand) = words.peek().and_then(|word| command.find_subcommand(word)) {
-            (command, _) = (subcommand, words.next());
+            command = subcommand;
+            _ = words.next();
         }
         if partial.starts_with("--") {
             let options = command.get_arguments().filter_map(|option| Some(format!("--{}", option.get_long()?)));
@@ -96,7 +97,8 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
 /// as the user would type it. Keys that cannot be typed are omitted. The result is empty if the cluster does not
 /// answer.
 fn keys(store: &Store, partial: &str) -> BTreeSet<String> {
-    let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
+    let mut candidates = BTreeSet::new();
+    let mut from = Vec::new();
     for _ in 0..REQUESTS_MAX {
         let Some((keys, more)) = page(store, partial.as_bytes(), &from) else { break };
         for key in &keys {
@@ -143,7 +145,10 @@ fn as_typed(key: &[u8], is_whole: bool) -> Option<String> {
 /// Splits an unfinished line. Returns the finished words of its last command, the byte offset of the unfinished word,
 /// and that word's text.
 fn split(line: &str) -> (Vec<String>, usize, String) {
-    let (mut earlier_words, mut start, mut word, mut quote) = (Vec::<String>::new(), 0, String::new(), None);
+    let mut earlier_words = Vec::<String>::new();
+    let mut start = 0;
+    let mut word = String::new();
+    let mut quote = None;
     let mut characters = line.char_indices().peekable();
     while let Some((at, character)) = characters.next() {
         match (quote, character) {
@@ -159,7 +164,8 @@ fn split(line: &str) -> (Vec<String>, usize, String) {
                 } else if at > start {
                     earlier_words.push(word.clone());
                 }
-                (start, word) = (at + 1, String::new());
+                start = at + 1;
+                word = String::new();
             }
             _ => word.push(character),
         }

@@ -85,7 +85,8 @@ impl Interpreter<'_> {
             Ok(parsed) => parsed,
             Err(invalid) => return line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
         };
-        let (mut text, mut outcome) = (Vec::new(), LineOutcome::Done);
+        let mut text = Vec::new();
+        let mut outcome = LineOutcome::Done;
         for part in split_rewrites(&request) {
             if text.pop_if(|end| *end == b'\n').is_some() {
                 text.extend_from_slice(b"; ");
@@ -176,7 +177,9 @@ fn describe(verb: &CommandInfo) -> String {
 /// Runs every line of piped input, and continues after a line fails.
 fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     let mut input = io::stdin().lock();
-    let (mut worst_exit, mut failures, mut first_failed_line) = (Exit::Ok, 0, 0);
+    let mut worst_exit = Exit::Ok;
+    let mut failures = 0;
+    let mut first_failed_line = 0;
     for number in 1.. {
         let mut input_line = Vec::new();
         let read = input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut input_line);
@@ -199,7 +202,8 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
                 // An unknown outcome counts as the most severe failure, because the caller must not overlook it.
                 worst_exit =
                     if [worst_exit, exit].contains(&Exit::Unknown) { Exit::Unknown } else { worst_exit.max(exit) };
-                (failures, first_failed_line) = (failures + 1, if failures == 0 { number } else { first_failed_line });
+                first_failed_line = if failures == 0 { number } else { first_failed_line };
+                failures = failures + 1;
             }
         }
     }

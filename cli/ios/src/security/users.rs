@@ -224,7 +224,8 @@ fn bounds_of_prefix(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
 
 impl KeysArguments {
     fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
-        let (key, end) = (self.key.as_deref().unwrap_or_default().as_bytes(), self.end.as_deref().unwrap_or_default());
+        let key = self.key.as_deref().unwrap_or_default().as_bytes();
+        let end = self.end.as_deref().unwrap_or_default();
         if self.prefix || self.all { bounds_of_prefix(key) } else { (key.to_vec(), end.into()) }
     }
 }
@@ -293,7 +294,8 @@ impl Session<'_> {
                 self.change(AuthRequest::RevokeRole { user: name, role })
             }
             UserCommand::Show(Name { name }) => {
-                let (mut lines, mut roles) = (Vec::new(), serde_json::Map::new());
+                let mut lines = Vec::new();
+                let mut roles = serde_json::Map::new();
                 for role in self.names(AuthRequest::ShowUser { name })? {
                     let (permissions, value) = self.describe_permissions(&role)?;
                     lines.push(role.clone());
@@ -330,7 +332,8 @@ impl Session<'_> {
     fn count_leases(&self, user: &str) -> Result<usize, CommandError> {
         let page_at =
             |from: LeaseCursor<'_>| encode_list(&[Operation::DescribeLeases(LeaseQuery { locks: None, from })]);
-        let (mut next, mut count) = (Some(page_at(LeaseCursor::default())), 0);
+        let mut next = Some(page_at(LeaseCursor::default()));
+        let mut count = 0;
         while let Some(request) = next {
             let answer = self.store.send(request)?;
             let Some(OperationReply::LeasePage(page)) = answer.outcomes()?.pop() else {
@@ -346,7 +349,8 @@ impl Session<'_> {
     /// inherit other rights from it, and its other holders must not gain or lose any.
     fn plan_own_role(&mut self, name: &String, prefix: &str) -> Result<OwnRole, CommandError> {
         let (key, end) = bounds_of_prefix(prefix.as_bytes());
-        let (wanted, users) = (Permission { key, end, allow: Allow::ReadWrite }, self.names(AuthRequest::Users)?);
+        let wanted = Permission { key, end, allow: Allow::ReadWrite };
+        let users = self.names(AuthRequest::Users)?;
         if users.contains(name) || !self.names(AuthRequest::Roles)?.contains(name) {
             return Ok(OwnRole::Add(wanted));
         }
@@ -398,8 +402,8 @@ impl Session<'_> {
                 self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
             }
             RoleCommand::Show(Name { name }) => {
-                let ((lines, permissions), (limit_lines, limits)) =
-                    (self.describe_permissions(name)?, self.limits(Subject::Role, name)?);
+                let (lines, permissions) = self.describe_permissions(name)?;
+                let (limit_lines, limits) = self.limits(Subject::Role, name)?;
                 Ok(([lines, limit_lines].concat(), json!({ "rights": permissions, "limits": limits })))
             }
             RoleCommand::Limit(arguments) => self.set_limits(Subject::Role, arguments),
@@ -512,7 +516,8 @@ fn unexpected() -> CommandError {
 /// A permission in the syntax of `ios role grant`, and as JSON.
 fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
     let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
-    let (first, last) = (key.escape_ascii().to_string(), end.escape_ascii().to_string());
+    let first = key.escape_ascii().to_string();
+    let last = end.escape_ascii().to_string();
     let keys = match (&key[..], &end[..]) {
         (b"\0", b"\0") => "--all".to_owned(),
         (_, b"") => first.clone(),

@@ -41,9 +41,11 @@ pub fn for_peers() -> Result<GeneratedPair, String> {
 fn generate(hosts: Vec<String>, years: u32) -> Result<GeneratedPair, String> {
     let hosts: BTreeSet<_> = hosts.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(String::from)).collect();
     let sign = || {
-        let (mut params, key) = (CertificateParams::new(Vec::from_iter(hosts))?, KeyPair::generate()?);
+        let mut params = CertificateParams::new(Vec::from_iter(hosts))?;
+        let key = KeyPair::generate()?;
         let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds());
-        (params.not_before, params.not_after) = (now - DAY, now + DAY * 365 * years.min(YEARS_MAX));
+        params.not_before = now - DAY;
+        params.not_after = now + DAY * 365 * years.min(YEARS_MAX);
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "Ios");
         Ok(GeneratedPair { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })

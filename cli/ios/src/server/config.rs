@@ -113,7 +113,8 @@ fn load(global: &Global, path: Option<&PathBuf>) -> Result<(String, ClusterFile,
 }
 
 fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, CommandError> {
-    let (name, text) = (file.display().to_string(), iosdb_config::read_file(file)?);
+    let name = file.display().to_string();
+    let text = iosdb_config::read_file(file)?;
     if !prototype::is_ini(&name, &text) {
         return Err(CommandError::new(Exit::Usage, format!("{name} already has the format of ios.toml")));
     }
@@ -242,7 +243,8 @@ impl Example {
         text.extend(advanced.iter().map(|setting| format!("{setting:<31} # advanced\n")));
         for (id, host) in hosts.iter().enumerate() {
             let port_offset = hosts[..id].iter().filter(|other| *other == host).count() as u16;
-            let (peer, client) = (PEER_PORT + port_offset, CLIENT_PORT + port_offset);
+            let peer = PEER_PORT + port_offset;
+            let client = CLIENT_PORT + port_offset;
             text += &format!("\n[[member]]\nid = {id}\npeer = \"{host}:{peer}\"\nclient = \"{host}:{client}\"\n");
         }
         Ok(text)

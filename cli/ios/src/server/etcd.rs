@@ -162,8 +162,8 @@ impl ServerBinary for EtcdBinary<'_> {
                 .into());
         }
         let asked = iosdb_server::request_memberships(&peers, ports.peer_tls.as_ref());
-        let ((memberships, failures), own) =
-            (asked.map_err(|error| self.failed(ServerError::Tls(error)))?, &file.options.addresses[&id]);
+        let (memberships, failures) = asked.map_err(|error| self.failed(ServerError::Tls(error)))?;
+        let own = &file.options.addresses[&id];
         let add = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));
         Ok(match Joiner::Address(own.clone()).find_join_target(&memberships) {
             Ok((id, membership)) => Ok((id, membership.clone())),
@@ -200,7 +200,9 @@ impl ServerBinary for EtcdBinary<'_> {
 }
 
 fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), CommandError> {
-    let (data, stopper, mut intent) = (&flags.data(), serve::prepare_process()?, flags.intent()?);
+    let data = &flags.data();
+    let stopper = serve::prepare_process()?;
+    let mut intent = flags.intent()?;
     match Directory::inspect(data) {
         // As in etcd, the result of `etcdutl snapshot restore` names the members, whatever the flags say.
         Ok(Found::Etcd) => intent.when_empty = WhenEmpty::Bootstrap,

@@ -37,7 +37,8 @@ pub fn stage(data: &Path, mut backup: Backup, configuration: Configuration) -> R
         .map(|file| etcd::lock(&Location::Local(database), file))
         .transpose()?;
     let member = MemberDirectory::create(data).map_err(unusable)?;
-    let (origin, history) = ((backup.head.cluster, backup.head.member), ConfigurationHistory::new(configuration));
+    let origin = (backup.head.cluster, backup.head.member);
+    let history = ConfigurationHistory::new(configuration);
     file::write(&Target::ServiceFile(Directory::backup_path(data)), origin, None, &mut backup.state, &history)?;
     member.set_etcd_aside().map_err(unusable)
 }
@@ -63,12 +64,14 @@ impl Source {
         if !self.is_of_etcd {
             return Ok(flags.initial_cluster()?);
         }
-        let (member, data) = (flags.data().join(MEMBER), flags.data());
+        let member = flags.data().join(MEMBER);
+        let data = flags.data();
         let data = quoted(&data.display().to_string());
         let wal = separate_wal(flags)?.unwrap_or_else(|| member.join("wal"));
         let Some(peers) = etcd::restored_cluster(&member, &wal) else {
             // `ios restore` compares the database with the WAL beside it, which must be the current one.
-            let (own, text) = (member.join("wal"), |path: &Path| quoted(&path.display().to_string()));
+            let own = member.join("wal");
+            let text = |path: &Path| quoted(&path.display().to_string());
             let is_separate = fs::canonicalize(&wal).ok() != fs::canonicalize(&own).ok();
             let copy = is_separate.then(|| format!("mkdir {1} && cp {0}/*.wal {1} && ", text(&wal), text(&own)));
             let copy = copy.unwrap_or_default();
@@ -81,7 +84,8 @@ impl Source {
         // As in etcd, the members are those of the restore. A single one often has etcdutl's default name and URL.
         let listed = peers.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",");
         let unfit = |why| usage(format!("{data} was restored with --initial-cluster {listed}: {why}"));
-        let (mut cluster, own) = (listed.parse::<InitialCluster>().map_err(unfit)?, flags.own_peer()?);
+        let mut cluster = listed.parse::<InitialCluster>().map_err(unfit)?;
+        let own = flags.own_peer()?;
         if cluster.0.len() == 1 {
             cluster.0.insert(NodeId(0), own.clone());
         }
@@ -96,7 +100,9 @@ impl Source {
         archive.configuration = configuration.clone();
         let Backup { head, mut state, .. } = archive.state_at(None)?;
         state.service_mut().add_ancestor(head.cluster);
-        let (file, keys, revision) = (file.display(), state.service().len(), head.revision.0);
+        let file = file.display();
+        let keys = state.service().len();
+        let revision = head.revision.0;
         tracing::info!(%file, keys, revision, "restoring: a new cluster begins when all members have started");
         Ok(state)
     }

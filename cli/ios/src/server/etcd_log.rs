@@ -42,7 +42,8 @@ pub fn start(settings: &LogSettings) -> Result<(), CommandError> {
             .and_then(|mut file| nonblocking_output::start_file(move |lines| file.append(lines)));
         streams.push(started.map_err(|error| CommandError::system(&format!("log to {}", path.display()), error))?);
     }
-    let (streams, targets) = (Streams(streams.leak()), logging::parse(settings.level)?);
+    let streams = Streams(streams.leak());
+    let targets = logging::parse(settings.level)?;
     let max_level = Layer::<Registry>::max_level_hint(&targets).unwrap_or(LevelFilter::TRACE);
     let builder = tracing_subscriber::fmt().with_max_level(max_level).with_writer(move || streams);
     let builder = builder.with_ansi(false).log_internal_errors(false);
@@ -72,12 +73,13 @@ struct Json;
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for Json {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let (metadata, mut fields) = (event.metadata(), Fields::default());
+        let metadata = event.metadata();
+        let mut fields = Fields::default();
         event.record(&mut fields);
         let level = metadata.level().as_str().to_lowercase();
         let time = jiff::Timestamp::from_nanosecond(unix_ns().into()).unwrap_or_default();
-        let (caller, message) =
-            (Value::from(metadata.target()), fields.message.unwrap_or_else(|| metadata.name().into()));
+        let caller = Value::from(metadata.target());
+        let message = fields.message.unwrap_or_else(|| metadata.name().into());
         writeln!(line, r#"{{"level":"{level}","ts":"{time:.6}","caller":{caller},"msg":{message}{}}}"#, fields.others)
     }
 }
@@ -179,7 +181,8 @@ mod tests {
     #[test]
     fn old_files_are_kept_by_number_and_by_age() {
         let root = tempfile::tempdir().unwrap();
-        let (path, count) = (root.path().join("log"), || fs::read_dir(&root).unwrap().count());
+        let path = root.path().join("log");
+        let count = || fs::read_dir(&root).unwrap().count();
         fs::write(root.path().join("log.1"), "of another program").unwrap();
         let rotation = Rotation { bytes: 10, files: Some(2), age: Some(Duration::from_secs(3600)) };
         let mut file = LogFile::open(&path, Some(rotation)).unwrap();

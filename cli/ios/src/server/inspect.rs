@@ -88,7 +88,8 @@ impl DataDirectory {
         let mut unsealed = UnsealedDisk::new(&mut directory);
         let listed = unsealed.files().map_err(|error| disk_error(JournalError::ListFailed(error)))?;
         let mut files = Vec::new();
-        let (mut identity_corruption, mut identity) = (Vec::new(), Err(JournalError::IdentityMissing));
+        let mut identity_corruption = Vec::new();
+        let mut identity = Err(JournalError::IdentityMissing);
         for (id, bytes) in listed {
             let image = match id {
                 // Snapshots are not read here, because `Journal::open` checks them.
@@ -134,7 +135,8 @@ impl DataDirectory {
 
     fn problems(&self) -> Vec<String> {
         let Recovered { base, snapshot, entries, divergence, .. } = &self.recovered;
-        let (mut problems, remedy) = (Vec::new(), self.remedy());
+        let mut problems = Vec::new();
+        let remedy = self.remedy();
         if !self.corrupted_slots.is_empty() {
             problems.push(format!("identity: copies {:?} are damaged; the others agree", self.corrupted_slots));
         }

@@ -51,7 +51,8 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     let file = file(global)?;
     let id = member_id(&file, arguments, global)?;
     let data = data(arguments, id);
-    let (config, listen) = (global.config.as_deref(), Listen::default());
+    let config = global.config.as_deref();
+    let listen = Listen::default();
     let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
     iosdb_server::format(&data, id, &file.configuration).map_err(|error| {
         let advice = occupied_hint(&error, global, &data);
@@ -73,7 +74,8 @@ pub fn occupied_hint(error: &ServerError, global: &Global, data: &Path) -> Optio
     let is_occupied =
         matches!(error, ServerError::Directory(DirectoryError::Formatted(_) | DirectoryError::Locked { .. }));
     (is_occupied && package::is_service(global.config.as_deref(), data)).then(|| {
-        let (stop, empty) = (package::STOP, move_aside(package::DATA));
+        let stop = package::STOP;
+        let empty = move_aside(package::DATA);
         format!(
             "\nOnly to give up that cluster, stop all its members. Then move the data aside:\n  \
              {stop}\n  {empty}\n  {}",
@@ -105,7 +107,8 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         stop_at_end_of_input(stopper.clone())?;
     }
     let data = data(&serve.member, id);
-    let (config, log) = (global.config.as_deref(), global.log.as_deref());
+    let config = global.config.as_deref();
+    let log = global.log.as_deref();
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
     check_replace_options(global, serve, &file, &command)?;
     let mut cluster = global.cluster();
@@ -382,7 +385,8 @@ fn tls_hint(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
              While a running cluster switches to TLS, {insecure_hint}"
         );
     }
-    let (ios, config) = (quoted(&program()), command.config.and_then(absolute_text).map(|path| quoted(&path)));
+    let ios = quoted(&program());
+    let config = command.config.and_then(absolute_text).map(|path| quoted(&path));
     let write_config = config.is_none().then(|| format!("\n  {ios} config example -n 1 --host HOST > ios.toml"));
     let write_config = write_config.unwrap_or_default();
     let config = config.unwrap_or_else(|| "ios.toml".to_owned());
@@ -396,7 +400,8 @@ fn tls_hint(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
 /// Lines to append to the error if this process runs as the wrong user for the data directory.
 pub(super) fn ownership_hint(error: &ServerError, data: &Path) -> Option<String> {
     let data = quoted(&absolute_text(data)?);
-    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let user = rustix::process::geteuid().as_raw();
+    let group = rustix::process::getegid().as_raw();
     let chown_command = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");
     match error {
         ServerError::Directory(DirectoryError::Unusable { error, .. })
@@ -413,7 +418,8 @@ pub(super) fn ownership_hint(error: &ServerError, data: &Path) -> Option<String>
 
 /// Checks the budget before a data directory is formatted, and adapts the allocator to it.
 pub(super) fn prepare_memory(file: &ClusterFile) -> Result<(), CommandError> {
-    let (budget, available) = (file.memory_budget(), iosdb_server::memory_limit());
+    let budget = file.memory_budget();
+    let available = iosdb_server::memory_limit();
     if budget > available {
         tracing::warn!(
             budget,

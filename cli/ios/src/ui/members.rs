@@ -47,7 +47,8 @@ pub struct Members {
 impl Members {
     /// Fails unless a member accepts the credentials.
     pub fn find(global: &Global, credentials: Option<Credentials>) -> Result<Self, CommandError> {
-        let (addresses, timeout) = (endpoints(global)?, global.timeout);
+        let addresses = endpoints(global)?;
+        let timeout = global.timeout;
         let cluster = find_cluster(&addresses, tls().as_ref(), timeout);
         let cluster = cluster.map_err(|why| CommandError::unreachable(NO_MEMBER, why))?;
         let mut headers = "connection: close\r\n".to_owned();
@@ -65,7 +66,9 @@ impl Members {
         if !has_failed && Clock::default().now() < until {
             return Ok(addresses.swap_remove(0));
         }
-        let (cluster, timeout, mut errors) = (self.cluster, self.timeout, MemberErrors::default());
+        let cluster = self.cluster;
+        let timeout = self.timeout;
+        let mut errors = MemberErrors::default();
         // A race alone would leave a member that is busy for a moment.
         let kept = probe(cluster, &addresses[0], PROBE_INTERVAL).ok().filter(|(has_leader, _)| *has_leader);
         let mut best = kept.map(|(_, others)| (addresses[0].clone(), others));
@@ -119,7 +122,9 @@ impl Members {
         // A member may refuse a long body before it has read all of it, so its response counts even if this fails.
         _ = member.write_all(&[head.as_bytes(), body].concat()).and_then(|()| member.flush());
         member.socket().set_read_timeout(Some(PROBE_INTERVAL.into()))?;
-        let (mut buffer, mut probes, mut has_begun) = ([0; 16 << 10], 0..PROBES_MAX, false);
+        let mut buffer = [0; 16 << 10];
+        let mut probes = 0..PROBES_MAX;
+        let mut has_begun = false;
         let mut is_alive = || probes.next().is_some() && probe(self.cluster, &address, self.timeout).is_ok();
         loop {
             match member.read(&mut buffer) {

@@ -120,7 +120,8 @@ impl Console {
             {
                 _ = oldest.shutdown(Shutdown::Both);
             }
-            let (console, unauthenticated) = (self.clone(), Arc::new(socket.try_clone()?));
+            let console = self.clone();
+            let unauthenticated = Arc::new(socket.try_clone()?);
             unauthenticated_sockets.push_back(Arc::downgrade(&unauthenticated));
             thread::Builder::new().spawn(move || console.serve(&socket, unauthenticated))?;
         }

@@ -23,7 +23,8 @@ pub struct Request {
 impl Request {
     /// Reads up to the body.
     pub fn read(reader: &mut impl BufRead) -> Option<Self> {
-        let (mut head, mut reader) = (Vec::new(), reader.take(HEAD_BYTES_MAX));
+        let mut head = Vec::new();
+        let mut reader = reader.take(HEAD_BYTES_MAX);
         while reader.read_until(b'\n', &mut head).ok()? > "\r\n".len() {}
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut parsed = httparse::Request::new(&mut headers);
@@ -55,7 +56,8 @@ impl Request {
 }
 
 pub fn respond(mut socket: &TcpStream, response: &Response<String>) -> io::Result<()> {
-    let (status, body) = (response.status(), response.body());
+    let status = response.status();
+    let body = response.body();
     let mut head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
     for (name, value) in response.headers().iter().filter(|(name, _)| *name != "content-length") {
         head += &format!("{name}: {}\r\n", String::from_utf8_lossy(value.as_bytes()));

@@ -101,7 +101,8 @@ fn id_is_required_if_the_configuration_lists_several_members() {
 
 #[test]
 fn move_to_an_unusable_address_is_rejected() {
-    let (cluster, other) = (Cluster::start(2, ""), Cluster::start(1, ""));
+    let cluster = Cluster::start(2, "");
+    let other = Cluster::start(1, "");
     cluster.ios(&["health", "--wait"]);
     other.leader();
     let before = cluster.ios(&["cluster", "show"]);
@@ -125,7 +126,8 @@ fn member_is_not_added_with_an_unreachable_address() {
     let mut cluster = Cluster::start(2, "");
     cluster.ios(&["health", "--wait"]);
     let new = cluster.add_machine();
-    let (actual, advertised) = (cluster.client_address(new).to_string(), format!("{}:7200", unique_loopback_address()));
+    let actual = cluster.client_address(new).to_string();
+    let advertised = format!("{}:7200", unique_loopback_address());
     cluster.edit_config(|text| text.replace(&actual, &advertised));
     cluster.start_new_disk(new, &["--listen-client", &actual]);
     eventually("the new machine has joined the cluster", || cluster.log(new).contains("joined the cluster"));

@@ -36,7 +36,8 @@ fn compacted_values_come_back_from_the_archive() {
     let follower = archive.follow(&cluster, FLUSH_OFTEN);
     cluster.ios(&["put", "conf/a", "second"]);
     cluster.ios(&["put", "leased", "1", "--ttl", "1h"]);
-    let (before, export) = (moment(), cluster.ios(&["export"]));
+    let before = moment();
+    let export = cluster.ios(&["export"]);
     drop(follower);
     cluster.ios(&["put", "conf/a", "third"]);
     cluster.kill(0);
@@ -98,11 +99,13 @@ fn the_archive_goes_on_after_a_restore() {
 
 #[test]
 fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_newest() {
-    let ((cluster, archive), (outsider, elsewhere)) = (start(""), start(""));
+    let (cluster, archive) = start("");
+    let (outsider, elsewhere) = start("");
     // High revisions, as after a restore or an import, do not make a cluster a successor.
     elsewhere.expect(&outsider, "backup TARGET/", 0, "");
     let other = elsewhere.restore(1, "");
-    let (create, restore) = ("backup TARGET/ios-21000101T000000Z.backup", "restore TARGET --data new");
+    let create = "backup TARGET/ios-21000101T000000Z.backup";
+    let restore = "restore TARGET --data new";
     archive.expect(&cluster, "backup TARGET/", 0, "");
     archive.expect(&cluster, create, 0, "");
     archive.expect(&cluster, restore, 4, "has a wrong date");
@@ -158,7 +161,8 @@ fn a_corrupted_or_missing_segment_is_never_skipped() {
         };
         objects(&archive).find(|(object, _)| has_revision(object)).unwrap().1
     };
-    let (segment, other) = (with_revision(3), fs::read(with_revision(4)).unwrap());
+    let segment = with_revision(3);
+    let other = fs::read(with_revision(4)).unwrap();
     for (content, why) in [(&other[..], "is damaged"), (&fs::read(&segment).unwrap()[..30], "is cut off")] {
         fs::write(&segment, content).unwrap();
         for line in ["backup inspect TARGET", "restore TARGET --id 0 --data new"] {
@@ -186,7 +190,8 @@ fn a_running_follower_replaces_a_corrupted_base() {
 fn pruning_deletes_old_objects_and_no_other_file() {
     let (cluster, archive) = start("");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
-    let (old, notes): (Vec<_>, _) = (objects(&archive).collect(), PathBuf::from(&archive.target).join("notes.base"));
+    let old: Vec<_> = objects(&archive).collect();
+    let notes = PathBuf::from(&archive.target).join("notes.base");
     fs::write(&notes, "of somebody else").unwrap();
     cluster.ios(&["put", "conf/a", "second"]);
     let follower = archive.follow(&cluster, "--flush-every 50ms --every 1s --keep-for 1s");
@@ -200,7 +205,8 @@ fn pruning_deletes_old_objects_and_no_other_file() {
 fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive() {
     let (mut cluster, archive) = start("");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
-    let (data, copy) = (cluster.data(0), cluster.root.path().join("copy"));
+    let data = cluster.data(0);
+    let copy = cluster.root.path().join("copy");
     cluster.kill(0);
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
     cluster.start_member(0);
@@ -221,7 +227,8 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
 #[test]
 fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
     let (cluster, archive) = start("");
-    let (follower, backup) = (archive.follow(&cluster, FLUSH_OFTEN), "backup TARGET/ios-21000101T000000Z.backup");
+    let follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let backup = "backup TARGET/ios-21000101T000000Z.backup";
     archive.expect(&cluster, backup, 0, "revision 2");
     cluster.ios(&["put", "conf/a", "second"]);
     archive.catch_up(&cluster);

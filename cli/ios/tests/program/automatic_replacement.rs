@@ -78,9 +78,12 @@ fn restarted_replacement_waits_for_a_quorum() {
 fn an_empty_directory_waits_while_the_old_disk_is_in_use() {
     let cluster = Cluster::start(3, AUTO);
     cluster.ios(&["health"]);
-    let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
-    let (config, host) = (cluster.config(), unique_loopback_address());
-    let (config, dir) = (config.display(), data.display());
+    let data = cluster.root.path().join("second");
+    let log = cluster.root.path().join("second.log");
+    let config = cluster.config();
+    let host = unique_loopback_address();
+    let config = config.display();
+    let dir = data.display();
     // The second process listens for health probes even while it waits. So it needs addresses of its own, as if it ran
     // on another machine.
     let listen = format!("--listen-client {host}:7200 --http {host}:7300");

@@ -135,7 +135,8 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
         cluster.ios(&["backup", utf8(&file)]);
         file
     };
-    let (older, newer) = (save(&old, "older"), save(&old, "newer"));
+    let older = save(&old, "older");
+    let newer = save(&old, "newer");
     let mut last = token_and_lease_id(&old);
     let mut assert_increased = |cluster: &Cluster| {
         let next = token_and_lease_id(cluster);
@@ -211,7 +212,8 @@ fn a_corrupted_or_incomplete_file_is_rejected_wherever_the_corruption_is() {
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let file = back_up(&cluster, &[]);
-    let (compressed, intact) = (fs::read(&file).unwrap(), decompressed(&file));
+    let compressed = fs::read(&file).unwrap();
+    let intact = decompressed(&file);
     assert_eq!(intact.len() % 512, 32);
     let corrupted = cluster.root.path().join("damaged.ios");
     let assert_rejected = |content: &[u8], why: &str, case: &str| {
@@ -560,7 +562,8 @@ fn run_with_size_limit(command: &Command) -> Output {
 
 #[test]
 fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
-    let (cluster, directory) = (cluster_with_large_value(), tempfile::tempdir().unwrap());
+    let cluster = cluster_with_large_value();
+    let directory = tempfile::tempdir().unwrap();
     let (_, errors, exit) =
         printed(run_with_size_limit(&cluster.command(&["backup", utf8(&directory.path().join("x"))])));
     assert!(exit == 1 && errors.contains("File too large"), "{exit}: {errors}");
@@ -615,8 +618,10 @@ fn waiting_lock_leader_and_register_commands_end_when_their_cluster_is_replaced_
 
 #[test]
 fn after_an_interrupted_restore_the_member_advises_to_repeat_it() {
-    let (old, mut new) = (cluster_with_large_value(), blank(1));
-    let (file, data) = (back_up(&old, &[]), new.data(0));
+    let old = cluster_with_large_value();
+    let mut new = blank(1);
+    let file = back_up(&old, &[]);
+    let data = new.data(0);
     let interrupted = run_with_size_limit(&new.command(&["restore", utf8(&file), "--id", "0", "--data", utf8(&data)]));
     assert!(!interrupted.status.success());
     let (_, errors, exit) = ios(&new, &["serve", "--id", "0", "--data", utf8(&data)]);

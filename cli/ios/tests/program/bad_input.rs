@@ -37,7 +37,8 @@ pub fn assert_command_rejected(command: &mut Command, code: i32, words: &[&str])
 
 /// Writes a configuration with one member, on addresses that no other test uses.
 fn write_config(directory: &Path, settings: &str) -> String {
-    let (peer, client) = (unique_loopback_address(), unique_loopback_address());
+    let peer = unique_loopback_address();
+    let client = unique_loopback_address();
     let member = format!("[[member]]\nid = 0\npeer = \"{peer}:7100\"\nclient = \"{client}:7200\"\n");
     let path = directory.join("ios.toml");
     fs::write(&path, format!("{settings}\n{member}")).unwrap();
@@ -225,7 +226,8 @@ fn respond_to_members_only(listener: &TcpListener, addresses: &[&str]) -> usize 
     let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });
     let mut other_requests = 0;
     for socket in listener.incoming().take(2) {
-        let (mut socket, mut reader) = (socket.unwrap(), FrameReader::<ClientRequest>::default());
+        let mut socket = socket.unwrap();
+        let mut reader = FrameReader::<ClientRequest>::default();
         let mut scratch = [0; 4096];
         while let Ok(read @ 1..) = socket.read(&mut scratch) {
             let mut bytes = &scratch[..read];
@@ -245,7 +247,8 @@ fn respond_to_members_only(listener: &TcpListener, addresses: &[&str]) -> usize 
 
 #[test]
 fn unanswered_transfer_is_not_retried() {
-    let (silent, other) = (TcpListener::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let endpoints = format!("{closed},{},{}", silent.local_addr().unwrap(), other.local_addr().unwrap());
     let words = ["outcome unknown", &silent.local_addr().unwrap().to_string(), "ios status"];
@@ -258,7 +261,8 @@ fn unanswered_transfer_is_not_retried() {
     other.set_nonblocking(true).unwrap();
     // On a busy machine, the other member is asked who it is while the first one is slow to say so.
     while let Ok((mut socket, _)) = other.accept() {
-        let (mut sent, mut reader) = (Vec::new(), FrameReader::<ClientRequest>::default());
+        let mut sent = Vec::new();
+        let mut reader = FrameReader::<ClientRequest>::default();
         socket.read_to_end(&mut sent).unwrap();
         let mut bytes = &sent[..];
         while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {

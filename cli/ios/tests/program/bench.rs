@@ -50,7 +50,8 @@ fn request_count_key_count_and_sizes_match_the_options() {
     assert_eq!((run["clients"].as_u64(), run["sessions"].as_u64(), run["connections"].as_u64()), {
         (Some(40), Some(2), Some(2))
     });
-    let (kbps, seconds) = (run["kbps"].as_f64().unwrap(), run["window_ns"].as_f64().unwrap() / 1e9);
+    let kbps = run["kbps"].as_f64().unwrap();
+    let seconds = run["window_ns"].as_f64().unwrap() / 1e9;
     assert!((kbps * seconds - 300.0 * 14.0 * 8.0 / 1000.0).abs() < 0.01, "14 bytes each: {run}");
     let listed = cluster.ios(&["ls", "bench/"]);
     let keys: Vec<&str> = listed.lines().map(|line| line.split_once(", ").unwrap().0).collect();
@@ -78,13 +79,15 @@ fn read_ratio_and_read_mode_match_the_options() {
     let mixed = ["--requests", "1000", "--reads", "50", "--keys", "10"];
     for mode in ["leader", "stale"] {
         let run = measure(&cluster, &[&mixed[..], &["--read", mode]].concat());
-        let (gets, puts) = (count(&run, "get"), count(&run, "put"));
+        let gets = count(&run, "get");
+        let puts = count(&run, "put");
         assert!((400..600).contains(&gets) && gets + puts == 1000, "{run}");
     }
     // The member is configured to refuse participant reads, so refusals prove that the benchmark sends the read mode.
     // Refused reads do not count as throughput.
     let run = measure(&cluster, &[&mixed[..], &["--read", "participant"]].concat());
-    let (refused, done) = (run["not_done"].as_u64().unwrap(), run["done"].as_u64().unwrap());
+    let refused = run["not_done"].as_u64().unwrap();
+    let done = run["done"].as_u64().unwrap();
     assert!(refused > 400 && refused + done == 1000 && run["unknown"] == 0, "{run}");
     assert_eq!((count(&run, "get"), run["done_in_window"].as_u64().unwrap() <= 1000 - refused), (0, true), "{run}");
     assert!(run["not_done_last"].as_str().unwrap().contains("participant_read"), "{run}");
@@ -103,12 +106,14 @@ fn closed_loop_honours_interval_and_duration() {
 fn an_open_loop_keeps_its_rate_and_counts_requests_that_never_began() {
     let cluster = one_member_cluster();
     let run = measure(&cluster, &["--seconds", "1", "--clients", "50", "--rate", "200"]);
-    let (done, behind) = (run["done"].as_u64().unwrap(), run["behind"].as_u64().unwrap());
+    let done = run["done"].as_u64().unwrap();
+    let behind = run["behind"].as_u64().unwrap();
     assert_eq!(done + behind, 200, "{run}");
     // One client cannot make a million requests a second. `behind` counts the requests that were never sent. The
     // latency of a request that was sent late includes the delay.
     let run = measure(&cluster, &["--seconds", "1", "--clients", "1", "--rate", "1000000"]);
-    let (done, behind) = (run["done"].as_u64().unwrap(), run["behind"].as_u64().unwrap());
+    let done = run["done"].as_u64().unwrap();
+    let behind = run["behind"].as_u64().unwrap();
     assert!(behind > 500_000 && done + behind == 1_000_000, "{run}");
     assert!(run["latency"][0]["max_ns"].as_u64().unwrap() > 500_000_000, "{run}");
 }
@@ -140,7 +145,8 @@ fn csv_files_have_the_columns_of_the_go_prototype_and_each_run_appends() {
     let table = |name: &str| read_lines(&directory.join(name));
     for runs in 1..=2 {
         measure(&cluster, &["--requests", "50", "--clients", "5", "--reads", "20", "--csv", "results"]);
-        let (latency, results) = (table("latency.csv"), table("results.csv"));
+        let latency = table("latency.csv");
+        let results = table("results.csv");
         assert_eq!((latency.len(), results.len()), (50 * runs, 1 + runs));
     }
     let mut numbers = Vec::new();

@@ -165,7 +165,8 @@ fn a_waiting_ios_lock_runs_its_command_after_its_executable_and_working_director
     let (cluster, _) = one_member();
     let holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
-    let (program, directory) = (cluster.root.path().join("ios"), cluster.root.path().join("release"));
+    let program = cluster.root.path().join("ios");
+    let directory = cluster.root.path().join("release");
     copy_program(&program);
     fs::create_dir(&directory).unwrap();
     let mut standby = Command::new(&program);

@@ -19,7 +19,8 @@ use std::{
 
 /// Makes one gRPC call on a new connection.
 fn call<R: Message + Default>(address: SocketAddr, method: &str, request: &impl Message) -> Result<R, CallError> {
-    let (mut socket, mut client) = (connect(address), Client::new(&format!("http://{address}")));
+    let mut socket = connect(address);
+    let mut client = Client::new(&format!("http://{address}"));
     let mut call = client.open(method, &[]).unwrap().expect("a new connection accepts a call");
     call.send(request);
     call.close();

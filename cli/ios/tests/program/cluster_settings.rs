@@ -90,7 +90,8 @@ fn stale_identity_file_prevents_the_start() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let leader = cluster.leader();
-    let (data, id) = (cluster.data(leader), leader.to_string());
+    let data = cluster.data(leader);
+    let id = leader.to_string();
     let old = fs::read(cluster.disk(leader).join("identity")).unwrap();
     cluster.ios(&["cluster", "set", "window=8"]);
     cluster.ios(&["put", "a", "2"]);
@@ -116,7 +117,8 @@ fn run_proxy_that_drops_first_change(listener: &TcpListener, member: SocketAddr)
         let mut server = TcpStream::connect(member).unwrap();
         let mut replies = (server.try_clone().unwrap(), client.try_clone().unwrap());
         thread::spawn(move || io::copy(&mut replies.0, &mut replies.1));
-        let (mut reader, mut scratch) = (FrameReader::<ClientRequest>::default(), [0; 4096]);
+        let mut reader = FrameReader::<ClientRequest>::default();
+        let mut scratch = [0; 4096];
         'connection: while let Ok(read @ 1..) = client.read(&mut scratch) {
             let mut bytes = &scratch[..read];
             while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
@@ -135,7 +137,8 @@ fn run_proxy_that_drops_first_change(listener: &TcpListener, member: SocketAddr)
 fn operator_resends_a_lost_membership_change() {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
-    let (listener, member) = (TcpListener::bind("127.0.0.1:0").unwrap(), cluster.client_address(0));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let member = cluster.client_address(0);
     let proxy = listener.local_addr().unwrap().to_string();
     thread::spawn(move || run_proxy_that_drops_first_change(&listener, member));
     let moved = Addresses { peer: Some("127.0.0.1:9".to_owned()), ..Addresses::default() };

@@ -36,13 +36,15 @@ pub fn roll_back(cluster: &Cluster, id: u8, copy: PathBuf) {
 #[test]
 fn a_clone_stops_and_its_original_goes_on() {
     let mut cluster = Cluster::start(3, "");
-    let (copy, config) = (copy_of(&mut cluster, 2), cluster.root.path().join("clone.toml"));
+    let copy = copy_of(&mut cluster, 2);
+    let config = cluster.root.path().join("clone.toml");
     let [old, new] = [cluster.addresses[2], unique_loopback_address()].map(|host| format!("{host}:"));
     fs::write(&config, fs::read_to_string(cluster.config()).unwrap().replace(&old, &new)).unwrap();
     let mut clone = Command::new(IOS);
     clone.args(["serve", "--id", "2", "--config"]).arg(config).arg("--data").arg(&copy);
     let mut start_clone = || {
-        let (mut process, address) = (Process::start(&mut clone), format!("{new}7200"));
+        let mut process = Process::start(&mut clone);
+        let address = format!("{new}7200");
         let status = || query_status(address.as_str(), Nanos::secs(1));
         eventually("the clone is in quarantine", || status().is_ok_and(|it| it.role == ReportedRole::Quarantined));
         assert_eq!(process.stop(Signal::TERM).0, Some(0));

@@ -144,7 +144,8 @@ fn ten_commands_have_a_cluster_each_and_pass_on_their_codes() {
 #[test]
 fn a_signal_leaves_nothing_behind_even_of_a_paused_member() {
     for (signal, code) in [(Signal::INT, Some(130)), (Signal::KILL, None)] {
-        let (temporary, own) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let temporary = tempfile::tempdir().unwrap();
+        let own = tempfile::tempdir().unwrap();
         let script = "ios dev fault pause follower; touch started; exec sleep 600";
         let mut dev = Process::start(with_script(temporary.path(), "", script).current_dir(&own));
         eventually("the command runs", || own.path().join("started").exists());
@@ -190,7 +191,9 @@ fn faults_come_from_the_terminal_or_from_the_same_user() {
     let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&keyboard).and_then(|()| unlockpt(&keyboard)).unwrap();
     let terminal = File::open(ptsname(&keyboard, Vec::new()).unwrap().to_str().unwrap()).unwrap();
-    let (port, temporary, mut keyboard) = (free_ports(), tempfile::tempdir().unwrap(), File::from(keyboard));
+    let port = free_ports();
+    let temporary = tempfile::tempdir().unwrap();
+    let mut keyboard = File::from(keyboard);
     let dev = Dev::start_with(port, dev(port).args(["-n", "1"]).env("TMPDIR", temporary.path()).stdin(terminal));
     assert_eq!(dev.socket().parent().unwrap().metadata().unwrap().permissions().mode() & 0o077, 0);
     keyboard.write_all(b"crash n7\ncrash leader\n").unwrap();

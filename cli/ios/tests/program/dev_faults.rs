@@ -60,7 +60,8 @@ impl Etcd {
     }
 
     fn put(&self, key: &str, value: &str) -> Result<PutResponse, CallError> {
-        let (key, value) = (key.to_owned().into(), value.to_owned().into());
+        let key = key.to_owned().into();
+        let value = value.to_owned().into();
         self.call("KV/Put", PutRequest { key, value, ..Default::default() })
     }
 
@@ -93,7 +94,8 @@ fn a_failed_write_takes_effect_at_once_or_later_or_never() {
 #[test]
 fn a_stale_read_lags_but_never_goes_back() {
     let dev = start("-n 2 --faults=stale-read");
-    let (mut shown, mut stale_reads) = (0, 0);
+    let mut shown = 0;
+    let mut stale_reads = 0;
     eventually("three reads are stale", || {
         let written = Etcd::at(&address(&dev, 0)).put("a", "").unwrap().header.unwrap().revision;
         // Unlike a read by a client of etcd, this shows nobody the revision of n1.
@@ -103,7 +105,8 @@ fn a_stale_read_lags_but_never_goes_back() {
         let read = Etcd::at(&address(&dev, 1)).get("a", true).unwrap();
         let revision = read.header.unwrap().revision;
         assert!(revision >= shown && read.kvs[0].mod_revision == revision, "{read:?} after {shown}");
-        (shown, stale_reads) = (revision, stale_reads + u8::from(revision < written));
+        shown = revision;
+        stale_reads = stale_reads + u8::from(revision < written);
         stale_reads == 3
     });
     // The summary is taken from the log, and a member logs a fault only after it has responded.
@@ -116,7 +119,8 @@ fn a_stale_read_lags_but_never_goes_back() {
 fn a_rust_program_meets_unknown_outcomes_compactions_and_lost_locks() {
     let dev = start("-n 1 --faults=lost-reply,compacted-watch,expired-lease");
     let store = Store::new([address(&dev, 0)], TIMEOUT).unwrap();
-    let (hasty, mut count) = (store.with_timeout(Duration::from_secs(2)), 0);
+    let hasty = store.with_timeout(Duration::from_secs(2));
+    let mut count = 0;
     eventually("an outcome is unknown", || {
         count += 1;
         matches!(hasty.increment("counter", 1), Err(StoreError::Unknown(_)))
@@ -157,9 +161,11 @@ fn run_rust_examples(members: &[String]) -> Result<(), Box<dyn Error>> {
 #[ignore = "nightly"]
 fn the_rust_examples_pass_with_ten_seeds() {
     for seed in 1..=10 {
-        let (dev, mut clock) = (start(&format!("--faults --seed {seed}")), Clock::default());
+        let dev = start(&format!("--faults --seed {seed}"));
+        let mut clock = Clock::default();
         // By then a member has failed.
-        let (members, end) = ([0, 1, 2].map(|id| address(&dev, id)), clock.now() + Nanos::secs(12));
+        let members = [0, 1, 2].map(|id| address(&dev, id));
+        let end = clock.now() + Nanos::secs(12);
         let result = (0..).take_while(|_| clock.now() < end).try_for_each(|_| run_rust_examples(&members));
         let printed = dev.stop();
         assert!(result.is_ok() && !printed.contains("): none"), "{result:?}\n{printed}");
@@ -179,7 +185,8 @@ fn written(revision: Revision) -> Outcome {
 fn found(mut read: RangeResponse) -> Outcome {
     let count = |revision: i64| change_count(Revision(revision.cast_unsigned()));
     let answer = read.kvs.pop().map_or(CommandReply::Missing, |it| {
-        let (created, modified) = (count(it.create_revision), count(it.mod_revision));
+        let created = count(it.create_revision);
+        let modified = count(it.mod_revision);
         let metadata = Some(Metadata { created, modified, version: it.version.cast_unsigned() });
         CommandReply::Value { value: Data(it.value), metadata }
     });
@@ -188,14 +195,18 @@ fn found(mut read: RangeResponse) -> Outcome {
 
 /// A refusal counts as not done, so the checker sees it if one takes effect.
 fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History {
-    let (mut history, mut clock) = (History::new(), Clock::default());
+    let mut history = History::new();
+    let mut clock = Clock::default();
     for number in (client..).take_while(|_| !is_over.load(Ordering::Acquire)) {
         let login = AuthenticateRequest { name: "root".into(), password: "secret".into() };
         if etcd.1.is_empty() {
             etcd.1 = etcd.call("Auth/Authenticate", login).map_or(String::new(), |it: AuthenticateResponse| it.token);
         }
-        let (key, value) = (format!("k{}", number % 5), format!("e{client}-{number}"));
-        let (is_write, is_stale, now) = (number % 7 < 3, number % 7 > 4, clock.now().0);
+        let key = format!("k{}", number % 5);
+        let value = format!("e{client}-{number}");
+        let is_write = number % 7 < 3;
+        let is_stale = number % 7 > 4;
+        let now = clock.now().0;
         let (id, result) = if is_write {
             let id = history.invoke(
                 now,
@@ -226,7 +237,8 @@ fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History
 /// Holds a key for as long as its lease lasts. The end counts as a deletion that begins when the last refresh runs
 /// out, so the checker sees it if a lease ends early.
 fn history_of_lease(store: &Store, key: &str, is_over: &AtomicBool) -> History {
-    let (mut history, mut clock) = (History::new(), Clock::default());
+    let mut history = History::new();
+    let mut clock = Clock::default();
     let mut refreshed_at = clock.now();
     let Ok(lease) = store.grant(Duration::from_secs(1)) else { return history };
     let id = history.invoke(clock.now().0, 0, vec![StoreCommand::Put { key: key.into(), value: "".into() }]);
@@ -246,8 +258,11 @@ fn history_of_lease(store: &Store, key: &str, is_over: &AtomicBool) -> History {
 #[test]
 fn a_history_under_all_faults_is_linearizable() {
     let dev = start("--faults");
-    let (members, is_over) = ([0, 1, 2].map(|id| address(&dev, id)), &AtomicBool::new(false));
-    let (etcd, root, secret) = (Etcd::at(&members[0]), || "root".to_owned(), || "secret".to_owned());
+    let members = [0, 1, 2].map(|id| address(&dev, id));
+    let is_over = &AtomicBool::new(false);
+    let etcd = Etcd::at(&members[0]);
+    let root = || "root".to_owned();
+    let secret = || "secret".to_owned();
     let user = AuthUserAddRequest { name: root(), password: secret(), ..Default::default() };
     etcd.call::<()>("Auth/UserAdd", user).unwrap();
     etcd.call::<()>("Auth/UserGrantRole", AuthUserGrantRoleRequest { user: root(), role: root() }).unwrap();
@@ -325,7 +340,8 @@ fn the_variable_is_rejected_on_real_data_and_for_several_members() {
 
 #[test]
 fn faults_need_variable_and_mark_and_the_mark_stays() {
-    let (root, host) = (tempfile::tempdir().unwrap(), crate::fixture::unique_loopback_address());
+    let root = tempfile::tempdir().unwrap();
+    let host = crate::fixture::unique_loopback_address();
     let member = format!("{host}:2379");
     let ios = |line: String| {
         let mut command = Command::new(IOS);

@@ -20,7 +20,8 @@ fn source_of(cluster: &Cluster) -> String {
 
 #[test]
 fn import_copies_keys_changes_and_leases() {
-    let (from, to) = (cluster(), cluster());
+    let from = cluster();
+    let to = cluster();
     let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
     for thousand in 0..3 {
         let keys: Vec<Vec<u8>> = (0..1000).map(|key| format!("many/{thousand}/{key:04}").into_bytes()).collect();
@@ -64,7 +65,8 @@ fn import_copies_keys_changes_and_leases() {
 
 #[test]
 fn an_interrupted_import_can_be_restarted() {
-    let (from, to) = (cluster(), cluster());
+    let from = cluster();
+    let to = cluster();
     from.ios(&["txn", "put a 1; put b 1; put c 1"]);
     let source = source_of(&from);
     let mut import = Import::start(&to, &source, &[]);
@@ -119,7 +121,8 @@ fn import_errors_state_their_cause() {
 
 #[test]
 fn migration_page_import_works() {
-    let (from, to) = (cluster(), cluster());
+    let from = cluster();
+    let to = cluster();
     let leases = [(); 2].map(|()| from.ios(&["lease", "grant", "60s"]).trim().to_owned());
     from.ios(&["put", "a", "1", "--lease", &leases[0]]);
     from.ios(&["put", "b", "1", "--lease", &leases[1]]);
@@ -139,7 +142,8 @@ fn migration_page_import_works() {
 
 #[test]
 fn import_respects_the_request_limit_and_reports_an_oversized_key() {
-    let (from, to) = (cluster(), Cluster::start(1, "[node]\nmax_request_bytes = \"256KiB\"\n"));
+    let from = cluster();
+    let to = Cluster::start(1, "[node]\nmax_request_bytes = \"256KiB\"\n");
     to.leader();
     let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
     (0..10).for_each(|key| _ = store.put(key.to_string(), vec![b'v'; 200_000]).unwrap());

@@ -72,7 +72,8 @@ fn operations_count_in_transactions_too_and_a_lock_has_no_duration() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let value = |name: &str, labels| value(&cluster, 0, name, labels);
-    let (put, key) = (format!(r#"{{"request_put": {PUT}}}"#), r#"{"key": "Yg=="}"#);
+    let put = format!(r#"{{"request_put": {PUT}}}"#);
+    let key = r#"{"key": "Yg=="}"#;
     let transaction = format!(r#"{{"success": [{put}, {{"request_range": {key}}}], "failure": [{put}]}}"#);
     for (path, body) in [("kv/put", PUT), ("kv/txn", &transaction), ("kv/deleterange", key)] {
         assert_eq!(call(&cluster, 0, path, body), 200);
@@ -117,7 +118,8 @@ fn a_watch_whose_client_does_not_read_is_slow_and_has_pending_events() {
     let socket = start_call(&cluster, 0, "watch", &create.join("\n"));
     eventually("the watches are open", || watches() == [1.0, 2.0, 0.0]);
     assert_eq!(value("pending_events"), 0.0);
-    let (put, mut puts) = (format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "AAAA".repeat(50_000)), 0.0);
+    let put = format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "AAAA".repeat(50_000));
+    let mut puts = 0.0;
     while watches() != [1.0, 2.0, 1.0] || value("pending_events") == 0.0 {
         assert!(puts < 500.0 && call(&cluster, 0, "kv/put", &put) == 200);
         puts += 1.0;

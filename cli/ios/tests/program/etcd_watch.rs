@@ -66,14 +66,16 @@ impl WatchState {
             self.progress_revision = self.progress_revision.max(number(&message["header"]["revision"]));
         }
         for event in events {
-            let (version, revision) = (number(&event["kv"]["version"]), number(&event["kv"]["mod_revision"]));
+            let version = number(&event["kv"]["version"]);
+            let revision = number(&event["kv"]["mod_revision"]);
             assert_eq!(version, self.version + 1, "an event is lost, repeated or out of order: {event}");
             assert!(
                 revision > self.revision.max(self.progress_revision),
                 "after progress {}: {event}",
                 self.progress_revision
             );
-            (self.version, self.revision) = (version, revision);
+            self.version = version;
+            self.revision = revision;
         }
         events.last().is_some_and(|event| event["kv"]["value"] == FINAL_VALUE)
     }
@@ -81,7 +83,9 @@ impl WatchState {
 
 /// Watches the key until the final value arrives. Returns the number of events and of progress notifications.
 fn watch(members: &[SocketAddr]) -> (u64, usize) {
-    let (mut seen, mut notifications, begun) = (WatchState::default(), 0, Instant::now());
+    let mut seen = WatchState::default();
+    let mut notifications = 0;
+    let begun = Instant::now();
     for address in members.iter().cycle() {
         assert!(begun.elapsed() < TEST_TIMEOUT, "the final event never arrived; events seen: {}", seen.version);
         let create = json!({"create_request": {"key": KEY, "start_revision": seen.revision + 1}});
@@ -114,7 +118,8 @@ fn watches_lose_and_repeat_nothing_while_all_members_are_restarted() {
             scope.spawn(move || watch(&members))
         });
         scope.spawn(|| {
-            let (begun, mut written) = (Instant::now(), 0);
+            let begun = Instant::now();
+            let mut written = 0;
             while (!should_stop.load(Ordering::Relaxed) || written < WRITES_MIN) && begun.elapsed() < TEST_TIMEOUT {
                 put(&members, "MQ==");
                 written += 1;

@@ -45,7 +45,8 @@ fn stdout(command: &mut Command) -> String {
 fn unpack(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() {
             unpack(&from, &to);
         } else {
@@ -142,7 +143,8 @@ fn backups_and_archives_are_restored() {
 /// The files in `unreleased/` have the formats that preceded the first release.
 #[test]
 fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
-    let (cluster, dir) = (blank(1), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased"));
+    let cluster = blank(1);
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased");
     let refuses = |line: &str, path: &Path, why: &str| {
         let words: Vec<_> = line.split(' ').chain(path.to_str()).collect();
         let (code, text) = code_and_text(cluster.command(&words).current_dir(&cluster.root));
@@ -204,7 +206,8 @@ fn configuration_files_keep_their_meaning() {
 #[test]
 fn requests_of_the_store_keep_their_replies_and_fingerprints() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let (mut store, caller) = (Store::default(), Caller::ANONYMOUS);
+    let mut store = Store::default();
+    let caller = Caller::ANONYMOUS;
     let steps = include_str!("../frozen/requests.txt").split("\n\n").skip(1);
     for (step, index) in steps.zip(1..) {
         let [name, request, recorded] = step.trim_end().splitn(3, '\n').collect::<Vec<_>>()[..] else {
@@ -212,7 +215,8 @@ fn requests_of_the_store_keep_their_replies_and_fingerprints() {
         };
         let (kind, request) = request.split_once(' ').unwrap();
         let byte = |at| u8::from_str_radix(&request[at..at + 2], 16).unwrap();
-        let (request, mut reply): (Vec<u8>, _) = ((0..request.len()).step_by(2).map(byte).collect(), Vec::new());
+        let request: Vec<u8> = (0..request.len()).step_by(2).map(byte).collect();
+        let mut reply = Vec::new();
         let at = ApplyContext { index: Index(index), position: 0, log_time: Time(index), caller: caller.borrowed() };
         store.set_time_of_day(UnixTime(1_800_000_000_000 + index), None);
         store.advance(&at);

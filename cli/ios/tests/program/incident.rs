@@ -25,7 +25,8 @@ fn each_question_is_answered_by_one_command() {
     assert_eq!(ask(&["du"])[0]["prefixes"][0]["prefix"], FLOODED);
 
     let lock = &ask(&["lock", "ls"])[0]["locks"][0];
-    let (holder, host) = (&lock["holders"][0], rustix::system::uname().nodename().to_string_lossy().into_owned());
+    let holder = &lock["holders"][0];
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     assert!(lock["name"] == LOCK && lock["waiters"].as_array().unwrap().len() == 1, "{lock}");
     assert!(holder["host"] == host && holder["process"] == incident.holder && holder["program"] == "sleep", "{lock}");
     assert!((1..600_000_000_000).contains(&holder["age_ns"].as_u64().unwrap()), "{lock}");

@@ -249,7 +249,8 @@ fn ctrl_c_ends_the_interactive_client_after_a_leader_command_has_ended() {
 #[test]
 fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     let cluster = one_member_cluster();
-    let (key, value) = (&b"k\x1b]0;x\x07\xff"[..], &b"v\x1b[2J\xc2\x9b\r\nforged"[..]);
+    let key = &b"k\x1b]0;x\x07\xff"[..];
+    let value = &b"v\x1b[2J\xc2\x9b\r\nforged"[..];
     let lease = cluster.ios(&["lease", "grant", "1h"]);
     let ios = |line: &str| {
         let mut command = cluster.command(&[]);
@@ -265,7 +266,8 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     assert_eq!(ios("ls").output().unwrap().stdout, [key, b", ", value, b"\n"].concat());
     assert_eq!(ios("get KEY --raw").output().unwrap().stdout, value);
     // From here on, `key` and `value` are the escaped forms. The escaped `value` stops before the newline.
-    let (key, value) = (r"k\x1b]0;x\x07\xff", r"v\x1b[2J\u009b\r");
+    let key = r"k\x1b]0;x\x07\xff";
+    let value = r"v\x1b[2J\u009b\r";
     for (line, shown) in [
         ("ls", format!("{key}, {value}\\nforged\n")),
         ("ls --keys-only", format!("{key}\n")),

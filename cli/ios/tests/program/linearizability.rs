@@ -83,7 +83,8 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
 pub fn assert_linearizable(history: &History) -> usize {
     let done =
         history.operations().iter().filter(|operation| matches!(operation.outcome, history::Outcome::Done { .. }));
-    let (all, done) = (history.operations().len(), done.count());
+    let all = history.operations().len();
+    let done = done.count();
     match check(history) {
         Verdict::Ok { layer, .. } => println!("{all} operations, {done} done: linearizable by {layer}"),
         Verdict::Illegal(illegal) => panic!("{}", illegal.describe(history)),
@@ -104,10 +105,12 @@ pub struct Clients {
 
 impl Clients {
     pub fn start(addresses: &[String], credentials: Option<Credentials>) -> Self {
-        let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let done = Arc::new(AtomicU64::new(0));
         let threads = (0..CLIENTS).map(|number| {
             let mut worker = Worker::new(number, addresses, credentials.clone());
-            let (stop, done) = (stop.clone(), done.clone());
+            let stop = stop.clone();
+            let done = done.clone();
             std::thread::spawn(move || {
                 while !stop.load(Ordering::Acquire) {
                     done.fetch_add(u64::from(worker.run_one_request()), Ordering::Release);

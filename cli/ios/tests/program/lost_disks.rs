@@ -57,7 +57,8 @@ fn a_replacement_continues_after_a_restart() {
 fn a_replaced_disk_does_not_ask_to_become_a_voter_again() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let (id, old) = ((cluster.leader() + 1) % 3, cluster.root.path().join("old"));
+    let id = (cluster.leader() + 1) % 3;
+    let old = cluster.root.path().join("old");
     cluster.kill(id);
     fs::rename(cluster.data(id), &old).unwrap();
     cluster.start_new_disk(id, &["--replace"]);
@@ -74,7 +75,8 @@ fn a_replaced_disk_does_not_ask_to_become_a_voter_again() {
 fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let (lost, kept) = ((cluster.leader() + 1) % 3, cluster.root.path().join("kept"));
+    let lost = (cluster.leader() + 1) % 3;
+    let kept = cluster.root.path().join("kept");
     cluster.kill(lost);
     fs::rename(cluster.data(lost), &kept).unwrap();
     let advice = || {
@@ -121,7 +123,8 @@ fn a_disk_that_is_in_use_is_not_replaced() {
     let data = cluster.root.path().join("new");
     let mut serve = cluster.command(&["serve", "--id", &other, "--join", &leader_address, "--replace"]);
     // It answers health checks while it waits, so it needs addresses of its own.
-    let (host, log) = (unique_loopback_address(), cluster.root.path().join("new.log"));
+    let host = unique_loopback_address();
+    let log = cluster.root.path().join("new.log");
     serve.args(["--listen-client", &format!("{host}:7200"), "--http", &format!("{host}:7300")]);
     let _second = Process::start(serve.arg("--data").arg(&data).stderr(fs::File::create(&log).unwrap()));
     eventually("it waits", || fs::read_to_string(&log).unwrap().contains("still runs, with another data directory"));
@@ -133,7 +136,8 @@ fn a_formatted_directory_at_another_address_is_told_how_to_replace_the_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let (lost, _) = lose_follower(&mut cluster);
-    let (old, new) = (cluster.peer_address(lost).to_string(), format!("{}:7100", unique_loopback_address()));
+    let old = cluster.peer_address(lost).to_string();
+    let new = format!("{}:7100", unique_loopback_address());
     cluster.edit_config(|text| text.replace(&old, &new));
     cluster.launch(lost, "", &["--init"]);
     cluster.await_log(lost, "`--join HOST:PORT --replace`");

@@ -36,7 +36,8 @@ fn check_connections(count: usize) {
         socket
     };
     let read = |payload| frame(Body::Read { mode: ReadMode::Leader, payload });
-    let (hello, large) = (frame(Body::Hello), read(vec![0; 1 << 20].into()));
+    let hello = frame(Body::Hello);
+    let large = read(vec![0; 1 << 20].into());
     let idle: Vec<_> = (0..count).map(|_| send(&hello)).inspect(|socket| _ = socket.peek(&mut [0]).unwrap()).collect();
     let _unfinished: Vec<_> = (0..count / 10).map(|_| send(&large[..4096])).collect();
     let _deaf = send(&read(encode(&[Operation::get(b"large")]).unwrap()).repeat(200));

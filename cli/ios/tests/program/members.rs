@@ -30,7 +30,8 @@ impl Load {
         let client = thread::spawn(move || {
             let mut count = 0u64;
             while !client_stop.load(Ordering::Relaxed) {
-                let (old, new) = (count.to_string(), (count + 1).to_string());
+                let old = count.to_string();
+                let new = (count + 1).to_string();
                 assert!(store.compare_and_set("count", old, new).unwrap(), "at {count}");
                 count += 1;
             }
@@ -137,7 +138,8 @@ fn every_member_moves_to_other_ports() {
     idle.put(b"idle", b"after").unwrap();
 
     // If a member's address changes without `ios member move`, the doctor advises running that command.
-    let (old, new) = (format!("{}:7201", cluster.addresses[2]), cluster.client_address(2).to_string());
+    let old = format!("{}:7201", cluster.addresses[2]);
+    let new = cluster.client_address(2).to_string();
     cluster.kill(2);
     cluster.edit_config(|text| text.replace(&old, &new));
     cluster.start_member(2);
@@ -175,7 +177,8 @@ fn adding_a_second_member_requires_force() {
 fn a_change_that_cannot_work_is_rejected_with_its_reason() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
-    let (dead, other) = ((leader + 1) % 3, ((leader + 2) % 3).to_string());
+    let dead = (leader + 1) % 3;
+    let other = ((leader + 2) % 3).to_string();
     let taken = cluster.peer_address(1).to_string();
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(dead);

@@ -75,7 +75,8 @@ fn every_route_is_described_and_answers_as_described() {
         for method in ["put", "get", "post", "delete"] {
             let line = format!("{} {}{parameter}", method.to_uppercase(), path.split('{').next().unwrap());
             let (status, head, body) = send_request(address, &line, "", example(path, &item[method]).as_bytes());
-            let (body, responses) = (String::from_utf8(body).unwrap(), &item[method]["responses"]);
+            let body = String::from_utf8(body).unwrap();
+            let responses = &item[method]["responses"];
             let context = format!("{line}: {head}\n{body}");
             if responses.is_null() {
                 assert!([400, 405].contains(&status), "{context}");

@@ -11,7 +11,8 @@ fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     const VALUE_BYTES: u64 = 300_000;
     let mut cluster = Cluster::start(3, "[timing]\nelection_timeout = \"5s\"\n");
     let leader = cluster.leader();
-    let (address, followers) = (cluster.etcd_address(leader), [1, 2].map(|offset| (leader + offset) % 3));
+    let address = cluster.etcd_address(leader);
+    let followers = [1, 2].map(|offset| (leader + offset) % 3);
     let put = |value: &str| {
         let body = format!(r#"{{"key": "YQ==", "value": "{value}"}}"#);
         assert_eq!(send_request(address, "POST /v3/kv/put", "", body.as_bytes()).0, 200);

@@ -26,7 +26,8 @@ fn killed_member_keeps_its_writes_in_every_mode() {
             let mut client =
                 Driver::new(&[cluster.client_address(0).to_string()], ClientOptions::default().into()).unwrap();
             for write in 0..WRITES {
-                let (key, value) = (format!("{run}/{write:02}"), format!("{write}").repeat(300));
+                let key = format!("{run}/{write:02}");
+                let value = format!("{write}").repeat(300);
                 let put = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
                 let outcome = client.call(Access::Write, put, Nanos::secs(15)).unwrap();
                 assert!(matches!(outcome, Outcome::Done { .. }), "{name}: {outcome:?}");

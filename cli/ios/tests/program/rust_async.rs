@@ -157,7 +157,8 @@ struct Load {
 /// Writes until the load is stopped, and drops some of the futures early. Each write increments a new key, so a write
 /// that is executed twice leaves the value 2.
 async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String, ObservedOutcome)> {
-    let (mut rng, mut writes) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let mut writes = Vec::new();
     while !load.stop.load(Ordering::Relaxed) {
         let key = format!("w/{seed}/{}", writes.len());
         let delay = Duration::from_micros(rng.random_range(0..20_000));
@@ -183,7 +184,9 @@ async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String
 
 #[test]
 fn no_write_is_lost_or_repeated_when_futures_are_dropped_during_failovers() {
-    let (mut cluster, runtime, load) = (Cluster::start(3, ""), multi_thread_runtime(), Arc::new(Load::default()));
+    let mut cluster = Cluster::start(3, "");
+    let runtime = multi_thread_runtime();
+    let load = Arc::new(Load::default());
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     let tasks: Vec<_> = (0..32).map(|seed| runtime.spawn(write_and_drop(store.clone(), seed, load.clone()))).collect();
     let wait_for_writes = || {

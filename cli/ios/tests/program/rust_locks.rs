@@ -23,7 +23,8 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
     );
     let refused = store.lock("job").wait_timeout(Duration::from_millis(200)).acquire().unwrap_err();
     assert!(matches!(&refused, StoreError::NotObtained(WhyNotObtained::Busy { .. })), "{refused}");
-    let (key, token) = (first.key().to_vec(), first.token());
+    let key = first.key().to_vec();
+    let token = first.token();
     let write = |value| Transaction::new().when(first.condition()).then(Operation::put("guarded", value));
     assert!(store.commit(&write("1")).unwrap().succeeded);
     let stale_fence = {
@@ -93,7 +94,8 @@ fn a_lock_is_first_at_risk_and_then_lost_when_the_cluster_does_not_answer() {
 fn a_semaphore_has_as_many_holders_as_permits() {
     let (_cluster, store) = one_member();
     let permit = || store.semaphore("pool", 2).wait_timeout(Duration::from_millis(500)).acquire();
-    let (first, _second) = (permit().unwrap(), permit().unwrap());
+    let first = permit().unwrap();
+    let _second = permit().unwrap();
     assert!(matches!(permit(), Err(StoreError::NotObtained(_))));
     first.release();
     assert!(permit().is_ok());

@@ -10,7 +10,8 @@ use std::process::{Command, Stdio};
 
 /// Starts `ios` without a terminal, and with the listed `signals` ignored.
 fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> RunningCommand {
-    let (ios, mut launcher) = (command(cluster, arguments), Command::new(setsid()));
+    let ios = command(cluster, arguments);
+    let mut launcher = Command::new(setsid());
     clean(&mut launcher);
     launcher.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
     RunningCommand::spawn(launcher.current_dir(cluster.root.path()).stdout(Stdio::null()))

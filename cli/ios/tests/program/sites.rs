@@ -68,7 +68,8 @@ fn call(cluster: &Cluster, id: u8, method: &str, body: &str) -> Value {
 
 #[test]
 fn the_layouts_of_the_page_survive_what_it_says() {
-    let (blocks, dir) = (claimed::<6>(PAGE), tempfile::tempdir().unwrap());
+    let blocks = claimed::<6>(PAGE);
+    let dir = tempfile::tempdir().unwrap();
     for pair in blocks.chunks(2) {
         fs::write(dir.path().join("ios.toml"), &pair[0]).unwrap();
         let transcript = pair[1].replace("\\\n", "");
@@ -181,7 +182,8 @@ fn a_reader_serves_the_clients_of_etcd_and_is_not_needed() {
     });
     (0..2).for_each(|id| cluster.start_member(id));
     cluster.ios(&["health", "--wait"]);
-    let (mut watch, body) = (connect(cluster.etcd_address(1)), r#"{"create_request": {"key": "YQ=="}}"#);
+    let mut watch = connect(cluster.etcd_address(1));
+    let body = r#"{"create_request": {"key": "YQ=="}}"#;
     write!(watch, "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let mut lines = BufReader::new(watch).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains(r#""created":true"#)));

@@ -110,7 +110,8 @@ fn the_limits_of_requests_can_be_raised() {
     let puts: Vec<_> = (0..2000).map(|key| json!({"request_put": put_request(key, 3)})).collect();
     let requests = [("kv/txn", json!({"success": puts})), ("kv/put", put_request(9999, 5 * MIB / 2))];
     let raised = Cluster::start(3, "[node]\nmax_request_bytes = \"3MiB\"\nmax_txn_ops = 2000\n");
-    let (follower, default) = ((raised.leader() + 1) % 3, Cluster::start(1, ""));
+    let follower = (raised.leader() + 1) % 3;
+    let default = Cluster::start(1, "");
     default.leader();
     assert_eq!(call(&default, 0, "kv/txn", &requests[0].1)["code"], 3);
     assert_eq!(call(&default, 0, "kv/put", &put_request(0, 7 * MIB / 4))["code"], 3);
@@ -128,7 +129,8 @@ fn large_value_is_exported_and_imported_with_a_raised_limit() {
         cluster.leader();
         cluster
     };
-    let (raised, default) = (start("[node]\nmax_request_bytes = \"4MiB\"\n"), start(""));
+    let raised = start("[node]\nmax_request_bytes = \"4MiB\"\n");
+    let default = start("");
     let connect = |cluster: &Cluster| {
         iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap()
     };
@@ -147,7 +149,8 @@ fn large_value_is_exported_and_imported_with_a_raised_limit() {
 
 #[test]
 fn import_with_an_oversized_value_writes_nothing() {
-    let (default, lowered) = (Cluster::start(1, ""), Cluster::start(1, "[node]\nmax_request_bytes = \"1KiB\"\n"));
+    let default = Cluster::start(1, "");
+    let lowered = Cluster::start(1, "[node]\nmax_request_bytes = \"1KiB\"\n");
     default.leader();
     lowered.leader();
     default.ios(&["put", "a", &"v".repeat(1025)]);

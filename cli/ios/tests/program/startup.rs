@@ -89,7 +89,8 @@ fn log_counts_the_lines_dropped_during_backpressure() {
 fn a_local_cluster_stops_although_its_output_is_not_read() {
     let root = tempfile::tempdir().unwrap();
     let (_readers, (stdout, stderr)) = {
-        let (out, err) = (full_pipe(), full_pipe());
+        let out = full_pipe();
+        let err = full_pipe();
         ((out.0, err.0), (out.1, err.1))
     };
     let port = free_ports();
@@ -208,7 +209,8 @@ fn listen_addresses_may_differ_from_advertised_ones() {
         format!("{member_section}listen_peer = \"{peer}\"\nlisten_client = \"{client}\"\nlisten_http = \"{http}\"\n")
     });
     let from_flags = SingleMember::new(|_| member_section.to_owned());
-    let (client, http) = (from_flags.client.to_string(), from_flags.http.to_string());
+    let client = from_flags.client.to_string();
+    let http = from_flags.http.to_string();
     let mut serve_from_flags = from_flags.serve(&["--listen-peer", &flag_peer.to_string(), "--http", &http]);
     serve_from_flags.env("IOS_LISTEN_CLIENT", client);
     for (single, mut serve, peer) in

@@ -131,7 +131,8 @@ fn keys_are_deleted_when_their_lease_ends_and_stay_while_it_is_kept_alive() {
     check(&cluster, &["put", "a", "1", "--lease", &lease], &put_error, 4);
 
     // Two short leases, one of them kept alive.
-    let [kept, abandoned] = [grant("3s"), grant("3s")];
+    let kept = grant("3s");
+    let abandoned = grant("3s");
     let mut command = cluster.command(&["lease", "keep", &kept]);
     let keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     cluster.ios(&["put", "kept", "1", "--lease", &kept]);
@@ -146,7 +147,8 @@ fn keys_are_deleted_when_their_lease_ends_and_stay_while_it_is_kept_alive() {
 
 #[test]
 fn export_is_complete_and_imports_into_another_cluster() {
-    let (old, new) = (start(""), start(""));
+    let old = start("");
+    let new = start("");
     let lease = old.ios(&["lease", "grant", "60s"]).trim().to_owned();
     let puts = (0..3000).map(|key| format!("put k{key:04} {key}")).collect::<Vec<_>>().join("; ") + "\n";
     assert_success(&ios_with_stdin(&old, &[], puts.as_bytes()));

@@ -35,7 +35,8 @@ fn stop(cluster: &mut Cluster, id: u8) {
 
 /// Runs advice that may start the member `id`. The output goes to its log.
 fn follow(cluster: &Cluster, id: u8, commands: &str) -> Shell {
-    let (root, programs) = (cluster.root.path().display(), Path::new(IOS).parent().unwrap().display());
+    let root = cluster.root.path().display();
+    let programs = Path::new(IOS).parent().unwrap().display();
     shell(&format!("exec >>{root}/n{id}.log 2>&1; PATH={programs}:$PATH; {commands}"))
 }
 

@@ -30,7 +30,8 @@ fn ours_and_foreign() -> (Cluster, Cluster) {
     ours.ios(&["put", "whose", "ours"]);
     ours.kill(0);
     // At the same peer address, our cluster could displace it.
-    let (peer, client) = (format!("{}:7101", ours.addresses[0]), ours.client_address(0));
+    let peer = format!("{}:7101", ours.addresses[0]);
+    let client = ours.client_address(0);
     let config = |_: &[_]| format!("[[member]]\nid = 0\npeer = \"{peer}\"\nclient = \"{client}\"\n");
     let mut foreign = Cluster::prepare_on_hosts(vec![ours.addresses[0]], config);
     foreign.start_member(0);
@@ -83,13 +84,15 @@ fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &Atomi
 fn no_client_mixes_two_clusters() {
     let (mut ours, foreign) = ours_and_foreign();
     let before = foreign.status(0).unwrap();
-    let (completed, stop) = (AtomicU32::new(0), AtomicBool::new(false));
+    let completed = AtomicU32::new(0);
+    let stop = AtomicBool::new(false);
     let addresses = ours.client_addresses();
     std::thread::scope(|scope| {
         scope.spawn(|| write_and_read_back(&addresses, &completed, &stop));
         let _stop_on_drop = StopOnDrop(&stop);
         for run in 0..RUNS {
-            let (key, value) = (format!("run{run}"), run.to_string());
+            let key = format!("run{run}");
+            let value = run.to_string();
             assert_success(&command(&ours, &["put", &key, &value], "20s").output().unwrap());
             let victim = 1 + (run / FAULT_CYCLE % 2) as u8;
             if run % FAULT_CYCLE == 1 {

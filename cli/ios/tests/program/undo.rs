@@ -23,7 +23,8 @@ fn check(cluster: &Cluster, line: &str, expected_code: i32, part: &str) {
 }
 
 fn post(cluster: &Cluster, path: &str, body: Value) -> Value {
-    let (request, agent) = (format!("POST /v3/{path}"), "User-Agent: scheduler\r\n");
+    let request = format!("POST /v3/{path}");
+    let agent = "User-Agent: scheduler\r\n";
     serde_json::from_slice(&send_request(cluster.http_address(0), &request, agent, body.to_string().as_bytes()).2)
         .unwrap()
 }

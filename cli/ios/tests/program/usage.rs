@@ -76,7 +76,8 @@ fn clients_lists_sessions_and_how_far_each_watch_is_behind() {
     let cluster = Cluster::start(2, "[node]\nthreads = 2\n");
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     (0..7).for_each(|_| _ = store.put("k", "v").unwrap());
-    let (mut stuck, mut caught_up) = (connect(cluster.client_address(0)), connect(cluster.etcd_address(1)));
+    let mut stuck = connect(cluster.client_address(0));
+    let mut caught_up = connect(cluster.etcd_address(1));
     let payload = Watch { stale: true, ..Watch::new(Keys::One(b"k")) }.to_bytes();
     let watch = ClientRequest::new(1, Body::Watch { from: Revision(2), credit: 0, payload });
     stuck.write_all(&Encoder::default().encode(&watch).unwrap().concat()).unwrap();

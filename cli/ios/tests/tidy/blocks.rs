@@ -76,7 +76,8 @@ pub fn mentioned_commands(tree: &Tree) -> Vec<String> {
 fn unknown_token<'a>(reference: &str, command: &'a str) -> Option<&'a str> {
     let section = |heading: &str| reference.split_once(&format!("# {heading}\n"))?.1.split("\n#").next();
     let words = command.split_whitespace().skip(1).take_while(|word| !["--", "|"].contains(word));
-    let (mut path, mut own_section) = ("ios".to_owned(), "");
+    let mut path = "ios".to_owned();
+    let mut own_section = "";
     for word in words.clone().take_while(|word| word.starts_with(char::is_lowercase)) {
         path = format!("{path} {word}");
         match section(&path) {

@@ -169,7 +169,8 @@ fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     let mut names = Vec::new();
     for start in 0..tokens.len() {
         let Some(path) = prefixes.iter().find_map(|prefix| tokens[start..].strip_prefix(&prefix[..])) else { continue };
-        let (mut open_braces, mut is_path_start) = (0, true);
+        let mut open_braces = 0;
+        let mut is_path_start = true;
         for token in path {
             match *token {
                 "{" => open_braces += 1,
@@ -188,7 +189,8 @@ fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
 
 /// The shortest import cycle through `start`, if there is one.
 fn shortest_cycle<'a>(imports: &Imports<'a>, start: &'a str) -> Option<Vec<&'a str>> {
-    let (mut paths, mut seen) = (VecDeque::from([vec![start]]), BTreeSet::new());
+    let mut paths = VecDeque::from([vec![start]]);
+    let mut seen = BTreeSet::new();
     while let Some(path) = paths.pop_front() {
         for next in imports.get(path[path.len() - 1]).into_iter().flatten().filter(|next| seen.insert(**next)) {
             let extended = [&path[..], &[*next]].concat();

@@ -82,8 +82,10 @@ fn every_rule_fires() {
     let long_after_raw_string = format!("//! Quotes.\nconst A: &str = r#\"a\n\"#;\n{}\n", "x".repeat(121));
     let page = page_of_faults();
     let page_with = |original: &str, replacement: &str| page.replacen(original, replacement, 1);
-    let (renumbered, missing_test) = (page_with("| 23 |", "| 24 |"), page_with("calm", "gone"));
-    let (no_tests, missing_file) = (page_with("`scenarios/calm.ios`", ""), page_with("lib.rs", "gone.rs"));
+    let renumbered = page_with("| 23 |", "| 24 |");
+    let missing_test = page_with("calm", "gone");
+    let no_tests = page_with("`scenarios/calm.ios`", "");
+    let missing_file = page_with("lib.rs", "gone.rs");
     let unlisted = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
     let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);

@@ -272,7 +272,8 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
             used.remove("iosdb-store");
         }
         for dependency in &used {
-            let (from, to) = (name.as_str(), dependency.as_str());
+            let from = name.as_str();
+            let to = dependency.as_str();
             if !may_depend(from, to) {
                 problems.push(format!("{from} must not depend on {to}: dependencies must point toward the core"));
             }
@@ -393,7 +394,8 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
 pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
     const COMMAND: &str = "cargo test --workspace";
     let text = |path| tree.files.get(path).map_or("", String::as_str);
-    let (readme, ci_script) = (text("README.md"), text(".ci/run"));
+    let readme = text("README.md");
+    let ci_script = text(".ci/run");
     let mut problems = Vec::new();
     if !readme.contains(COMMAND) {
         problems.push(format!("README.md: does not say `{COMMAND}`, the command that runs the tests"));

@@ -153,7 +153,8 @@ impl Call {
 
     /// Replaces the JSON body in the inbox with the messages that the body contains.
     pub async fn decode_json(&self, method: &json::Method) -> Result<(), Error> {
-        let (body, _end) = (self.request().await?, self.message().await);
+        let body = self.request().await?;
+        let _end = self.message().await;
         let elements = json::count_elements(&body);
         if elements > JSON_ELEMENTS_MAX {
             return Err(error::REQUEST_TOO_LARGE);
@@ -193,7 +194,8 @@ impl Call {
     /// while those other tenants together stay within `request_memory_max`. Otherwise the shares could add up without
     /// bound.
     fn is_within_share(&self) -> bool {
-        let (limit, reserved) = (self.limits().request_memory_max, &self.shared.borrow().reserved_bytes);
+        let limit = self.limits().request_memory_max;
+        let reserved = &self.shared.borrow().reserved_bytes;
         reserved.of(self.inbox.borrow().tenant) <= limit / GUARANTEED_SHARE_DIVISOR
             && reserved.total() - reserved.largest().map_or(0, |(_, bytes)| bytes) <= limit
     }
@@ -336,7 +338,8 @@ impl Call {
     /// Like [`Call::charge_reply`], but first waits up to `wait_timeout` for other calls to free memory. To avoid
     /// deadlock, a call that already holds memory does not wait.
     pub async fn reserve_reply(&self, bytes: usize) -> Result<(), Error> {
-        let (limits, deadline) = (self.limits(), self.now() + self.limits().wait_timeout);
+        let limits = self.limits();
+        let deadline = self.now() + self.limits().wait_timeout;
         let must_wait = || {
             let memory = &self.inbox.borrow().memory;
             // A call with at most `SMALL_REQUEST_BYTES` counts as holding no memory. A test for zero would not work,

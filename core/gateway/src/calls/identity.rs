@@ -103,7 +103,8 @@ impl Call {
     /// tenant is the unit of fair queueing: a user, or an IP address. Until its credentials are verified, a call counts
     /// against the tenant of its connection.
     fn count_against_caller_tenant(&self) -> Result<(), Error> {
-        let (shared, tenant) = (&mut *self.shared.borrow_mut(), self.caller.borrowed().tenant());
+        let shared = &mut *self.shared.borrow_mut();
+        let tenant = self.caller.borrowed().tenant();
         shared.calls.subtract(std::mem::replace(&mut self.inbox.borrow_mut().tenant, tenant), 1);
         let has_capacity = shared.calls.has_capacity(tenant, shared.limits.calls_max);
         shared.calls.add(tenant, 1);
@@ -158,7 +159,8 @@ impl Call {
         if Caller::check_user(name).is_err() {
             return Ok(None);
         }
-        let (mut last_tried_version, mut fingerprint) = (None, None);
+        let mut last_tried_version = None;
+        let mut fingerprint = None;
         for is_linearizable in attempts {
             let (hash, version) = match self.read_as_member(AuthRequest::PasswordOf { name }, *is_linearizable).await? {
                 Ok(AuthReply::Password { hash, version }) => (hash, version),
@@ -265,7 +267,8 @@ impl Call {
             let deadline = self.request_deadline();
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }
-        let (caller, tokens) = (self.caller_as(Some((&user, version))), &mut self.shared.borrow_mut().tokens);
+        let caller = self.caller_as(Some((&user, version)));
+        let tokens = &mut self.shared.borrow_mut().tokens;
         if tokens.len() == CACHED_TOKENS_MAX {
             tokens.pop_first();
         }
@@ -300,7 +303,8 @@ impl Call {
         request: AuthRequest<'_>,
         is_linearizable: bool,
     ) -> Result<Result<AuthReply, AuthError>, Error> {
-        let (member, read) = (self.as_member(), request.to_bytes());
+        let member = self.as_member();
+        let read = request.to_bytes();
         auth_reply(&if is_linearizable {
             member.read_recent(read).await?
         } else {

@@ -197,13 +197,15 @@ impl Calls {
     /// have written something, and ending them with the error `no leader` would tell the client that nothing was
     /// written.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
-        let (has_leader, is_auth_enabled) = (member.status.leader.is_some(), member.auth.is_enabled);
+        let has_leader = member.status.leader.is_some();
+        let is_auth_enabled = member.auth.is_enabled;
         let compaction = self.compactor.as_mut().and_then(|compactor| compactor.check(now, &member));
         let mut shared = self.shared.borrow_mut();
-        (shared.now, shared.member) = (now, Some(member));
+        shared.now = now;
+        shared.member = Some(member);
         if let Some(revision) = compaction {
-            let (payload, deadline) =
-                (encode_list(&[Operation::Compact { revision }]).into(), now + shared.request_timeout(Nanos::ZERO));
+            let payload = encode_list(&[Operation::Compact { revision }]).into();
+            let deadline = now + shared.request_timeout(Nanos::ZERO);
             let id = shared.new_request(Recipient::Compactor);
             let caller = if is_auth_enabled { Caller::member() } else { Caller::ANONYMOUS };
             let request =
@@ -261,8 +263,10 @@ impl Calls {
             let Some(task) = self.tasks.get_mut(&call) else { continue };
             self.shared.borrow_mut().slice = Slice { is_resumed: task.has_yielded, ..Slice::default() };
             let polled = task.future.as_mut().poll(context);
-            let (Slice { work, has_yielded, .. }, tenant) = (self.shared.borrow().slice, task.inbox.borrow().tenant);
-            (task.is_ready, task.has_yielded) = (false, has_yielded);
+            let Slice { work, has_yielded, .. } = self.shared.borrow().slice;
+            let tenant = task.inbox.borrow().tenant;
+            task.is_ready = false;
+            task.has_yielded = has_yielded;
             if let Poll::Ready(result) = polled {
                 self.end(call, result);
             } else if let shared = &mut *self.shared.borrow_mut()
@@ -321,7 +325,8 @@ impl Calls {
         let mut inbox = Inbox::new(self.memory.clone(), self.shared.borrow().limits.unread_bytes_max);
         inbox.tenant = caller.borrowed().tenant();
         self.shared.borrow_mut().calls.add(inbox.tenant, 1);
-        let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
+        let id = self.last_call;
+        let inbox = Rc::new(RefCell::new(inbox));
         let deadline = self.shared.borrow().now + options.timeout;
         let future = serve(Call {
             id,
@@ -408,7 +413,8 @@ impl Calls {
         // gets the same denial.
         let is_write = request.execution_mode == ExecutionMode::Write;
         let (recipient, request) = if is_write && self.is_auth_enabled() && request.caller.borrowed().user().is_none() {
-            let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), AuthRequest::Status.to_bytes());
+            let execution_mode = ExecutionMode::Read(ReadMode::Leader);
+            let payload = AuthRequest::Status.to_bytes();
             (Recipient::UnauthenticatedWrite(id), StoreRequest { execution_mode, payload, ..request })
         } else {
             (Recipient::Driver(id), request)

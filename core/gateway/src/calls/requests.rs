@@ -81,7 +81,8 @@ impl Call {
         execution_mode: ExecutionMode,
         payload: Bytes,
     ) -> Result<(Revision, Bytes), Error> {
-        let (mut execution, mut check_at) = (pin!(self.execute(execution_mode, payload.clone())), Time::ZERO);
+        let mut execution = pin!(self.execute(execution_mode, payload.clone()));
+        let mut check_at = Time::ZERO;
         let executed = poll_fn(|context| {
             if self.with_member(|member| member.status.leader.is_none()) {
                 return Poll::Ready(None);

@@ -29,7 +29,8 @@ pub struct Account {
 impl Access {
     pub(super) fn read(file: &mut Reader<impl Read + Seek>) -> Result<Self, DatabaseError> {
         let is_enabled = file.get(AUTH, AUTH_ENABLED)?.is_some_and(|flag| flag != [0]);
-        let (mut users, mut roles) = (BTreeMap::new(), BTreeMap::new());
+        let mut users = BTreeMap::new();
+        let mut roles = BTreeMap::new();
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| INVALID_RECORD);
         file.scan(ROLES, &mut |name, row| {
             roles.insert(text(name)?, permissions(decode(row)?));

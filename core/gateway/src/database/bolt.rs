@@ -94,7 +94,8 @@ impl<F: Read + Seek> Reader<F> {
 
     /// Visits the rows of a bucket in order. Returns whether the bucket exists.
     pub fn scan(&mut self, name: &str, visit: Visit<'_>) -> Result<bool, DatabaseError> {
-        let (mut bucket, mut previous) = (None, Vec::new());
+        let mut bucket = None;
+        let mut previous = Vec::new();
         self.page_budget = self.meta.pages;
         self.walk(self.meta.root, 0, &mut find(name.as_bytes(), &mut bucket))?;
         let Some(bucket) = bucket else { return Ok(false) };
@@ -160,7 +161,8 @@ fn visit_node(node: &[u8], visit: Visit<'_>) -> Result<Vec<u64>, DatabaseError> 
         Ok::<[u32; 4], DatabaseError>(std::array::from_fn(|word| u32::from_le_bytes(bytes[word])))
     };
     let [_, _, kind_and_count, _] = words(0)?;
-    let (kind, count) = (kind_and_count & 0xffff, kind_and_count as usize >> 16);
+    let kind = kind_and_count & 0xffff;
+    let count = kind_and_count as usize >> 16;
     let elements = (1..=count).map(|number| number * HEADER);
     if kind == BRANCH && count > 0 {
         return elements.map(|at| words(at).map(|[.., low, high]| u64::from(high) << 32 | u64::from(low))).collect();
@@ -196,7 +198,8 @@ impl Pages {
     }
 
     fn write(&mut self, kind: u32, are_buckets: bool, rows: &[Row]) -> u64 {
-        let (id, start) = (self.next_id(), self.unsent.len());
+        let id = self.next_id();
+        let start = self.unsent.len();
         let pages = encode_node(&mut self.unsent, id, kind, are_buckets, rows);
         self.unsent.extend_from_slice(&[0; PAGE_BYTES][..start + pages * PAGE_BYTES - self.unsent.len()]);
         self.count += pages as u64;
@@ -206,7 +209,8 @@ impl Pages {
     /// Writes the rest of all buckets, which must be sorted by name. Returns the meta pages.
     pub fn finish(&mut self, buckets: impl IntoIterator<Item = (&'static str, Tree)>) -> Vec<u8> {
         let rows: Vec<Row> = buckets.into_iter().map(|(name, tree)| (name.into(), tree.finish(self))).collect();
-        let (root, mut pages) = (self.write(LEAF, true, &rows), vec![0; 2 * PAGE_BYTES]);
+        let root = self.write(LEAF, true, &rows);
+        let mut pages = vec![0; 2 * PAGE_BYTES];
         for (id, page) in (0..).zip(pages.chunks_mut(PAGE_BYTES)) {
             let words = [id, META.into(), MAGIC, PAGE_BYTES as u64, root, 0, NO_FREE_LIST, self.next_id(), id];
             let mut meta = words.map(u64::to_le_bytes).concat();
@@ -277,7 +281,8 @@ impl Tree {
 
     /// Returns the bucket's value in the root.
     fn finish(mut self, pages: &mut Pages) -> Vec<u8> {
-        let (mut level, mut bucket) = (0, vec![0; HEADER]);
+        let mut level = 0;
+        let mut bucket = vec![0; HEADER];
         while level + 1 < self.0.len() {
             let (rows, _) = std::mem::take(&mut self.0[level]);
             self.write_node(pages, level, &rows);
@@ -302,7 +307,9 @@ mod tests {
     fn a_tree_of_any_depth_is_read_back_and_buffers_one_node_for_each_level() {
         for count in 0..40 {
             let rows: Vec<Row> = (0..count).map(|number| (vec![number; 9000], vec![number; 10])).collect();
-            let (mut pages, mut tree, mut read) = (Pages::default(), Tree::default(), Vec::new());
+            let mut pages = Pages::default();
+            let mut tree = Tree::default();
+            let mut read = Vec::new();
             rows.iter().for_each(|row| tree.push(&mut pages, row.clone()));
             assert!(tree.0.iter().all(|(_, bytes)| *bytes <= NODE_BYTES));
             let file = [pages.finish([("b", tree)]), pages.unsent].concat();

@@ -42,7 +42,9 @@ impl<F: Read + Seek> Database<F> {
             1..32 => return Err(DatabaseError::CutOff),
             _ => file.rewind()?,
         }
-        let (mut hash, mut chunk, mut content) = (Sha256::new(), Vec::new(), file.take(length - 32));
+        let mut hash = Sha256::new();
+        let mut chunk = Vec::new();
+        let mut content = file.take(length - 32);
         while content.by_ref().take(1 << 18).read_to_end(&mut chunk)? > 0 {
             hash.update(chunk.drain(..));
         }
@@ -66,7 +68,8 @@ impl<F: Read + Seek> Database<F> {
         if let Some(head) = self.current_head()? {
             return self.own_state(machine, Head { revision, ..head }, keys);
         }
-        let (store, mut leases) = (machine.service_mut(), BTreeSet::new());
+        let store = machine.service_mut();
+        let mut leases = BTreeSet::new();
         store.load_revision(revision).ok_or(INVALID_RECORD)?;
         self.access()?.load_into(store)?;
         self.0.scan(LEASES, &mut |_, row| {
@@ -126,7 +129,8 @@ impl<F: Read + Seek> Database<F> {
     fn keys(&mut self) -> Result<(Revision, BTreeMap<Bytes, KeyValue>), DatabaseError> {
         // A compaction may have removed the last rows.
         let [finished, scheduled] = COMPACTIONS.map(|key| self.meta_number(key));
-        let (mut revision, mut keys) = (finished?.max(scheduled?).max(1), BTreeMap::new());
+        let mut revision = finished?.max(scheduled?).max(1);
+        let mut keys = BTreeMap::new();
         let exists = self.0.scan(KEYS, &mut |position, value| {
             revision = revision.max(number(position)?);
             let row: KeyValue = decode(value)?;
@@ -152,7 +156,8 @@ fn number(bytes: &[u8]) -> Result<u64, DatabaseError> {
 }
 
 fn load(store: &mut Store, row: &KeyValue, provenance: &Provenance) -> Result<(), DatabaseError> {
-    let (KeyValue { key, value, .. }, limit) = (row, Limits::highest().value_bytes_max);
+    let KeyValue { key, value, .. } = row;
+    let limit = Limits::highest().value_bytes_max;
     if key.len().max(value.len()) > limit {
         let name = key[..key.len().min(200)].escape_ascii();
         return Err(DatabaseError::Unsupported(format!("the key \"{name}\" or its value exceeds {limit} bytes")));

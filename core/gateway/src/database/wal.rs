@@ -52,7 +52,8 @@ impl Wal {
     /// Reads the next file of the log.
     pub fn read(&mut self, mut file: impl BufRead) -> Result<(), DatabaseError> {
         while !file.fill_buf()?.is_empty() {
-            let (mut word, mut bytes) = ([0; 8], Vec::new());
+            let mut word = [0; 8];
+            let mut bytes = Vec::new();
             file.read_exact(&mut word)?;
             let length = u64::from_le_bytes(word) << 8 >> 8;
             if length == 0 {
@@ -71,7 +72,8 @@ impl Wal {
     fn append(&mut self, Entry { kind, term, index, data }: Entry) -> Option<()> {
         let is_request = kind == REQUEST_ENTRY && !data.is_empty();
         self.last_request = if is_request { index } else { self.last_request.min(index.checked_sub(1)?) };
-        (self.last_index, self.last_term) = (index, term);
+        self.last_index = index;
+        self.last_term = term;
         if term == 1 && kind != REQUEST_ENTRY {
             let member: Value = serde_json::from_slice(&decode::<MemberChange>(&data).ok()?.json).ok()?;
             for url in member["peerURLs"].as_array()? {

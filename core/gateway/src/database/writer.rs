@@ -55,7 +55,9 @@ impl Writer {
     /// Returns the pages that this block completes.
     pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         let whole_parts = self.filter.feed(block)?;
-        let (mut rest, mut other_parts, mut provenances) = (&whole_parts[..], Vec::new(), Vec::new());
+        let mut rest = &whole_parts[..];
+        let mut other_parts = Vec::new();
+        let mut provenances = Vec::new();
         while let Some(length) = rest.first_chunk() {
             let part = rest.split_off(..4 + u32::from_le_bytes(*length) as usize).ok_or(SnapshotError)?;
             let record = match classify_snapshot_part(&part[4..]) {
@@ -132,7 +134,8 @@ impl Writer {
     }
 
     fn put(&mut self, bucket: &'static str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.digest.add(bucket, &key, &value);
         self.buckets.entry(bucket).or_default().push(&mut self.pages, (key, value));
     }

@@ -164,7 +164,8 @@ impl Stream {
     /// Decompresses and delivers the waiting message, and the uncompressed messages after it. Returns the work.
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> Work {
         let length = self.message_length(&self.buffer).ok().flatten().expect("the message is complete");
-        let (compressed, mut decompressed) = (self.take_buffered(length), Vec::new());
+        let compressed = self.take_buffered(length);
+        let mut decompressed = Vec::new();
         let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], self.message_max, &mut decompressed);
         let cost = 4 * work::copying(GZIP_SETUP_COST + length + decompressed.len());
         let result = result.and_then(|()| {
@@ -184,7 +185,8 @@ impl Stream {
     pub fn cancel(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
         self.body = None;
         self.buffer = BytesMut::new();
-        (self.unsent_parts, self.sent_of_part) = (VecDeque::new(), 0);
+        self.unsent_parts = VecDeque::new();
+        self.sent_of_part = 0;
         events.extend(error.limit.map(Event::Rejected));
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
@@ -216,7 +218,8 @@ impl Stream {
         self.taken_bytes += length;
         let is_short = 2 * length < self.taken_bytes + self.buffer.len();
         if self.taken_bytes >= self.buffer.len() {
-            (self.buffer, self.taken_bytes) = (self.buffer[..].into(), 0);
+            self.buffer = self.buffer[..].into();
+            self.taken_bytes = 0;
         }
         if is_short { Bytes::copy_from_slice(&message) } else { message.freeze() }
     }

@@ -71,7 +71,8 @@ impl Stream {
             is_finished: false,
         };
         if has_too_many_headers {
-            (stream.request, stream.body) = (None, None);
+            stream.request = None;
+            stream.body = None;
             stream.exchange.reject_many_headers();
         }
         stream
@@ -114,7 +115,9 @@ impl Stream {
     }
 
     fn cancel(&mut self, stream: u32, events: &mut Vec<Event>) {
-        (self.body, self.request, self.is_finished) = (None, None, true);
+        self.body = None;
+        self.request = None;
+        self.is_finished = true;
         events.push(Event::Cancel { stream });
     }
 

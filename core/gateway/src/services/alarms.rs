@@ -33,7 +33,8 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
         }
         (_, None) => Vec::new(),
         (action, Some(kind)) => {
-            let (alarm, is_active) = (Alarm { member: alarm_request.member_id, kind }, action == AlarmAction::Activate);
+            let alarm = Alarm { member: alarm_request.member_id, kind };
+            let is_active = action == AlarmAction::Activate;
             let was_active = call.with_member(|member| member.usage.alarms.contains(&alarm));
             let (_, reply) = call.execute(ExecutionMode::Write, request(Operation::Alarm { alarm, is_active })).await?;
             only_result(&reply)?;

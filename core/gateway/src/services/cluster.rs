@@ -52,7 +52,8 @@ pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse
     };
     current_membership(call).await?;
     let membership = change(call, edit).await?;
-    let (members, id) = (member_list(call, &membership), id_in(&membership).map(member_id));
+    let members = member_list(call, &membership);
+    let id = id_in(&membership).map(member_id);
     let member = members.iter().find(|member| Some(member.id) == id).cloned();
     Ok(MemberAddResponse { header: call.local_header(), member, members })
 }
@@ -91,7 +92,8 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
                 "the members would still connect without TLS; give all of them certificates first",
             ));
         }
-        let (id, addresses) = (configured_id(membership, update.id)?, addresses.clone());
+        let id = configured_id(membership, update.id)?;
+        let addresses = addresses.clone();
         check_not_for_clients(membership, &addresses)?;
         if listed(membership).iter().any(|(other, theirs)| *other != id && theirs.shares_peer_with(&addresses)) {
             return Err(error::PEER_URL_EXISTS);

@@ -59,7 +59,8 @@ pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse
 /// Changes in quick succession may be reported as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
     let request: LeaderRequest = decode(call.request().await?)?;
-    let (mut observer, mut last_sent) = (RecipeDriver::start(call, Observer::etcd_compatible(&request.name)), None);
+    let mut observer = RecipeDriver::start(call, Observer::etcd_compatible(&request.name));
+    let mut last_sent = None;
     loop {
         if let Some(leader) = next_leader(call, &mut observer).await?
             && last_sent != leader.kv

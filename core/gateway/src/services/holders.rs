@@ -34,7 +34,8 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
         })?;
         listing.on_reply(&reply)?;
     }
-    let (mut locks, mut bytes) = (Vec::new(), 0);
+    let mut locks = Vec::new();
+    let mut bytes = 0;
     for queue in listing.queues(&query.cursor) {
         let name = Bytes::copy_from_slice(queue.name);
         if bytes >= LOCKS_BYTES_MAX {

@@ -28,7 +28,8 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
     let read = async |strategy| read_first_page(call, &request, strategy).await;
     let (revision, mut partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
-    let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
+    let header = call.header(revision);
+    let snapshot = Snapshot::at(revision);
     if partial.is_long() {
         let reply = async move {
             let pages = Pages::open(call, request, snapshot, Some(partial)).await?;
@@ -50,7 +51,8 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     }
     let read = async |strategy| read_first_page(call, &request, strategy).await;
     let (revision, partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
-    let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
+    let header = call.header(revision);
+    let snapshot = Snapshot::at(revision);
     let reply = |response| call.reply(&RangeStreamResponse { range_response: Some(response) });
     let mut pages = Pages::open(call, request, snapshot, Some(partial)).await?;
     // Only a later page with pairs shows that a page is not the last one.
@@ -95,7 +97,8 @@ async fn read_first_page(
 ) -> Result<(Revision, PartialRange), Error> {
     let mut operations = Vec::new();
     ranges::encode_operations(request, strategy, &mut operations);
-    let (mode, payload) = (ranges::read_mode(request.serializable), operations.into());
+    let mode = ranges::read_mode(request.serializable);
+    let payload = operations.into();
     let (revision, reply) = match &request.key[..] {
         HEALTH_KEY => call.execute_urgently(mode, payload).await?,
         _ => call.execute(mode, payload).await?,

@@ -34,7 +34,8 @@ pub(super) async fn single(call: &Call, request: Request) -> Result<(), Error> {
         Some(Response::ResponseDeleteRange(delete)) => delete.header = call.header(revision),
         _ => {}
     }
-    let (response, unread) = (response.ok_or(error::UNEXPECTED_REPLY)?, partial.unread.pop_front());
+    let response = response.ok_or(error::UNEXPECTED_REPLY)?;
+    let unread = partial.unread.pop_front();
     let reply = async { transactions::long_operation(call, response, unread.unzip().1).await?.send(call).await };
     reply.await.map_err(|error| Error::results_lost(&error))
 }
@@ -90,7 +91,8 @@ fn remove_reads(transaction: &mut TxnRequest) {
             // The range is not dropped, but replaced by a cheap count of a single key, because a range with an invalid
             // revision must still make the transaction fail.
             Request::RequestRange(range) => {
-                let (key, revision) = (range.key.clone(), range.revision);
+                let key = range.key.clone();
+                let revision = range.revision;
                 *range = RangeRequest { key, revision, count_only: true, ..Default::default() };
             }
             Request::RequestPut(put) => put.prev_kv = false,

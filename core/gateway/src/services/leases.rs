@@ -55,7 +55,8 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     let (revision, reply) =
         call.execute(ExecutionMode::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
     let OperationResult::Granted { lease, ttl } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
-    let (header, id) = (call.header(revision), lease.0.cast_signed());
+    let header = call.header(revision);
+    let id = lease.0.cast_signed();
     Ok(LeaseGrantResponse { header, id, ttl: seconds(ttl), error: String::new() })
 }
 
@@ -182,7 +183,8 @@ async fn show(
 }
 
 pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<(), Error> {
-    let (mut pages, mut from) = (Vec::new(), LeaseId::NONE);
+    let mut pages = Vec::new();
+    let mut from = LeaseId::NONE;
     let header = loop {
         let payload = request(Operation::Leases { from });
         let (revision, reply) = call.execute_or_read_locally(ExecutionMode::Read(ReadMode::Leader), payload).await?;

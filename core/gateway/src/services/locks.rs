@@ -65,7 +65,8 @@ pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse
 /// cancellation may be waiting for TCP's backoff.
 pub(super) async fn release(call: &Call, key: &[u8], deletion: Operation<'_>) -> Result<Revision, Error> {
     let (mut known, timeout) = call.with_member(|member| (member.status.revision, member.status.timeout));
-    let (late_at, deadline) = (call.now() + timeout, call.request_deadline());
+    let late_at = call.now() + timeout;
+    let deadline = call.request_deadline();
     loop {
         let is_known =
             Compare { keys: Keys::One(key), relation: Relation::Less, target: Target::Modified(known.next()) };

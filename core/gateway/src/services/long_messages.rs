@@ -85,7 +85,8 @@ impl LongMessage {
     /// Adds a range, and reads it once to measure its encoded length. Returns the copy of `pages` that did this
     /// read, which has no pages left.
     pub async fn add_range(&mut self, call: &Call, pages: Pages, items: Items) -> Result<Pages, Error> {
-        let (mut measured, mut length) = (pages.clone(), 0);
+        let mut measured = pages.clone();
+        let mut length = 0;
         while let Some(pairs) = measured.next(call).await? {
             length += items.encoded_len(&pairs);
             check_length(self.length + length)?;

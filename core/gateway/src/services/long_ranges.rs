@@ -101,7 +101,8 @@ impl Pages {
                 // The store may end its page earlier than in the first pass, because its scan also visits the keys that
                 // were created after the first pass.
                 let page = RangeRequest { key, limit: count as i64, sort_order: 0, ..request.clone() };
-                let (mut scan, mut pairs) = (PartialRange::unread(&page, ReadStrategy::Paged), Vec::new());
+                let mut scan = PartialRange::unread(&page, ReadStrategy::Paged);
+                let mut pairs = Vec::new();
                 while pairs.len() < count {
                     pairs.extend(scan.next_page(call, &page, *snapshot).await?.ok_or(error::UNEXPECTED_REPLY)?);
                 }

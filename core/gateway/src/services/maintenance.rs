@@ -151,7 +151,8 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
         let users = layout.foreign_hashes;
         tracing::warn!(users, "an etcd that restores this snapshot cannot verify some passwords; see `bcrypt_cost`");
     }
-    let (header, mut checksum) = (call.header(snapshot.revision), Checksum::default());
+    let header = call.header(snapshot.revision);
+    let mut checksum = Checksum::default();
     let response =
         |blob, remaining_bytes| SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() };
     let mut send = async |pages: Vec<u8>| {
@@ -183,7 +184,8 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 
 /// Converts a snapshot without sending it. Returns its layout, its length without the checksum, and its first block.
 async fn measure(call: &Call, meta: SnapshotMeta, mut writer: Writer) -> Result<(Layout, u64, Option<Bytes>), Error> {
-    let (mut length, mut first_block) = (0, None);
+    let mut length = 0;
+    let mut first_block = None;
     for number in 0..meta.blocks() {
         // The member keeps a snapshot only while a copy is under way. So the second pass begins before this one ends.
         if number + 1 == meta.blocks() {
@@ -202,7 +204,8 @@ async fn measure(call: &Call, meta: SnapshotMeta, mut writer: Writer) -> Result<
 /// Waits until this member has a snapshot at `revision` or later.
 async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnapshot, Error> {
     let mut index_min = None;
-    let (mut last_written, mut deadline) = (None, call.now() + call.limits().wait_timeout);
+    let mut last_written = None;
+    let mut deadline = call.now() + call.limits().wait_timeout;
     while call.now() < deadline {
         let (member_revision, applied) = call.with_member(|member| (member.status.revision, member.status.applied));
         if member_revision >= revision && applied > Index(0) {

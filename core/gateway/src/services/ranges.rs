@@ -240,7 +240,8 @@ impl PartialRange {
     pub fn unread(request: &RangeRequest, strategy: ReadStrategy) -> Self {
         let first_key = |is_needed: bool| is_needed.then(|| request.key.clone());
         let next_count_key = first_key(request.count_only || needs_count(request));
-        let (response, next_read_key) = (RangeResponse::default(), first_key(!request.count_only));
+        let response = RangeResponse::default();
+        let next_read_key = first_key(!request.count_only);
         Self { response, strategy, returned: 0, next_read_key, next_count_key }
     }
 
@@ -324,9 +325,11 @@ impl PartialRange {
         request: &RangeRequest,
         snapshot: Snapshot,
     ) -> Result<Vec<KeyValue>, Error> {
-        let (mut charged_pairs, mut charged_bytes) = (0, 0);
+        let mut charged_pairs = 0;
+        let mut charged_bytes = 0;
         // Reserve memory up front only if there is no limit or filter. Only then is the key count the result's size.
-        let (mut may_reserve, mut reserved_bytes) = (request.limit <= 0 && !is_filtered(request), 0);
+        let mut may_reserve = request.limit <= 0 && !is_filtered(request);
+        let mut reserved_bytes = 0;
         let mut page_starts = Vec::new();
         while self.read_page(call, request, snapshot).await? {
             if std::mem::take(&mut may_reserve) && self.is_long() {
@@ -334,12 +337,14 @@ impl PartialRange {
             }
             if self.drop_beyond_limit(request) {
                 call.release_memory(charged_bytes);
-                (charged_pairs, charged_bytes) = (0, 0);
+                charged_pairs = 0;
+                charged_bytes = 0;
                 page_starts.clear();
             }
             page_starts.push(charged_pairs);
             let bytes = self.response.kvs[charged_pairs..].iter().map(memory_of).sum::<usize>();
-            (charged_pairs, charged_bytes) = (self.response.kvs.len(), charged_bytes + bytes);
+            charged_pairs = self.response.kvs.len();
+            charged_bytes = charged_bytes + bytes;
             call.charge_reply(bytes.saturating_sub(reserved_bytes))?;
             reserved_bytes = reserved_bytes.saturating_sub(bytes);
             if !truncates_before_sort(request) {
@@ -357,7 +362,8 @@ impl PartialRange {
     async fn reserve_all(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<usize, Error> {
         let mut counted = Self::unread(&RangeRequest { count_only: true, ..request.clone() }, self.strategy);
         counted.count_remaining(call, request, snapshot).await?;
-        let (pairs, count) = (&mut self.response.kvs, counted.response.count as usize);
+        let pairs = &mut self.response.kvs;
+        let count = counted.response.count as usize;
         let bytes = count * size_of::<KeyValue>();
         call.reserve_reply(bytes).await?;
         pairs.reserve_exact(count.saturating_sub(pairs.len()));
@@ -367,7 +373,8 @@ impl PartialRange {
     /// If the gateway holds at least twice as many pairs as the limit, keeps only the first `limit` pairs in the
     /// requested order. Returns whether any pairs were dropped.
     fn drop_beyond_limit(&mut self, request: &RangeRequest) -> bool {
-        let (pairs, limit) = (&mut self.response.kvs, request.limit.max(0) as usize);
+        let pairs = &mut self.response.kvs;
+        let limit = request.limit.max(0) as usize;
         if limit == 0 || pairs.len() / 2 < limit || truncates_before_sort(request) {
             return false;
         }

@@ -30,13 +30,16 @@ pub(super) fn decoded_bytes(request: &[u8]) -> Result<usize, Error> {
     // The protobuf field numbers of `TxnRequest.compare` and `RequestOp.request_txn`.
     const COMPARE: u32 = 1;
     const NESTED: u32 = 4;
-    let (mut transactions, mut parts, mut capacity) = (vec![request], 0, 0);
+    let mut transactions = vec![request];
+    let mut parts = 0;
+    let mut capacity = 0;
     while let Some(transaction) = transactions.pop() {
         for (position, (tag, part)) in length_delimited_fields(transaction).enumerate() {
             let nested = length_delimited_fields(part).filter(|(inner, _)| tag != COMPARE && *inner == NESTED);
             transactions.extend(nested.map(|(_, transaction)| transaction).take(OPERATIONS_MAX + 1));
             // Each of the three lists begins with room for four items, and grows by doubling.
-            (parts, capacity) = (parts + 1, capacity + if position < 3 { 4 } else { 2 });
+            parts = parts + 1;
+            capacity = capacity + if position < 3 { 4 } else { 2 };
             if transactions.len().max(parts) > OPERATIONS_MAX {
                 return Err(error::TOO_MANY_OPERATIONS);
             }
@@ -133,7 +136,8 @@ impl<'a> Writes<'a> {
                     && other_end >= first
                 {
                     self.deleted_intervals.remove(other_first);
-                    (first, end) = (first.min(other_first), end.max(other_end));
+                    first = first.min(other_first);
+                    end = end.max(other_end);
                 }
                 self.deleted_intervals.insert(first, end);
             }
@@ -168,7 +172,8 @@ fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
     }
     for request in requests() {
         let Request::RequestTxn(nested) = request else { continue };
-        let (then, otherwise) = (check_writes(&nested.success)?, check_writes(&nested.failure)?);
+        let then = check_writes(&nested.success)?;
+        let otherwise = check_writes(&nested.failure)?;
         for key in then.put_keys.union(&otherwise.put_keys) {
             writes.put(key)?;
         }
@@ -342,8 +347,10 @@ struct Decoder<'r> {
 impl Decoder<'_> {
     fn branch(&mut self, transaction: &TxnRequest, result: OperationResult<'_>) -> Result<TxnResponse, Error> {
         let OperationResult::Branch { succeeded, outcomes } = result else { return Err(error::UNEXPECTED_REPLY) };
-        let (reply, operations) = (self.reply, if succeeded { &transaction.success } else { &transaction.failure });
-        let (mut results, mut responses) = (outcomes.into_iter(), Vec::with_capacity(operations.len()));
+        let reply = self.reply;
+        let operations = if succeeded { &transaction.success } else { &transaction.failure };
+        let mut results = outcomes.into_iter();
+        let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
             let mut next = || results.next().ok_or(error::UNEXPECTED_REPLY);
             let response = match operation.request.as_ref().expect("`check` refuses an empty operation") {
@@ -352,7 +359,8 @@ impl Decoder<'_> {
                     if partial.is_complete() {
                         Response::ResponseRange(partial.finish(range))
                     } else {
-                        let (range, snapshot) = (range.clone(), Snapshot::at(self.revision));
+                        let range = range.clone();
+                        let snapshot = Snapshot::at(self.revision);
                         self.unread.push_back((self.position, Unread { range, snapshot, first_read: Some(partial) }));
                         Response::ResponseRange(Default::default())
                     }

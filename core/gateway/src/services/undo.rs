@@ -23,7 +23,8 @@ const LISTED_BYTES_MAX: usize = 4 << 10;
 const MEMORY_FACTOR: usize = 4;
 
 pub async fn undo(call: &Call, request: UndoRequest) -> Result<UndoResponse, Error> {
-    let (first, mut end) = (revision(request.revision)?, Vec::new());
+    let first = revision(request.revision)?;
+    let mut end = Vec::new();
     let last = if request.last_revision == 0 { first } else { revision(request.last_revision)? };
     if last < first {
         return Err(Error::with_text(Code::InvalidArgument, "`last_revision` is below `revision`"));
@@ -52,8 +53,10 @@ fn revision(number: i64) -> Result<Revision, Error> {
 }
 
 async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<UndoResponse, Error> {
-    let (deadline, mut counts, mut steps, mut last_write) =
-        (call.now() + CALL_TIME, Counts::default(), Vec::new(), None);
+    let deadline = call.now() + CALL_TIME;
+    let mut counts = Counts::default();
+    let mut steps = Vec::new();
+    let mut last_write = None;
     while planner.cursor().is_some() && call.now() < deadline {
         let page = read_page(call, &mut planner, deadline).await?;
         // A short undo request can cause large writes, so the call reserves memory as a large request would.

@@ -174,7 +174,8 @@ impl WatchStream<'_> {
             is_duplicate.then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
         };
         if let Some(why) = rejection {
-            let (watch_id, cancel_reason) = (NO_WATCH, why.into_owned());
+            let watch_id = NO_WATCH;
+            let cancel_reason = why.into_owned();
             let rejection = WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.response() };
             self.call.send(&rejection).await;
             return Ok(());
@@ -187,7 +188,8 @@ impl WatchStream<'_> {
             start => (start, self.response().header),
         };
         let has_filter = |filter| create.filters.contains(&(filter as i32));
-        let (no_puts, no_deletes) = (has_filter(FilterType::Noput), has_filter(FilterType::Nodelete));
+        let no_puts = has_filter(FilterType::Noput);
+        let no_deletes = has_filter(FilterType::Nodelete);
         let watch = Watch { keys, previous: create.prev_kv, no_puts, no_deletes, stale: true };
         let id = if create.watch_id == 0 { self.take_auto_id() } else { create.watch_id };
         self.call.send(&WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await;
@@ -243,7 +245,8 @@ impl WatchStream<'_> {
                     Err(_) => self.call.sleep(RETRY_DELAY).await,
                 }
             };
-            (self.messages_before_read, self.cached_revision) = (received, revision);
+            self.messages_before_read = received;
+            self.cached_revision = revision;
         }
         Ok(self.cached_revision)
     }
@@ -252,7 +255,8 @@ impl WatchStream<'_> {
     fn open(&mut self, id: i64) {
         let watch = self.watches.get_mut(&id).expect("the watch exists");
         let tag = self.call.watch(watch.payload.clone(), watch.next_revision, self.call.limits().watch_credit_bytes);
-        (watch.tag, watch.consumed_bytes) = (Some(tag), 0);
+        watch.tag = Some(tag);
+        watch.consumed_bytes = 0;
         self.id_by_tag.insert(tag, id);
     }
 
@@ -285,7 +289,8 @@ impl WatchStream<'_> {
         }
         if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.limits().reply_bytes_max {
             self.call.record_limit("reply_bytes_max", true);
-            let (revision, limit) = (watch.next_revision, self.call.limits().reply_bytes_max >> 20);
+            let revision = watch.next_revision;
+            let limit = self.call.limits().reply_bytes_max >> 20;
             let what = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
             let cancel_reason = Error::beyond(Code::ResourceExhausted, Limit::ClientsMemory, what).text.into_owned();
             self.call.count_rejection(Limit::ClientsMemory);
@@ -295,7 +300,8 @@ impl WatchStream<'_> {
             watch.reported_revision = Revision(next.0 - 1);
             send_events(self.call, &base, &watch.take_parts(self.call), watch.wants_fragments).await;
         }
-        (watch.next_revision, watch.backoff) = (next, RETRY_DELAY);
+        watch.next_revision = next;
+        watch.backoff = RETRY_DELAY;
         watch.consumed_bytes += payload.len() as u32;
         if watch.consumed_bytes >= self.call.limits().watch_credit_bytes / 2 {
             self.call.record_limit("watch_credit_bytes", true);
@@ -475,7 +481,9 @@ fn cancel_reason(denial: &Error) -> String {
 
 /// Sends the events in `payloads` as one response, or in fragments. Sends nothing if there are no events.
 async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], wants_fragments: bool) {
-    let (mut events, mut size, held_bytes) = (Vec::new(), 0, payloads.iter().map(Bytes::len).sum());
+    let mut events = Vec::new();
+    let mut size = 0;
+    let held_bytes = payloads.iter().map(Bytes::len).sum();
     call.charge_memory(held_bytes);
     for payload in payloads {
         // A single payload was paid for when it arrived.
@@ -489,11 +497,13 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
                 call.record_limit("fragment_bytes", true);
                 events.extend((end > 0).then(|| encoded.split_to(end)));
                 call.send_with(&WatchResponse { fragment: true, ..base.clone() }, std::mem::take(&mut events)).await;
-                (size, end) = (0, 0);
+                size = 0;
+                end = 0;
             }
             // Skip the one-byte field tag.
             let length = prost::decode_length_delimiter(&encoded[end + 1..]).expect("the gateway encoded the event");
-            (size, end) = (size + length, end + 1 + prost::length_delimiter_len(length) + length);
+            size = size + length;
+            end = end + 1 + prost::length_delimiter_len(length) + length;
         }
         events.push(encoded);
     }

@@ -130,7 +130,8 @@ impl Sessions {
 
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) -> Submission {
-        let (tenant, bytes) = (request.caller.borrowed().tenant(), request.payload.len());
+        let tenant = request.caller.borrowed().tenant();
+        let bytes = request.payload.len();
         if bytes > UNCOUNTED_BYTES_MAX {
             // Small requests still pass when large ones have reached the limit.
             let extra = if bytes <= SMALL_REQUEST_BYTES { 2 * self.limits.message_bytes_max } else { 0 };
@@ -209,8 +210,8 @@ impl Sessions {
         let candidates = first..self.pool.len().max(first);
         let found = candidates.clone().filter(has_same_tenant_and_urgency).find(accepts_request);
         found.or_else(|| candidates.clone().find(|index| outstanding(*index) == 0)).or_else(|| {
-            let (tenant_sessions, total) =
-                (candidates.clone().filter(has_same_tenant_and_urgency).count(), candidates.end.saturating_sub(1));
+            let tenant_sessions = candidates.clone().filter(has_same_tenant_and_urgency).count();
+            let total = candidates.end.saturating_sub(1);
             // With more tenants than sessions, some tenants have to share a session.
             has_capacity(tenant_sessions, total, self.limits.sessions_max)
                 .then_some(candidates.end)
@@ -293,7 +294,8 @@ mod tests {
     use iosdb_core::{Nanos, Revision, message::Body};
 
     fn read(is_urgent: bool) -> StoreRequest {
-        let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), Bytes::from_static(b"r"));
+        let execution_mode = ExecutionMode::Read(ReadMode::Leader);
+        let payload = Bytes::from_static(b"r");
         StoreRequest {
             execution_mode,
             caller: Caller::ANONYMOUS,
@@ -353,7 +355,8 @@ mod tests {
         let limits = Limits { request_memory_max: 10_000, ..Limits::default() };
         let mut sessions = Sessions::new(limits, ReachedLimits::default(), 1);
         let is_rejected = [(1, "eve"), (2, "eve"), (3, "eve"), (4, "ada")].map(|(id, user)| {
-            let (caller, payload) = (Caller::ANONYMOUS.with_user(user).unwrap(), vec![0; 5000].into());
+            let caller = Caller::ANONYMOUS.with_user(user).unwrap();
+            let payload = vec![0; 5000].into();
             sessions.submit(Time(1), RequestId(id), StoreRequest { caller, payload, ..read(false) });
             sessions.next_outcome(Time(1)).is_some()
         });

@@ -39,12 +39,14 @@ fn alarms_are_activated_listed_by_type_and_deactivated() {
 
 #[test]
 fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
-    let [mut above_quota, mut disk_full] = [World::new(), World::new()];
+    let mut above_quota = World::new();
+    let mut disk_full = World::new();
     above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
     above_quota.put("a", "v");
     // Listing alarms normally goes through the log, like a write. A full disk accepts no writes, so in that case the
     // request must be answered without the log.
-    (disk_full.storage, disk_full.stalled_requests) = (Storage::Full, Some(Vec::new()));
+    disk_full.storage = Storage::Full;
+    disk_full.stalled_requests = Some(Vec::new());
     for mut world in [above_quota, disk_full] {
         assert_eq!(call(&mut world, Get, AlarmType::None), Ok(vec![(1, Nospace)]));
         let status: StatusResponse = world.call("/etcdserverpb.Maintenance/Status", &()).unwrap();
@@ -54,7 +56,8 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
 
 #[test]
 fn a_lagging_member_does_not_reject_a_write_for_an_alarm_or_a_quota_that_no_longer_applies() {
-    let [mut with_alarm, mut above_quota] = [World::new(), World::new()];
+    let mut with_alarm = World::new();
+    let mut above_quota = World::new();
     call(&mut with_alarm, Activate, Nospace).unwrap();
     above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
     above_quota.put("a", "v");

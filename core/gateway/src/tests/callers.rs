@@ -30,7 +30,8 @@ fn call(world: &mut World, path: &str, headers: &[(&'static str, &str)], request
 #[test]
 fn writes_of_one_session_keep_their_callers() {
     let mut world = World::new();
-    let (alice, bob) = (caller("10.0.0.1:1000", "alice"), caller("[::2]:2000", "bob"));
+    let alice = caller("10.0.0.1:1000", "alice");
+    let bob = caller("[::2]:2000", "bob");
     world.gateway.set_caller(CONNECTION, alice.clone());
     world.gateway.connect(OTHER_CONNECTION);
     world.gateway.set_caller(OTHER_CONNECTION, bob.clone());
@@ -58,7 +59,8 @@ fn writes_of_one_session_keep_their_callers() {
 #[test]
 fn reads_watches_and_administration_have_their_caller() {
     let mut world = World::new();
-    let (alice, agent) = (caller("10.0.0.1:1000", "alice"), [("user-agent", "etcdctl")]);
+    let alice = caller("10.0.0.1:1000", "alice");
+    let agent = [("user-agent", "etcdctl")];
     world.gateway.set_caller(CONNECTION, alice.clone());
     call(&mut world, "/etcdserverpb.KV/Range", &agent, &RangeRequest { key: bytes("a"), ..Default::default() });
     let create = WatchCreateRequest { key: bytes("a"), start_revision: 1, ..Default::default() };

@@ -58,7 +58,8 @@ fn nothing_is_proposed_while_a_compaction_is_in_flight_or_there_is_no_leader() {
     world.leader = None;
     write_for(&mut world, 20);
     assert!(world.requests.is_empty());
-    (world.leader, world.stalled_requests) = (Some(iosdb_core::NodeId(1)), Some(Vec::new()));
+    world.leader = Some(iosdb_core::NodeId(1));
+    world.stalled_requests = Some(Vec::new());
     write_for(&mut world, 3);
     assert_eq!(world.stalled_requests.unwrap().len(), 1);
 }

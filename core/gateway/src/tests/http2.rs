@@ -29,7 +29,8 @@ fn context() -> Context<'static> {
 
 impl Http2Client {
     fn new() -> Self {
-        let (mut world, pipe) = (World::new(), Pipe::default());
+        let mut world = World::new();
+        let pipe = Pipe::default();
         world.gateway.connect(CONNECTION);
         let Poll::Ready(Ok((sender, connection))) = pin!(client::handshake(pipe.clone())).poll(&mut context()) else {
             panic!("the handshake must complete at once")

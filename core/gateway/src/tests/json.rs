@@ -240,7 +240,8 @@ fn a_long_reply_is_rendered_over_many_turns() {
     client.world.reconnect_with(crate::Limits { work_per_turn: 1, ..Default::default() });
     client.world.gateway.connect(CONNECTION);
     (0..100).for_each(|number| _ = client.world.put(&number.to_string(), &"v".repeat(10 * number)));
-    let (world, body) = (&mut client.world, r#"{"key":"AA==","range_end":"AA=="}"#);
+    let world = &mut client.world;
+    let body = r#"{"key":"AA==","range_end":"AA=="}"#;
     let request = format!("POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     world.gateway.receive(CONNECTION, request.as_bytes());
     for _ in 0..100 {

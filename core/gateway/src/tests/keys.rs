@@ -99,7 +99,8 @@ fn sort_applies_before_limit() {
     ];
     for (target, order, expected) in cases {
         for (limit, length) in [(0, 3), (2, 2)] {
-            let (sort_target, sort_order) = (target as i32, order as i32);
+            let sort_target = target as i32;
+            let sort_order = order as i32;
             let response = world.range(&RangeRequest { sort_target, sort_order, limit, keys_only: true, ..all() });
             let response = response.unwrap();
             assert_eq!(keys(&response).concat(), expected[..length], "{target:?} {order:?}");
@@ -132,7 +133,8 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
     let mut world = World::new();
     [("a", "3"), ("b", "1"), ("c", "2")].iter().for_each(|(key, value)| _ = world.put(key, &value.repeat(900_000)));
     let sorted = |limit| {
-        let (sort_target, sort_order) = (SortTarget::Value as i32, SortOrder::Descend as i32);
+        let sort_target = SortTarget::Value as i32;
+        let sort_order = SortOrder::Descend as i32;
         RangeRequest { sort_target, sort_order, limit, ..all() }
     };
     let response = world.range(&sorted(3)).unwrap();

@@ -24,7 +24,8 @@ const PODS: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 
 /// Executes `then` if the key's `target` field equals `expected`. Otherwise, reads the key.
 fn txn_if(world: &mut World, key: &str, target: CompareTarget, expected: TargetUnion, then: Request) -> TxnResponse {
-    let (result, key) = (CompareResult::Equal as i32, bytes(key));
+    let result = CompareResult::Equal as i32;
+    let key = bytes(key);
     let compare =
         Compare { result, target: target as i32, key: key.clone(), target_union: Some(expected), ..Default::default() };
     let read = Request::RequestRange(RangeRequest { key, ..Default::default() });
@@ -98,7 +99,8 @@ fn watch_continues_from_the_revision_of_a_list() {
     let responses = send(&mut world, RequestUnion::CreateRequest(create));
     assert!(responses[0].created && responses.len() == 2);
     let event = &responses[1].events[0];
-    let (entry, previous) = (event.kv.as_ref().unwrap(), event.prev_kv.as_ref().unwrap());
+    let entry = event.kv.as_ref().unwrap();
+    let previous = event.prev_kv.as_ref().unwrap();
     assert_eq!((entry.mod_revision, &previous.value[..], previous.mod_revision), (5, &b"1"[..], 4));
     // The API server asks for progress to know that its cache is up to date.
     write(&mut world, "/registry/nodes/n", "1", 0, 0).unwrap();

@@ -76,7 +76,8 @@ fn finding_the_newest_key_needs_only_one_page_of_memory() {
     world.store = Store::with_work_limits(Default::default(), work_limits);
     (0..50).for_each(|number| put(&mut world, &format!("k{:02}", number * 7 % 50), 1000));
     world.reconnect_with(Limits { reply_bytes_max: 10_000, ..Limits::default() });
-    let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Mod.into());
+    let sort_order = SortOrder::Descend.into();
+    let sort_target = SortTarget::Mod.into();
     let newest = world.range(&RangeRequest { limit: 2, sort_order, sort_target, ..all_keys() }).unwrap();
     let keys: Vec<_> = newest.kvs.into_iter().map(|pair| pair.key).collect();
     assert_eq!((keys, newest.count, newest.more), (vec![bytes("k43"), bytes("k36")], 50, true));
@@ -184,7 +185,8 @@ fn sorted_ranges_respect_backpressure() {
 
 #[test]
 fn a_long_key_is_read_with_a_filter_or_a_limit() {
-    let (mut world, key) = (World::new(), "k".repeat(MIB + MIB / 4));
+    let mut world = World::new();
+    let key = "k".repeat(MIB + MIB / 4);
     put(&mut world, &key, 1);
     put(&mut world, "kl", 1);
     let filtered = RangeRequest { key: bytes(&key), min_mod_revision: 1, ..Default::default() };
@@ -196,7 +198,8 @@ fn a_long_key_is_read_with_a_filter_or_a_limit() {
 #[test]
 fn all_keys_of_a_lease_are_listed_even_if_they_exceed_one_reply() {
     let mut world = world_with(3, 1);
-    let (lease, keys) = (LeaseId(7), (1..=40).map(|key| vec![key; 100_000]).collect::<Vec<_>>());
+    let lease = LeaseId(7);
+    let keys = (1..=40).map(|key| vec![key; 100_000]).collect::<Vec<_>>();
     let mut write = |operation| world.execute(Access::Write, &encode_list(&[operation])).unwrap();
     write(Operation::Grant { lease, ttl: Nanos::secs(60) });
     keys.iter().for_each(|key| _ = write(Operation::put_with_lease(key, b"", lease)));
@@ -321,7 +324,8 @@ fn a_page_of_locks_is_bounded_for_many_holders_and_for_nested_names() {
     let mut page = |cursor: String| -> LocksResponse {
         world.call("/iospb.Holders/Locks", &LocksRequest { prefix: bytes("s"), cursor: cursor.into() }).unwrap()
     };
-    let (first, last) = (page(String::new()), page(format!("s{}", "/".repeat(99))));
+    let first = page(String::new());
+    let last = page(format!("s{}", "/".repeat(99)));
     assert!(first.more && first.locks.len() < 50);
     assert_eq!((last.locks[0].holders.len(), last.locks[0].holder_count, last.locks[0].waiter_count), (100, 2901, 0));
 }

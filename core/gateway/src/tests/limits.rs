@@ -179,7 +179,8 @@ fn shedding_ends_the_largest_stream_with_an_error_and_keeps_the_others() {
     put(&mut world, "b", MIB);
     world.client = Client::with_windows("http://h:2379", 1 << 16, 1 << 20);
     world.set_limits(Limits::default());
-    let (mut greedy, mut modest) = (world.open("/etcdserverpb.KV/Range", &[]), world.open("/etcdserverpb.KV/Put", &[]));
+    let mut greedy = world.open("/etcdserverpb.KV/Range", &[]);
+    let mut modest = world.open("/etcdserverpb.KV/Put", &[]);
     greedy.send(&RangeRequest { key: bytes("a"), range_end: bytes("c"), ..Default::default() });
     world.run();
     assert_eq!(world.gateway.shed(CONNECTION, 1, 9 * MIB), None);

@@ -180,7 +180,8 @@ impl World {
     fn wait(&mut self, span: Nanos) {
         // While requests are stalled, time advances in small steps, so that the node answers in time when a session
         // asks whether its requests are still pending. Otherwise the session would reconnect.
-        let (end, step) = (self.now + span, if self.stalled_requests.is_some() { Nanos::millis(100) } else { span });
+        let end = self.now + span;
+        let step = if self.stalled_requests.is_some() { Nanos::millis(100) } else { span };
         while self.now < end {
             self.now = end.min(self.now + step);
             self.run();
@@ -353,10 +354,13 @@ impl World {
     fn serve_watches(&mut self) -> bool {
         let mut has_sent_events = false;
         for (tag, watch) in self.watches.iter_mut().filter(|(_, watch)| !self.paused.contains(&watch.connection)) {
-            let (from, mut events) = (watch.next, Vec::new());
+            let from = watch.next;
+            let mut events = Vec::new();
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
             if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.is_response_due) {
-                let (from, next, payload) = (from.revision, watch.next.revision, events.into());
+                let from = from.revision;
+                let next = watch.next.revision;
+                let payload = events.into();
                 self.gateway.node_responded(
                     self.now,
                     watch.connection,

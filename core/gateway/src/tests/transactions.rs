@@ -24,7 +24,8 @@ fn get(key: &str) -> RequestOp {
 }
 
 fn delete(key: &str, end: &str) -> RequestOp {
-    let (key, range_end) = (bytes(key), bytes(end));
+    let key = bytes(key);
+    let range_end = bytes(end);
     op(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
 }
 
@@ -59,7 +60,8 @@ fn absent_key_compares_as_zero_but_has_no_value() {
     let mut world = World::new();
     world.put("a", "1");
     let mut holds = |key: &str, target: CompareTarget, result: CompareResult, union: Option<TargetUnion>| {
-        let (target, result) = (target as i32, result as i32);
+        let target = target as i32;
+        let result = result as i32;
         let compare = vec![Compare { key: bytes(key), target, result, range_end: bytes(""), target_union: union }];
         execute(&mut world, &TxnRequest { compare, ..Default::default() }).unwrap().succeeded
     };
@@ -85,7 +87,8 @@ fn unknown_comparison_operators_and_targets_behave_as_in_etcd() {
     const UNKNOWN: i32 = 9;
     let mut world = World::new();
     world.put("a", "1");
-    let (value, version) = (CompareTarget::Value as i32, CompareTarget::Version as i32);
+    let value = CompareTarget::Value as i32;
+    let version = CompareTarget::Version as i32;
     for (key, result, target, holds) in [
         ("a", UNKNOWN, value, true),
         ("x", UNKNOWN, value, false),
@@ -172,7 +175,8 @@ fn read_only_transaction_returns_complete_ranges() {
     let mut world = World::new();
     (0..5).for_each(|number| _ = world.put(&format!("{number}"), &"v".repeat(1 << 19)));
     let all = || {
-        let (key, range_end) = (bytes("0"), bytes("\0"));
+        let key = bytes("0");
+        let range_end = bytes("\0");
         op(Request::RequestRange(RangeRequest { key, range_end, ..Default::default() }))
     };
     let response = execute(&mut world, &on_success(vec![all(), nested(vec![get("1"), all()], vec![])])).unwrap();

@@ -205,7 +205,8 @@ fn a_message_is_decompressed_only_after_the_check_of_its_caller() {
 #[test]
 fn a_long_body_waits_for_the_check_of_its_caller_and_is_discarded_if_that_fails() {
     for is_checked in [true, false] {
-        let (world, id) = (&mut world(), iosdb_core::ConnectionId(8));
+        let world = &mut world();
+        let id = iosdb_core::ConnectionId(8);
         world.stalled_requests = Some(Vec::new());
         world.gateway.connect(id);
         let head = "PUT /keys/k HTTP/1.1\r\nHost: h\r\nToken: secret.5\r\nContent-Length: 109001\r\n\r\n";

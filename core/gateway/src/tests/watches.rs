@@ -48,7 +48,8 @@ fn summarize(response: &WatchResponse) -> String {
         text += &format!(" compacted {}", response.compact_revision);
     }
     for event in &response.events {
-        let (sign, pair) = (if event.r#type() == EventType::Put { "+" } else { "-" }, event.kv.as_ref().unwrap());
+        let sign = if event.r#type() == EventType::Put { "+" } else { "-" };
+        let pair = event.kv.as_ref().unwrap();
         let old_value = event.prev_kv.as_ref().map_or("", |prev_kv| str::from_utf8(&prev_kv.value).unwrap());
         text += &format!(" {sign}{}@{}{old_value}", str::from_utf8(&pair.key).unwrap(), pair.mod_revision);
         assert!(event.r#type() == EventType::Put || (pair.version, pair.create_revision) == (0, 0));
@@ -211,7 +212,8 @@ fn progress_never_runs_ahead_of_an_event() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 2));
     ask_for_progress(&mut stream);
-    let (mut next_revision, mut progress) = (2, None);
+    let mut next_revision = 2;
+    let mut progress = None;
     while let Some(response) = stream.next::<WatchResponse>(&mut world) {
         for event in &response.events {
             assert_eq!(event.kv.as_ref().unwrap().mod_revision, next_revision);

@@ -176,7 +176,8 @@ impl ReplicaCluster {
                 for _ in 0..batch_size {
                     sequence += 1;
                     let key = RequestKey::Write(session, Sequence(sequence));
-                    let (sequence, acked) = (Sequence(sequence), Sequence(0));
+                    let sequence = Sequence(sequence);
+                    let acked = Sequence(0);
                     let command = Command::Request { session, sequence, acked, payload: payload.clone() };
                     let waiter = Waiter::Client { connection: CONNECTION, request: key, at: now };
                     let request = Request {

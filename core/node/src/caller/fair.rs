@@ -239,7 +239,9 @@ impl<T> FairQueue<T> {
             }
             TenantQueue { items: core::mem::take(&mut self.spare), bytes: 0, credit: QUANTUM_BYTES }
         });
-        (self.len, self.bytes, lane.bytes) = (self.len + 1, self.bytes + bytes, lane.bytes + bytes);
+        self.len = self.len + 1;
+        self.bytes = self.bytes + bytes;
+        lane.bytes = lane.bytes + bytes;
         &mut lane.items
     }
 
@@ -252,7 +254,9 @@ impl<T> FairQueue<T> {
         let tenant = *self.turns.front()?;
         let lane = self.queues.get_mut(&tenant)?;
         let (bytes, item) = lane.items.pop_front_if(|(_, item)| predicate(item))?;
-        (self.len, self.bytes, lane.bytes) = (self.len - 1, self.bytes - bytes, lane.bytes - bytes);
+        self.len = self.len - 1;
+        self.bytes = self.bytes - bytes;
+        lane.bytes = lane.bytes - bytes;
         lane.credit -= bytes.cast_signed();
         self.may_overtake = !lane.items.is_empty();
         if lane.items.is_empty() {
@@ -289,7 +293,9 @@ impl<T> FairQueue<T> {
             lane.items.retain(|(bytes, item)| {
                 let stays = keep(item);
                 if !stays {
-                    (self.len, self.bytes, lane.bytes) = (self.len - 1, self.bytes - bytes, lane.bytes - bytes);
+                    self.len = self.len - 1;
+                    self.bytes = self.bytes - bytes;
+                    lane.bytes = lane.bytes - bytes;
                 }
                 stays
             });

@@ -241,7 +241,8 @@ impl<'a> CallerRef<'a> {
     /// client.
     #[inline]
     pub fn author_bytes(self) -> [&'a [u8]; 3] {
-        let ([address, _, program], (kind, rest)) = (self.parts(), self.kind());
+        let [address, _, program] = self.parts();
+        let (kind, rest) = self.kind();
         let user = match kind & !RELAYED {
             CERTIFIED => rest,
             LOGGED_IN => rest.get(size_of::<u64>()..).unwrap_or_default(),

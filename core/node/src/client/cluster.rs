@@ -207,8 +207,9 @@ impl ClusterChoice {
             if candidates.iter().any(|evidence| evidence.cluster.id == cluster.id) {
                 continue;
             }
-            let (mut accounted_positions, mut answering_endpoints, mut responders) =
-                (BTreeSet::new(), 0, BTreeSet::new());
+            let mut accounted_positions = BTreeSet::new();
+            let mut answering_endpoints = 0;
+            let mut responders = BTreeSet::new();
             for (position, GivenEndpoint { response, .. }) in self.given.iter().enumerate() {
                 if let Response::Member { node, cluster: reported, listed_positions } = response
                     && reported.id == cluster.id

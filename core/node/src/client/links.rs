@@ -134,7 +134,8 @@ pub(super) enum LearnResult {
 
 impl Link {
     fn new(address: String, learned_node: Option<NodeId>, timeout: Nanos) -> Self {
-        let (state, node) = (LinkState::Down, learned_node);
+        let state = LinkState::Down;
+        let node = learned_node;
         Self {
             state,
             address,
@@ -187,7 +188,9 @@ impl Links {
 
     pub fn set_state(&mut self, endpoint: EndpointId, state: LinkState) {
         let link = &mut self.links[endpoint.0];
-        (link.state, link.wanted, link.failing_since) = (state, None, None);
+        link.state = state;
+        link.wanted = None;
+        link.failing_since = None;
     }
 
     pub fn want(&mut self, endpoint: EndpointId, wanted: Wanted) {
@@ -303,14 +306,17 @@ impl Links {
     /// Records a new connection, on which the member is asked for its id, its cluster and the members' addresses.
     pub fn begin_handshake(&mut self, endpoint: EndpointId, connection: Tag, now: Time) {
         let link = &mut self.links[endpoint.0];
-        (link.state, link.requested_at, link.members_requested_at) =
-            (LinkState::Handshaking { connection }, Some(now), Some(now));
+        link.state = LinkState::Handshaking { connection };
+        link.requested_at = Some(now);
+        link.members_requested_at = Some(now);
     }
 
     /// Records that the connection leads to this member of the client's cluster, so that requests may be sent.
     pub fn confirm(&mut self, endpoint: EndpointId, connection: Tag, node: NodeId) {
         let link = &mut self.links[endpoint.0];
-        (link.state, link.node, link.is_unreachable) = (LinkState::Up { connection }, Some(node), false);
+        link.state = LinkState::Up { connection };
+        link.node = Some(node);
+        link.is_unreachable = false;
     }
 
     /// Records that a connection broke, could not be made, or did not lead to a member of the client's cluster.
@@ -327,7 +333,8 @@ impl Links {
     /// Makes the endpoint with this address the current one.
     pub fn switch_to(&mut self, address: &str) {
         if let Some(position) = self.links.iter().position(|link| link.address == address) {
-            (self.current, self.ring_position) = (EndpointId(position), EndpointId(position));
+            self.current = EndpointId(position);
+            self.ring_position = EndpointId(position);
         }
     }
 
@@ -370,7 +377,8 @@ impl Links {
             link.reported_node = Some(node);
             if core::mem::take(&mut link.is_unlisted) {
                 // A new member has the address of a removed one.
-                (link.learned_node, link.node) = (Some(node), Some(node));
+                link.learned_node = Some(node);
+                link.node = Some(node);
             }
             return LearnResult::Known;
         }

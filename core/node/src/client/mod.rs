@@ -328,7 +328,8 @@ impl Client {
             return Err(WhyNotDone::QueueFull { limit: self.options.operations_max });
         }
         if bytes > self.options.payload_max {
-            let (limit, actual) = (self.options.payload_max as u64, bytes as u64);
+            let limit = self.options.payload_max as u64;
+            let actual = bytes as u64;
             return Err(WhyNotDone::Refused(Rejection::TooLarge { limit, actual }));
         }
         Ok(())

@@ -232,7 +232,9 @@ pub(super) struct Operations {
 impl Operations {
     pub fn insert(&mut self, tag: Tag, kind: OperationKind, phase: Phase, deadline: Time) {
         assert!(self.table.back().is_none_or(|(last, _)| *last < tag), "tags are unique and ascending");
-        let (attempts, not_leader_rejections, was_redirected) = (0, 0, false);
+        let attempts = 0;
+        let not_leader_rejections = 0;
+        let was_redirected = false;
         let operation = Operation {
             kind,
             first_sent_at: None,

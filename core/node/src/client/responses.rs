@@ -365,8 +365,9 @@ impl Client {
             return;
         };
         let operation = self.operations.get_mut(tag);
-        let (is_read, is_write, is_open) =
-            (operation.is_read(), operation.is_write(), operation.is_open_on(endpoint, connection));
+        let is_read = operation.is_read();
+        let is_write = operation.is_write();
+        let is_open = operation.is_open_on(endpoint, connection);
         let is_tentative = self.session.as_ref().is_some_and(Session::is_tentative);
         // An expired session stays expired, so the client acts on `Expired` even if it answers an earlier attempt.
         // Abandoning a session is always safe.

@@ -223,7 +223,9 @@ fn build_request(now: Time, tag: Tag, operation: &Operation, session: Option<&Se
         }
         OperationKind::Write { caller, payload, sequence, .. } => {
             let sequence = sequence.expect("a write has a sequence number when it is sent");
-            let (session, acked, payload) = (open_session().id(), open_session().acked(), payload.clone());
+            let session = open_session().id();
+            let acked = open_session().acked();
+            let payload = payload.clone();
             let body = Body::Write { session, sequence, acked, timeout: operation.deadline().since(now), payload };
             ClientRequest { tag: 0, caller: caller.clone(), body }
         }

@@ -174,7 +174,9 @@ mod tests {
     #[test]
     fn acked_is_correct_for_every_order_of_finishing_five_sequences() {
         for order in 0..120u64 {
-            let (mut session, mut digits, mut pending) = (session(), order, (1..=5).collect::<Vec<u64>>());
+            let mut session = session();
+            let mut digits = order;
+            let mut pending = (1..=5).collect::<Vec<u64>>();
             for tag in 1..=5 {
                 session.assign(Tag(tag), false);
             }

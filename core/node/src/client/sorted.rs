@@ -51,7 +51,9 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_set_under_inserts_and_removals() {
-        let (mut sorted, mut model, mut random) = (SortedSet::default(), BTreeSet::new(), 1u32);
+        let mut sorted = SortedSet::default();
+        let mut model = BTreeSet::new();
+        let mut random = 1u32;
         for _ in 0..10_000 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             let value = random >> 27;

@@ -265,7 +265,8 @@ impl Client {
             self.end_at_member(context, tag);
             return self.watches.set_phase(id, WatchPhase::Ready);
         }
-        (watch.next, watch.rejections) = (next, 0);
+        watch.next = next;
+        watch.rejections = 0;
         if from == next && !payload.is_empty() {
             return self.buffer_fragment(context, id, tag, &payload);
         }
@@ -289,7 +290,8 @@ impl Client {
             return context.out.push(ClientOutput::WatchEnded { watch: id, why });
         }
         watch.partial_revision.extend_from_slice(fragment);
-        let (endpoint, credit) = (self.watches.opened[&tag].endpoint, fragment.len() as u32);
+        let endpoint = self.watches.opened[&tag].endpoint;
+        let credit = fragment.len() as u32;
         context
             .out
             .push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::WatchCredit { credit }) });

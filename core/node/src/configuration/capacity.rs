@@ -108,8 +108,10 @@ impl From<Capacity> for Encoded {
 
 impl From<Encoded> for Capacity {
     fn from((quotas, service_bytes, sessions, reply_bytes): Encoded) -> Self {
-        let (quota_setting, quota_bytes) = (!(quotas >> 64) as u64, quotas as u64);
-        let (is_left_out, sessions) = (sessions >> 32 != 0, sessions as u32);
+        let quota_setting = !(quotas >> 64) as u64;
+        let quota_bytes = quotas as u64;
+        let is_left_out = sessions >> 32 != 0;
+        let sessions = sessions as u32;
         Self { quota_bytes, service_bytes, sessions, reply_bytes, quota_setting, is_left_out }
     }
 }

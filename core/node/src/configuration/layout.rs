@@ -116,7 +116,8 @@ impl Layout {
     }
 
     pub fn fate(&self, lost: NodeSet) -> Fate {
-        let (quorums, rest) = (self.configuration.quorums(), self.members().difference(lost));
+        let quorums = self.configuration.quorums();
+        let rest = self.members().difference(lost);
         let progress = match (quorums.has_phase2_quorum(rest), quorums.has_phase1_quorum(rest)) {
             (true, true) => Progress::GoesOn,
             (true, false) => Progress::UntilElection,
@@ -128,7 +129,8 @@ impl Layout {
     /// What the cluster survives on top of the loss of `down`. It tries every set of the other members.
     pub fn survival(&self, down: NodeSet) -> Survival {
         let working = self.members().difference(down);
-        let (mut stopping, mut losing) = (working, working);
+        let mut stopping = working;
+        let mut losing = working;
         let rank = |lost: NodeSet| (lost.len(), Reverse(self.fate(lost.union(down))));
         for lost in working.subsets().collect::<Vec<_>>().into_iter().rev() {
             if lost.len() <= stopping.len().max(losing.len()) {
@@ -149,11 +151,13 @@ impl Layout {
     /// Says in what this layout survives less than `earlier`. Zones are counted, so it is no step back if two sites
     /// swap their parts. To stop less often outweighs a risk for writes.
     pub fn falls_short_of(&self, earlier: &Self) -> Option<String> {
-        let (old, new) = (earlier.survival(NodeSet::EMPTY), self.survival(NodeSet::EMPTY));
+        let old = earlier.survival(NodeSet::EMPTY);
+        let new = self.survival(NodeSet::EMPTY);
         let stopping = [&old, &new].map(|it| it.zones_where(|fate| !fate.goes_on()));
         let losing = [&old, &new].map(|it| it.zones_where(|fate| fate.loses_writes));
         if new.failures() < old.failures() {
-            let (now, before) = (new.failures(), old.failures());
+            let now = new.failures();
+            let before = old.failures();
             Some(match now {
                 0 => format!("the cluster would survive no failure of a member, instead of {before}"),
                 _ => format!("the cluster would survive the failure of {now} of its members, instead of {before}"),
@@ -230,7 +234,8 @@ mod tests {
     fn survival_agrees_with_trying_every_loss() {
         for layout in layouts() {
             for down in layout.members().subsets() {
-                let (survival, working) = (layout.survival(down), layout.members().difference(down));
+                let survival = layout.survival(down);
+                let working = layout.members().difference(down);
                 let fate = |lost: NodeSet| play(&layout, lost.union(down));
                 let stops = || working.subsets().filter(|lost| !fate(*lost).goes_on());
                 assert_eq!(stops().map(NodeSet::len).min(), Some(survival.stopping.len()));
@@ -268,7 +273,8 @@ mod tests {
             let why = layout(after.0, after.1).falls_short_of(&layout(before.0, before.1));
             assert!(why.clone().unwrap_or("no".to_string()).ends_with(words), "{before:?} to {after:?}: {why:?}");
         };
-        let (three, sites) = (("majority", "Av Av Av"), ("majority", "Av Av Av Br Br Br"));
+        let three = ("majority", "Av Av Av");
+        let sites = ("majority", "Av Av Av Br Br Br");
         check(three, ("all-in", three.1), "no failure of a member, instead of 1");
         check(three, ("one-in", three.1), "no failure of a member, instead of 1");
         check(("all-in", three.1), three, "no");

@@ -172,7 +172,8 @@ impl Membership {
     /// The change that carries out `edit`, or `None` if the edit would change nothing.
     pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
         let voters = self.edited_voters(edit)?;
-        let (unchanged, mut change) = (self.as_change(), self.change_to(&voters));
+        let unchanged = self.as_change();
+        let mut change = self.change_to(&voters);
         change.reservations = self.edited_reservations(edit, &voters)?;
         let adds_voter = |it: &Reservation| it.promotes && it.role != ConfiguredRole::Reader;
         if change.reservations.values().flatten().any(adds_voter) && change.draft.quorum.describes_members() {
@@ -425,7 +426,8 @@ mod tests {
             .insert(NodeId(4), Reservation { addresses, promotes: true, role: ConfiguredRole::Reader });
         membership.in_force.draft.set_roles([(NodeId(0), ConfiguredRole::Preferred)]);
         let roles = |edit| membership.edited(&edit).map(|change| change.map(|it| Vec::from_iter(it.draft.roles)));
-        let (n0, n4) = ((NodeId(0), ConfiguredRole::Preferred), (NodeId(4), ConfiguredRole::Reader));
+        let n0 = (NodeId(0), ConfiguredRole::Preferred);
+        let n4 = (NodeId(4), ConfiguredRole::Reader);
         assert_eq!(roles(Edit { add: only(4), ..Edit::default() }), Ok(Some(vec![n0, n4])), "the grid stays");
         assert_eq!(
             roles(Edit { remove: only(0), ..edit_with(Setting::Quorum(QuorumSpec::Majority)) }),

@@ -76,7 +76,8 @@ impl Lease {
     /// ends no later than the lease at the granting member, even in the worst case of the configured error: the
     /// leader's clock is slow and the member's is fast.
     pub fn safe_duration(&self) -> Nanos {
-        let (million, error) = (1_000_000, u128::from(self.clock_error_ppm));
+        let million = 1_000_000;
+        let error = u128::from(self.clock_error_ppm);
         let safe_duration = u128::from(self.duration.0) * (million - error) / (million + error);
         Nanos(u64::try_from(safe_duration).expect("no longer than the duration"))
     }

@@ -54,7 +54,8 @@ pub fn duration(text: &str) -> Result<Nanos, UnitError> {
     if rest == "0" {
         return Ok(Nanos::ZERO);
     }
-    let (mut units, mut sum) = (TIME_UNITS.iter(), 0_u64);
+    let mut units = TIME_UNITS.iter();
+    let mut sum = 0_u64;
     loop {
         let (number, after) = Decimal::parse_prefix(rest).ok_or(UnitError::NotDuration)?;
         let (name, after) = split_while(after, char::is_alphabetic);

@@ -35,7 +35,8 @@ impl Pipeline {
     pub fn observe(&mut self, chunks: usize, delay: Nanos, slack: Nanos) {
         let delay = delay.max(Nanos::nanos(1));
         let base_delay = self.base_delay.filter(|_| chunks > 1).map_or(delay, |base| base.min(delay));
-        (self.chunks, self.base_delay) = (next_depth(chunks, delay, base_delay, slack), Some(base_delay));
+        self.chunks = next_depth(chunks, delay, base_delay, slack);
+        self.base_delay = Some(base_delay);
     }
 }
 

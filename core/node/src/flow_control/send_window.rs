@@ -203,12 +203,16 @@ impl SendWindow {
     pub fn acknowledge(&mut self, now: Time, number: u64, arrived: Time) {
         while let Some(flight) = self.flights.pop_front_if(|flight| flight.number <= number) {
             self.in_flight -= flight.bytes;
-            let (delay, transit) = (now.since(flight.at), arrived.0.wrapping_sub(flight.at.0).cast_signed());
+            let delay = now.since(flight.at);
+            let transit = arrived.0.wrapping_sub(flight.at.0).cast_signed();
             let was_alone = flight.bytes_ahead.max(self.in_flight) < SEND_WINDOW_MIN;
             if was_alone && self.is_base_outdated(now) {
-                (self.transit_min, self.delay_min, self.measured_at) = (transit, delay, now);
+                self.transit_min = transit;
+                self.delay_min = delay;
+                self.measured_at = now;
             }
-            (self.transit_min, self.delay_min) = (self.transit_min.min(transit), self.delay_min.min(delay));
+            self.transit_min = self.transit_min.min(transit);
+            self.delay_min = self.delay_min.min(delay);
             // Acknowledgements leave a queue in bursts. Without a bound, each burst would cause a larger one.
             let base_max = self.delay_min.times(2) + self.target;
             self.base = Nanos(delay.0.saturating_sub(transit.abs_diff(self.transit_min))).min(base_max);
@@ -306,7 +310,9 @@ mod tests {
         /// Runs for four seconds. Returns the bottleneck's utilization in percent, and the longest delay.
         fn run(&mut self, rate: u64, base: Nanos) -> (u64, Nanos) {
             const BYTES: u64 = 2 << 10;
-            let (end, mut moved, mut longest) = (self.now + Nanos::secs(4), 0, Nanos::ZERO);
+            let end = self.now + Nanos::secs(4);
+            let mut moved = 0;
+            let mut longest = Nanos::ZERO;
             while self.now < end {
                 while self.window.in_flight() + BYTES <= self.window.limit(self.now) {
                     self.sent += 1;
@@ -317,7 +323,8 @@ mod tests {
                 let (sent_at, acknowledged_at) = self.flights.pop_front().unwrap();
                 self.now = self.now.max(acknowledged_at);
                 self.window.acknowledge(self.now, self.window.oldest().unwrap(), self.now);
-                (moved, longest) = (moved + BYTES, longest.max(self.now.since(sent_at)));
+                moved = moved + BYTES;
+                longest = longest.max(self.now.since(sent_at));
             }
             (100 * moved / (4 * rate), longest)
         }
@@ -344,7 +351,9 @@ mod tests {
 
     #[test]
     fn a_short_send_window_keeps_the_bottleneck_busy_with_a_fraction_of_the_delay() {
-        let (mut sender, rate, base) = (Sender::new(), 50_000_000, Nanos::millis(2));
+        let mut sender = Sender::new();
+        let rate = 50_000_000;
+        let base = Nanos::millis(2);
         sender.window.shorten(Time::ZERO + Nanos::secs(3));
         let (used, longest) = sender.run(rate, base);
         assert!(used >= 95 && longest.times(3) < TARGET, "{used} % with {longest}");
@@ -386,7 +395,8 @@ mod tests {
 
     #[test]
     fn flights_that_meet_a_suddenly_slow_path_show_no_bottleneck() {
-        let (mut window, sent) = (after_flights(&[(100, 1)]), Time::ZERO + Nanos::secs(1));
+        let mut window = after_flights(&[(100, 1)]);
+        let sent = Time::ZERO + Nanos::secs(1);
         (2..=5).for_each(|number| window.send(sent, number, INITIAL_WINDOW / 4));
         let now = sent + Nanos::secs(5);
         window.acknowledge(now, 5, now);

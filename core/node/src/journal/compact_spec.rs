@@ -49,13 +49,17 @@ mod tests {
     #[test]
     fn largest_identity_fits_into_a_block() {
         let members: Vec<NodeId> = (NodeId::LIMIT - MEMBERS_MAX as u8..NodeId::LIMIT).map(NodeId).collect();
-        let (node, disk, incarnation) = (members[0], DataDirectoryId(u128::MAX), Incarnation(u64::MAX));
+        let node = members[0];
+        let disk = DataDirectoryId(u128::MAX);
+        let incarnation = Incarnation(u64::MAX);
         let sets = vec![members[1..].iter().copied().collect(); SETS_MAX];
         let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
         let application = "a".repeat(APPLICATION_NAME_MAX);
         let roles = members.iter().map(|id| (*id, ConfiguredRole::Preferred)).collect();
         let draft = ConfigurationSpec { members, roles, quorum, application, ..Default::default() };
-        let (promised, first, disks) = (View { round: u64::MAX, node }, Index(u64::MAX), vec![disk; MEMBERS_MAX]);
+        let promised = View { round: u64::MAX, node };
+        let first = Index(u64::MAX);
+        let disks = vec![disk; MEMBERS_MAX];
         let seen = Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
         let identity = Identity {
             node,

@@ -117,7 +117,8 @@ impl<'r> Fold<'r> {
     }
 
     fn on_batch(&mut self, header: &Header, batch: Option<Batch>) {
-        let (Header { view, index, digest, .. }, committed) = (*header, header.kind == Kind::Committed);
+        let Header { view, index, digest, .. } = *header;
+        let committed = header.kind == Kind::Committed;
         let committed_digest = self.committed_digest(index);
         let contradicts = committed_digest.is_some_and(|known| known != digest);
         self.divergence = self.divergence.or((contradicts && committed).then_some(index));
@@ -136,7 +137,8 @@ impl<'r> Fold<'r> {
         match batch.or_else(|| entry.find_batch(digest)) {
             Some(batch) if committed => entry.commit(batch),
             Some(batch) => {
-                (entry.committed, entry.unknown) = (committed_digest.is_some(), None);
+                entry.committed = committed_digest.is_some();
+                entry.unknown = None;
                 entry.accept(view, batch);
             }
             None => entry.unknown = Some(Unknown { view, digest, committed: committed || committed_digest.is_some() }),
@@ -261,7 +263,8 @@ impl IndexState {
             _ => View::ZERO,
         };
         self.accepted = Some((view, batch));
-        (self.committed, self.unknown) = (true, None);
+        self.committed = true;
+        self.unknown = None;
     }
 
     fn find_batch(&self, digest: Digest) -> Option<Batch> {

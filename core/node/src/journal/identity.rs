@@ -300,7 +300,8 @@ impl IdentityFile {
         self.is_dirty = false;
         self.counter += 1;
         self.stored.generation = self.counter;
-        let (slot, version) = (block::encode(MAGIC, &self.stored), Version::of(&self.stored, self.changes));
+        let slot = block::encode(MAGIC, &self.stored);
+        let version = Version::of(&self.stored, self.changes);
         let update = Update { op, since: now, version, slot: slot.into(), is_second_half: false };
         out.push(update.write());
         self.update = Some(update);
@@ -317,7 +318,9 @@ impl IdentityFile {
         if update.is_second_half {
             self.durable = update.version;
         } else {
-            (update.op, update.since, update.is_second_half) = (next, now, true);
+            update.op = next;
+            update.since = now;
+            update.is_second_half = true;
             out.push(update.write());
             self.update = Some(update);
         }

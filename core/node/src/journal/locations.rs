@@ -131,7 +131,8 @@ impl Journal {
         out: &mut Vec<Output>,
     ) -> Option<OpId> {
         let first = batches.next().filter(|first| first.segment >= self.identity.stored.oldest_segment)?;
-        let (mut locations, mut end) = (Vec::from([first]), first.end());
+        let mut locations = Vec::from([first]);
+        let mut end = first.end();
         for next in batches {
             if next.segment != first.segment || !(end..first.offset + bytes_max as u64).contains(&next.offset) {
                 break;
@@ -139,7 +140,8 @@ impl Journal {
             end = next.end();
             locations.push(next);
         }
-        let (op, file) = (self.next_op(), FileId::Segment(first.segment));
+        let op = self.next_op();
+        let file = FileId::Segment(first.segment);
         out.push(Output::Disk {
             op,
             action: DiskAction::Read { file, offset: first.offset, length: end - first.offset, from_device: false },

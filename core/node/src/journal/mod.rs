@@ -187,7 +187,9 @@ pub struct Identity {
 
 impl Identity {
     fn blank(node: NodeId, nonce: DataDirectoryId, genesis: u64) -> Self {
-        let (incarnation, promised, lineage) = (Incarnation(0), View::ZERO, Lineage::default());
+        let incarnation = Incarnation(0);
+        let promised = View::ZERO;
+        let lineage = Lineage::default();
         Self { node, nonce, incarnation, promised, genesis, bootstrapped: None, entered: None, lineage }
     }
 
@@ -603,7 +605,8 @@ impl Journal {
 
     /// Sets the state hash for the next commit records.
     pub fn set_state(&mut self, state: StateHash) {
-        (self.state, self.is_state_recorded) = (Some(state), false);
+        self.state = Some(state);
+        self.is_state_recorded = false;
     }
 
     /// Whether a commit record was appended since the last [`Journal::set_state`].

@@ -183,7 +183,8 @@ impl Header {
         if bytes[..4] != magic || u32_at(bytes, 4) != crc32fast::hash(&bytes[8..]) {
             return None;
         }
-        let (kind, index) = (Kind::ALL.into_iter().find(|kind| *kind as u8 == bytes[60])?, u64_at(bytes, 72));
+        let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == bytes[60])?;
+        let index = u64_at(bytes, 72);
         let (round, state) = match (kind, u64::from(bytes[63]), u64_at(bytes, 64)) {
             (Kind::CommitIndex, lag @ 1.., hash) => {
                 (0, Some(StateHash { index: Index(index.checked_sub(lag - 1)?), hash }))

@@ -44,7 +44,8 @@ pub(super) fn read_log(
     stored: &mut StoredIdentity,
     fold: &mut Fold<'_>,
 ) -> Result<(Vec<SegmentEntry>, Tail), JournalError> {
-    let (nonce, lengths) = (stored.identity.nonce, BTreeMap::from_iter(files.iter().copied()));
+    let nonce = stored.identity.nonce;
+    let lengths = BTreeMap::from_iter(files.iter().copied());
     let length_of = |entry: &SegmentEntry| lengths.get(&entry.file()).copied().unwrap_or(0);
     let headers = read_segment_headers(disk, files, stored, fold.may_vote())?;
     let mut manifest = manifest::assemble(stored.oldest_segment, &stored.segments, &headers);
@@ -57,12 +58,14 @@ pub(super) fn read_log(
             manifest.extend((was_used || headers.contains_key(&(entry.number + 1))).then_some(*entry));
         }
     }
-    let (newest, mut tail) = (manifest.last().map_or(0, |entry| entry.number), Tail::default());
+    let newest = manifest.last().map_or(0, |entry| entry.number);
+    let mut tail = Tail::default();
     for entry in &mut manifest {
         let mut reader = SegmentReader::new(disk, nonce, *entry, length_of(entry));
         reader.find_headers(entry.number >= stored.newest_segment());
         if reader.headers.values().any(|header| header.generation > stored.generation) {
-            (is_outdated, entry.is_closed) = (true, false);
+            is_outdated = true;
+            entry.is_closed = false;
         }
         let matches = reader.check_hash();
         let is_judged = entry.number < newest || stored.lost_tail.is_some_and(|lost| lost.segment == newest);
@@ -72,7 +75,8 @@ pub(super) fn read_log(
             let is_current = matches && !reader.slots.iter().take(entry.records as usize).any(|it| *it == Slot::Blank);
             if entry.is_closed || reader.replay_tail(entry, fold, &mut tail) && is_current {
                 tail.next_offset = reader.next_offset(entry.records).filter(|_| matches);
-                (entry.generation, entry.is_closed) = (stored.generation + 1, tail.next_offset.is_none());
+                entry.generation = stored.generation + 1;
+                entry.is_closed = tail.next_offset.is_none();
             } else {
                 stored.lost_tail = Some(LostTail { segment: newest, through: Index::MAX });
             }
@@ -102,7 +106,8 @@ fn read_segment_headers(
     let mut headers: BTreeMap<u64, Option<SegmentHeader>> = BTreeMap::new();
     for &(file, _) in files.iter().filter(|(file, _)| *file >= FileId::Segment(stored.oldest_segment)) {
         let FileId::Segment(number) = file else { continue };
-        let (found, is_listed) = (headers.entry(number).or_default(), number <= stored.newest_segment());
+        let found = headers.entry(number).or_default();
+        let is_listed = number <= stored.newest_segment();
         for copy in 0..HEADER_COPIES {
             let bytes = disk.read(file, (copy * BLOCK_BYTES) as u64, BLOCK_BYTES).unwrap_or_default();
             match SegmentHeader::decode(&bytes) {
@@ -175,7 +180,8 @@ impl<'a> SegmentReader<'a> {
     }
 
     fn read_table(&mut self, count: u32) {
-        let (mut bytes, length) = (Vec::new(), self.image.length());
+        let mut bytes = Vec::new();
+        let length = self.image.length();
         for ordinal in (0..count).take_while(|ordinal| slot_offset(*ordinal) < length) {
             let slot = match self.image.read(slot_offset(ordinal), SLOT_BYTES as u64, &mut bytes) {
                 false => Slot::Unreadable,
@@ -203,7 +209,8 @@ impl<'a> SegmentReader<'a> {
 
     /// The header in `bytes`, unless it is from another file or is a leftover.
     fn decode(&self, magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
-        let (header, entry) = (Header::decode(magic, bytes)?, &self.entry);
+        let header = Header::decode(magic, bytes)?;
+        let entry = &self.entry;
         let is_own = header.tag == entry.tag(self.nonce) && header.segment == entry.number;
         let fits = header.ordinal < entry.capacity
             && header.offset >= data_offset(entry.capacity)

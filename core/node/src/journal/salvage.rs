@@ -62,7 +62,8 @@ fn read_whole_log(disk: &mut dyn ReadDisk, spill: impl FnMut(Index, &Batch) -> b
     let mut stored = stored_identity(disk)?;
     stored.snapshot = None;
     let image = block::encode(identity::MAGIC, &stored).repeat(FILE_BYTES as usize / BLOCK_BYTES);
-    let (disk, identity) = (&mut UnsealedDisk::with_identity(disk, image), stored.identity);
+    let disk = &mut UnsealedDisk::with_identity(disk, image);
+    let identity = stored.identity;
     Some(
         Journal::open_with(identity.node, identity.genesis, JournalOptions::default(), disk, &mut Prefix(spill))
             .ok()?
@@ -124,7 +125,8 @@ impl<D: ReadDisk> ReadDisk for PooledSnapshots<'_, D> {
 
 /// Reads a disk with an identity that is guessed from the headers of its other files. `None` if none has a header.
 pub fn guess_identity(disk: &mut dyn ReadDisk, genesis: u64) -> Option<(Identity, UnsealedDisk<'_>)> {
-    let (mut owner, mut newest) = (None, None);
+    let mut owner = None;
+    let mut newest = None;
     for (file, bytes) in disk.files().ok()? {
         match file {
             FileId::Identity => {}

@@ -159,7 +159,8 @@ impl Journal {
         let part = self.scrub.part.as_ref()?;
         let (file, extent) = part.extent();
         if !self.is_current(part) {
-            (self.scrub.part, self.scrub.bad_reads) = (self.file_after(file), 0);
+            self.scrub.part = self.file_after(file);
+            self.scrub.bad_reads = 0;
             return None;
         }
         self.scrub.read = Some(self.read_device(file, &extent, out));
@@ -167,7 +168,9 @@ impl Journal {
     }
 
     fn read_device(&mut self, file: FileId, extent: &Range<u64>, out: &mut Vec<Output>) -> OpId {
-        let (op, offset, length) = (self.next_op(), extent.start, extent.end - extent.start);
+        let op = self.next_op();
+        let offset = extent.start;
+        let length = extent.end - extent.start;
         out.push(Output::Disk { op, action: DiskAction::Read { file, offset, length, from_device: true } });
         op
     }
@@ -245,13 +248,15 @@ impl Journal {
                 is_read_again.then_some(Part::Identity(0))
             }
         };
-        (self.scrub.part, self.scrub.bad_reads) = (rest.or_else(|| self.file_after(file)), 0);
+        self.scrub.part = rest.or_else(|| self.file_after(file));
+        self.scrub.bad_reads = 0;
         true
     }
 
     /// Checks the bytes of a part. Returns the next part of the same file.
     fn check(&self, part: &Part, bytes: &Bytes) -> Result<Option<Part>, Mismatch> {
-        let (nonce, start) = (self.identity().nonce, part.extent().1.start);
+        let nonce = self.identity().nonce;
+        let start = part.extent().1.start;
         let slice = |extent: Range<u64>| bytes.slice((extent.start - start) as usize..(extent.end - start) as usize);
         let has_equal_blocks = || bytes.chunks(BLOCK_BYTES).all(|copy| bytes.starts_with(copy));
         match *part {
@@ -320,7 +325,8 @@ impl Journal {
         mut hash: u64,
         bytes: &[u8],
     ) -> Result<Option<Part>, Mismatch> {
-        let (nonce, mut headers) = (self.identity().nonce, Vec::<Header>::new());
+        let nonce = self.identity().nonce;
+        let mut headers = Vec::<Header>::new();
         for (ordinal, slot) in (first..).zip(bytes.chunks(SLOT_BYTES)) {
             let is_sealed = ordinal < entry.records;
             if !is_sealed && slot == blank_slot(nonce, &entry, ordinal) {
@@ -406,7 +412,8 @@ impl Journal {
     pub(crate) fn advance_repairs(&mut self, now: Time, applied: Index) -> Option<Index> {
         self.scrub.next_snapshot_at.take_if(|at| *at <= now);
         self.scrub.corrupted.first()?;
-        let (oldest, newest) = (self.manifest.first()?.number, self.manifest.last()?.number);
+        let oldest = self.manifest.first()?.number;
+        let newest = self.manifest.last()?.number;
         self.scrub.corrupted.retain(|file| !matches!(file, FileId::Segment(number) if *number < oldest));
         let needed_index = |file: &FileId| match *file {
             FileId::Snapshot(index) => Some(applied.min(Index(index))),

@@ -123,7 +123,8 @@ impl SnapshotBuilder {
             Header { node: identity.node, nonce: identity.nonce, index, hashes: (state_hash, log_hash), block };
         let head = Bytes::from(super::block::encode(MAGIC, &header));
         let create = DiskAction::Create { file: file_of(&meta), size: BLOCK_BYTES as u64, head };
-        let (staged, pipeline) = (Vec::new(), Pipeline::default());
+        let staged = Vec::new();
+        let pipeline = Pipeline::default();
         (Self { meta, blocks: 0, staged, writing: None, pipeline, op, meta_change: None, replaced_file: None }, create)
     }
 
@@ -197,7 +198,8 @@ pub(super) struct Snapshots {
 impl Snapshots {
     /// Sorts the files that a start has found. `current` is the identity's snapshot, unless that is damaged.
     pub(super) fn open(files: &[(FileId, u64)], stored: &StoredIdentity, current: Option<SnapshotMeta>) -> Self {
-        let (mut snapshots, named) = (Self { current, ..Self::default() }, stored.snapshot.as_ref().map(file_of));
+        let mut snapshots = Self { current, ..Self::default() };
+        let named = stored.snapshot.as_ref().map(file_of);
         for &(file, _) in files.iter().filter(|(file, _)| Some(*file) != named) {
             match file {
                 FileId::Identity => {}
@@ -373,10 +375,11 @@ impl Journal {
         assert!(self.wants_block() && self.pending_blocks() > 0, "one write at a time, and none is empty");
         let op = self.next_op();
         let draft = self.snapshots.draft.as_mut().expect("checked above");
-        let (first, count) =
-            (draft.blocks - draft.staged.len() as u64, draft.staged.len().min(draft.pipeline.chunks()));
+        let first = draft.blocks - draft.staged.len() as u64;
+        let count = draft.staged.len().min(draft.pipeline.chunks());
         out.push(Output::Disk { op, action: draft.write(count) });
-        (draft.op, draft.writing) = (Some(op), Some((first..first + count as u64, now)));
+        draft.op = Some(op);
+        draft.writing = Some((first..first + count as u64, now));
     }
 
     /// Finalizes the snapshot: it becomes valid once the identity that lists it is durable. All blocks of the snapshot
@@ -394,7 +397,9 @@ impl Journal {
     /// Takes the segments out of use that the snapshot at `index` replaces. The newest one always stays.
     fn drop_segments(&mut self, index: Index) {
         self.identity.stored.lost_tail.take_if(|lost| lost.through <= index);
-        let (newest, lost, stored) = (self.segment().number, self.first_lost_tail(), &mut self.identity.stored);
+        let newest = self.segment().number;
+        let lost = self.first_lost_tail();
+        let stored = &mut self.identity.stored;
         let needed = self.manifest.iter().find(|entry| entry.highest_index > index).map_or(newest, |it| it.number);
         let oldest = needed.min(lost.map_or(newest, |lost| lost.segment));
         if oldest > stored.oldest_segment {
@@ -481,7 +486,8 @@ impl Journal {
 
     /// Checks that every file on the disk is in use, is kept for reuse, or is about to be removed.
     pub(super) fn audit_files(&self, files: &[FileId]) -> AuditResult {
-        let (snapshots, stored) = (&self.snapshots, &self.identity.stored);
+        let snapshots = &self.snapshots;
+        let stored = &self.identity.stored;
         let segments = self.manifest.iter().map(|entry| entry.number).chain(snapshots.spares.iter().copied());
         let known: Vec<FileId> = (segments.chain(self.creation.as_ref().and_then(|creation| creation.old)))
             .map(FileId::Segment)
@@ -513,7 +519,8 @@ impl Journal {
             return false;
         }
         let op = self.next_op();
-        let (offset, length) = (offset_of(&meta, number), (FRAME_HEADER_BYTES + meta.bytes_of(number)) as u64);
+        let offset = offset_of(&meta, number);
+        let length = (FRAME_HEADER_BYTES + meta.bytes_of(number)) as u64;
         out.push(Output::Disk {
             op,
             action: DiskAction::Read { file: file_of(&meta), offset, length, from_device: false },
@@ -629,7 +636,8 @@ mod tests {
             assert!(snapshots.complete_read(OpId(1), result));
             snapshots.finished_reads.pop_front().unwrap().2
         };
-        let (error, first) = (DiskResult::Failed(DiskError::Io), DiskResult::Read(frame(&meta, 0, &[7; 64])));
+        let error = DiskResult::Failed(DiskError::Io);
+        let first = DiskResult::Read(frame(&meta, 0, &[7; 64]));
         for number in [0, 0, 1, 1] {
             assert_eq!(read(number, &error), BlockRead::Failed, "each block has its own count");
         }

@@ -185,7 +185,10 @@ impl Journal {
         let Some(action) = self.opening_writes.pop() else {
             return self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
         };
-        let (op, file, headers, slots) = (self.next_op(), action.file(), Vec::new(), Vec::new());
+        let op = self.next_op();
+        let file = action.file();
+        let headers = Vec::new();
+        let slots = Vec::new();
         out.push(Output::Disk { op, action });
         self.round = Some(Round {
             op,
@@ -224,7 +227,8 @@ impl Journal {
     /// Returns false while the node should wait for that update.
     pub fn close(&mut self, now: Time, out: &mut Vec<Output>) -> bool {
         if self.stage == WriterStage::Running && self.round.is_none() && self.unsealed.is_empty() {
-            (self.stage, self.segment_mut().is_closed) = (WriterStage::Closed, true);
+            self.stage = WriterStage::Closed;
+            self.segment_mut().is_closed = true;
             self.identity.record_change();
             self.proceed(now, out);
         }
@@ -246,7 +250,8 @@ impl Journal {
             ..SegmentEntry::default()
         };
         let old = if self.has_standard_size(&segment) { self.snapshots.spares.pop_front() } else { None };
-        let (op, identity) = (self.next_op(), self.identity());
+        let op = self.next_op();
+        let identity = self.identity();
         let header = SegmentHeader { node: identity.node, nonce: identity.nonce, entry: segment, earlier };
         out.push(Output::Disk { op, action: header.create(old) });
         self.next_segment = None;
@@ -284,7 +289,9 @@ impl Journal {
         }
         let highest_index = self.manifest.last().map_or(Index::ZERO, |entry| entry.highest_index);
         self.manifest.push(SegmentEntry { highest_index, ..next });
-        (self.cursor, self.next_segment, self.wants_roll) = (Some(Cursor::start_of(&next)), None, false);
+        self.cursor = Some(Cursor::start_of(&next));
+        self.next_segment = None;
+        self.wants_roll = false;
         self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
     }
 
@@ -300,7 +307,8 @@ impl Journal {
 
     /// Starts a round with as many records as fit into the segment, or switches to the next segment if no record fits.
     pub(super) fn begin_round(&mut self, now: Time, out: &mut Vec<Output>) {
-        let (mut fitting_count, mut bytes) = (0, 0);
+        let mut fitting_count = 0;
+        let mut bytes = 0;
         for item in &self.staged {
             bytes += item.footprint();
             if !self.cursor().has_capacity(self.segment(), fitting_count as u64 + 1, bytes) {
@@ -332,9 +340,11 @@ impl Journal {
         self.staged = staged;
         self.staged_bytes -= bytes;
         self.submitted += count as u64;
-        let (op, file) = (self.next_op(), self.segment().file());
+        let op = self.next_op();
+        let file = self.segment().file();
         out.push(Output::Disk { op, action: chunks.write(file) });
-        let (records, snapshot_bytes_ahead) = (count as u64, self.snapshots.bytes_in_progress());
+        let records = count as u64;
+        let snapshot_bytes_ahead = self.snapshots.bytes_in_progress();
         self.round =
             Some(Round { op, since: now, file, records, sealed_records, bytes, snapshot_bytes_ahead, headers, slots });
         self.deferred_since = None;
@@ -372,7 +382,8 @@ impl Journal {
         for item in items {
             let header = next.describe(item);
             headers.push(header);
-            (next.ordinal, next.offset) = (header.ordinal + 1, header.end());
+            next.ordinal = header.ordinal + 1;
+            next.offset = header.end();
         }
         self.cursor = Some(Cursor { ordinal: next.ordinal, offset: next.offset });
         headers
@@ -388,7 +399,8 @@ impl Journal {
         round.slots.iter().for_each(|header| self.segment_mut().push(header));
         round.headers.iter().for_each(|header| self.locations.record(header));
         if self.unsealed.is_empty() {
-            (self.unsealed_since, self.unsealed_bytes) = (now, 0);
+            self.unsealed_since = now;
+            self.unsealed_bytes = 0;
             self.unsealed = round.headers;
         } else {
             self.unsealed.extend(round.headers);

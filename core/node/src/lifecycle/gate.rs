@@ -65,7 +65,8 @@ impl Gate {
         node: &Node<S>,
         is_receiver: &dyn Fn(NodeId, &Addresses) -> bool,
     ) -> Handshake {
-        let (Report { status, forks, .. }, mut voters) = (node.report(), node.membership().voters);
+        let Report { status, forks, .. } = node.report();
+        let mut voters = node.membership().voters;
         let own = voters.remove(&status.node).filter(|_| node.votes()).map(|disk| disk.addresses);
         let has_begun = node.is_bootstrap_complete();
         let voters = voters.into_iter().map(|(id, disk)| (id, disk.nonce, disk.addresses));
@@ -106,7 +107,8 @@ impl Gate {
         if !other.is_valid() {
             return false;
         }
-        let (cluster, dialed) = (node.status().cluster, dialed.filter(|address| certifies(address)));
+        let cluster = node.status().cluster;
+        let dialed = dialed.filter(|address| certifies(address));
         let is_same_cluster = cluster.is_some() && cluster == other.cluster;
         if is_same_cluster && dialed.is_some() && self.metadata.ancestry == Ancestry::default() {
             self.metadata.ancestry = other.ancestry.clone();

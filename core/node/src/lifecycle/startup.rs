@@ -113,7 +113,8 @@ impl Startup {
     }
 
     fn install(&mut self, how: WhenEmpty, now: UnixTime) -> Result<Step, StartRejection> {
-        (self.has_tried, self.has_handled_force) = (true, true);
+        self.has_tried = true;
+        self.has_handled_force = true;
         let joined = Metadata { was_forced: self.intent.forces_new_cluster, ..Metadata::default() };
         let token = self.intent.token.clone().or(self.intent.default_token.clone());
         let first = Metadata { ancestry: Ancestry { token, ancestors: Vec::new() }, ..joined.clone() };
@@ -167,7 +168,8 @@ impl Startup {
         // A flag that was merely dropped lifts no quarantine.
         let token = self.intent.token.clone().or(self.intent.default_token.clone().filter(|_| is_unused));
         if is_own_token && token.is_some() && token != metadata.ancestry.token {
-            (metadata.ancestry.token, metadata.quarantine) = (token, None);
+            metadata.ancestry.token = token;
+            metadata.quarantine = None;
         }
         // etcd's flags keep saying "new" after the disk is lost, and may list no member that could object.
         let may_have_lost_disk = metadata.ancestry.token.is_some() && metadata.quarantine.is_none();

@@ -79,7 +79,9 @@ impl<S: Service> Survivor<S> {
         genesis: &Configuration,
         mut metadata: Metadata,
     ) -> Result<Self, RecoveryError> {
-        let (identity, last, written) = (disk.identity.clone(), disk.last(), disk.written());
+        let identity = disk.identity.clone();
+        let last = disk.last();
+        let written = disk.written();
         let entered = identity.entered.as_ref().and_then(|epoch| Configuration::new(epoch.draft.clone()).ok());
         let quorums = entered.as_ref().unwrap_or(genesis).quorums().clone();
         let is_removed = identity.entered.as_ref().is_some_and(|epoch| epoch.is_removed);
@@ -115,7 +117,8 @@ impl<S: Service> Survivor<S> {
             last,
             ..Handshake::default()
         };
-        let (disk, latest) = ((cluster, identity.nonce), epoch.configuration.spec().clone());
+        let disk = (cluster, identity.nonce);
+        let latest = epoch.configuration.spec().clone();
         Ok(Self {
             handshake,
             missing,
@@ -154,7 +157,8 @@ impl<S: Service> Survivor<S> {
 
     /// `dead` is `None` unless the operator accepts a loss. It never overrides what a member answers.
     pub fn check(&self, answers: &[Handshake], dead: Option<NodeSet>) -> Result<(), TakeoverRejection> {
-        let (me, peers) = (self.handshake.node, self.peers());
+        let me = self.handshake.node;
+        let peers = self.peers();
         if let Some(reason) = &self.metadata.quarantine {
             return Err(TakeoverRejection::Quarantined(reason.clone()));
         }
@@ -201,7 +205,8 @@ impl<S: Service> Survivor<S> {
 
     /// Each member's [`role_after_takeover`].
     pub fn roles_after(&self) -> BTreeMap<NodeId, ConfiguredRole> {
-        let (me, old) = (self.handshake.node, &self.latest);
+        let me = self.handshake.node;
+        let old = &self.latest;
         let zone = |id| self.metadata.addresses.get(&id).map(|addresses| &addresses.zone);
         old.members.iter().filter_map(|&id| Some((id, role_after_takeover(old, me, id, zone)?))).collect()
     }

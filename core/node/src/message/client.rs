@@ -427,7 +427,8 @@ impl ClusterInfo {
     pub fn new(id: ClusterId, configuration: &Configuration) -> Self {
         let quorums = configuration.quorums();
         // A cluster has at most 16 members, so the counts fit.
-        let (members, quorum) = (quorums.members().len() as u8, quorums.smallest_phase2_quorum() as u8);
+        let members = quorums.members().len() as u8;
+        let quorum = quorums.smallest_phase2_quorum() as u8;
         Self { id, members, quorum }
     }
 }

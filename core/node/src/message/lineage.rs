@@ -78,7 +78,8 @@ impl Lineage {
             return true;
         };
         if old.disk == new.disk {
-            (new.promised, new.accepted) = (new.promised.max(old.promised), new.accepted.max(old.accepted));
+            new.promised = new.promised.max(old.promised);
+            new.accepted = new.accepted.max(old.accepted);
         }
         core::mem::replace(old, new) != new
     }
@@ -111,7 +112,8 @@ mod tests {
     fn only_a_missing_start_or_vote_proves_an_old_copy() {
         let mut lineage = Lineage::default();
         (1..=100).for_each(|token| lineage.record_start(token));
-        let (node, old_copy) = (NodeId(1), Some(Conflict::OldCopy));
+        let node = NodeId(1);
+        let old_copy = Some(Conflict::OldCopy);
         for (incarnation, token, round, accepted, last, expected) in [
             (100, 100, 9, 9, 5, None),
             (99, 99, 5, 5, 5, None),
@@ -124,7 +126,8 @@ mod tests {
             (99, 99, 6, 0, u64::MAX, old_copy),
         ] {
             let start = Start { incarnation: Incarnation(incarnation), token };
-            let (promised, accepted) = (View { round, node }, Index(accepted));
+            let promised = View { round, node };
+            let accepted = Index(accepted);
             let seen = Sighting { node, disk: DataDirectoryId(1), start, promised, accepted };
             let votes = RecoveredVotes { promised: View { round: 5, node }, last: Index(last) };
             assert_eq!(lineage.conflict(Incarnation(100), votes, &seen), expected, "{seen:?}");

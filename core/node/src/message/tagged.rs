@@ -77,7 +77,9 @@ mod tests {
     fn unknown_tags_are_skipped_and_missing_fields_have_their_defaults() {
         let mut expected = Report { lag: Some(5), ..Report::default() };
         expected.host.durable = true;
-        let (unknown, lag, host) = ([99, 2, 0xff, 0xff], [6, 2, 1, 5], [9, 6, 2, 99, 0, 6, 1, 1]);
+        let unknown = [99, 2, 0xff, 0xff];
+        let lag = [6, 2, 1, 5];
+        let host = [9, 6, 2, 99, 0, 6, 1, 1];
         assert_eq!(postcard::from_bytes(&[&[3][..], &unknown, &lag, &host].concat()), Ok(expected));
     }
 

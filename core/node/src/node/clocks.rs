@@ -68,7 +68,8 @@ impl Clocks {
             self.announced = offset;
             self.next_comparison.clear();
         }
-        (self.unix_ns, self.own.offset) = (unix_ns, offset);
+        self.unix_ns = unix_ns;
+        self.own.offset = offset;
     }
 
     /// Begins the comparisons that are due.
@@ -85,8 +86,9 @@ impl Clocks {
     pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, interval: Nanos, out: &mut Vec<Output>) {
         let mut pause = RETRY_INTERVAL;
         if let Some(sent) = reading.echo.filter(|sent| *sent <= now && now.since(*sent) <= ROUND_TRIP_MAX) {
-            let (unix_ns, asked_at, responded_at) =
-                (i128::from(reading.unix_ns), i128::from(sent.0), i128::from(now.0));
+            let unix_ns = i128::from(reading.unix_ns);
+            let asked_at = i128::from(sent.0);
+            let responded_at = i128::from(now.0);
             let read_at = responded_at - (responded_at - asked_at) / 2;
             let clock = |offset| Clock { offset, steady_since: read_at - i128::from(reading.steady_for.0), asked_at };
             let known = self.peers.get(&from).unwrap_or(&self.own);
@@ -117,11 +119,13 @@ impl Clocks {
     pub fn median(&self, me: NodeId, voters: NodeSet) -> ClusterTime {
         let clocks = || voters.iter().filter_map(|id| if id == me { Some(&self.own) } else { self.peers.get(&id) });
         let is_other = |clock: &Clock| differ(clock.offset, self.own.offset, ACCURACY);
-        let (mut offset, mut is_disputed) = (self.own.offset, false);
+        let mut offset = self.own.offset;
+        let mut is_disputed = false;
         if clocks().any(is_other) {
             let mut clocks: Vec<_> = clocks().collect();
             clocks.sort_by_key(|clock| clock.offset);
-            let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
+            let low = clocks[(clocks.len() - 1) / 2];
+            let high = clocks[clocks.len() / 2];
             let median = if low.steady_since <= high.steady_since { low } else { high };
             is_disputed = differ(low.offset, high.offset, UnixTime::TOLERANCE);
             offset = if is_other(median) { median.offset } else { offset };
@@ -137,10 +141,12 @@ mod tests {
 
     #[test]
     fn a_jump_of_both_own_clocks_is_outvoted_after_one_round_trip() {
-        let (mut clocks, voters) = (Clocks::default(), (0..3).map(NodeId).collect::<NodeSet>());
+        let mut clocks = Clocks::default();
+        let voters = (0..3).map(NodeId).collect::<NodeSet>();
         let unix_ns = Nanos::secs(1_800_000_000).0;
         for jump in [Nanos::ZERO, Nanos::secs(21)] {
-            let (now, mut out) = (Time::ZERO + jump, Vec::new());
+            let now = Time::ZERO + jump;
+            let mut out = Vec::new();
             clocks.set(now, unix_ns + jump.0);
             clocks.compare(now, voters.without(NodeId(0)), &mut out);
             let answer = ClockReading { unix_ns, steady_for: Nanos::ZERO, sent: None, echo: Some(now) };
@@ -154,7 +160,8 @@ mod tests {
 
     #[test]
     fn distant_members_outvote_a_wrong_clock_and_leave_a_right_one() {
-        let (now, unix_ns) = (Time::ZERO + Nanos::secs(2), Nanos::secs(1_800_000_000).0);
+        let now = Time::ZERO + Nanos::secs(2);
+        let unix_ns = Nanos::secs(1_800_000_000).0;
         for (error, remaining_error) in [(0, 0), (Nanos::secs(3600).0, Nanos::secs(1).0)] {
             let mut clocks = Clocks::default();
             clocks.set(now, unix_ns + error);
@@ -179,7 +186,8 @@ mod tests {
     #[test]
     fn a_comparison_is_due_after_its_interval_or_after_a_step_of_the_clock() {
         let is_due = |(elapsed, step): (Nanos, Nanos)| {
-            let (mut clocks, mut out) = (Clocks::default(), Vec::new());
+            let mut clocks = Clocks::default();
+            let mut out = Vec::new();
             let answer = ClockReading { unix_ns: 0, steady_for: Nanos::ZERO, sent: None, echo: Some(Time::ZERO) };
             clocks.receive(Time::ZERO, NodeId(1), &answer, Nanos::secs(1), &mut out);
             clocks.set(Time::ZERO + elapsed, elapsed.0 + step.0);

@@ -35,7 +35,8 @@ impl<S: Service> Node<S> {
     /// Estimates the execution time of the new entries of the log, as many as the work of one step allows.
     #[inline]
     pub(super) fn estimate_execution(&mut self) {
-        let (log, batches) = (self.replica.member.log(), &mut self.long_batches);
+        let log = self.replica.member.log();
+        let batches = &mut self.long_batches;
         let pending_before = batches.pending.len();
         let work_end = self.machine.service().work() + self.config.options.limits.work_per_step as Work;
         batches.estimated_through = batches.estimated_through.max(self.applied).min(log.last());

@@ -109,14 +109,18 @@ mod tests {
 
     #[test]
     fn a_corrupted_batch_is_neither_executed_nor_kept_nor_sent() {
-        let (follower, corrupted) = (NodeId(1), Batch::start(1).with_flipped_bit());
+        let follower = NodeId(1);
+        let corrupted = Batch::start(1).with_flipped_bit();
         for is_committed in [false, true] {
             let mut cluster = RamCluster::new(3, ());
             let node = cluster.member(follower).node.as_mut().unwrap();
-            let (index, view) = (node.status().last.next(), node.status().view);
+            let index = node.status().last.next();
+            let view = node.status().view;
             let message = PeerMessage::Batches { batches: vec![(index, corrupted.clone())] };
             assert!(node.has_met_corruption(&[Output::Send { to: NodeSet::only(NodeId(2)), message }]));
-            let (from, batch, commit_index) = (NodeId(0), corrupted.clone(), Index::ZERO);
+            let from = NodeId(0);
+            let batch = corrupted.clone();
+            let commit_index = Index::ZERO;
             let accept = PeerMessage::Accept { view, index, batch, commit_index, coordinator: from };
             let chosen = is_committed.then(|| PeerMessage::Chosen { view, index, digest: corrupted.digest() });
             for message in [accept].into_iter().chain(chosen) {

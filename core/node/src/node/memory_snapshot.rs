@@ -89,7 +89,8 @@ impl<S: Service> Node<S> {
         }
         self.check_state_hash();
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
-        let (index, state_hash) = (snapshotter.index(), snapshotter.state_hash());
+        let index = snapshotter.index();
+        let state_hash = snapshotter.state_hash();
         let log_hash = self.replica.member.log().hash_at(index).expect("the state is in the log's range");
         let block = self.config.options.snapshot_block;
         let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };

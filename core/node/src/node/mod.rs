@@ -307,8 +307,8 @@ impl<S: Service> Node<S> {
     /// Processes one input and appends the actions to perform to `out`. Never blocks or fails, and never panics on
     /// input from outside. The driver must read `now` after the input has arrived, because leases rely on it.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
-        let (start, has_outputs) =
-            (out.len(), self.phase != Phase::Stopped && !matches!(input, Input::TimeOfDay { .. }));
+        let start = out.len();
+        let has_outputs = self.phase != Phase::Stopped && !matches!(input, Input::TimeOfDay { .. });
         self.process(now, input, out);
         if has_outputs && self.has_met_corruption(&out[start..]) {
             out.truncate(start);

@@ -24,7 +24,8 @@ impl<S: Service> Node<S> {
         let is_stopping = matches!(self.phase, Phase::TransferringLeadership | Phase::Stopping);
         let Some(reason) = reason else {
             if !is_stopping {
-                (self.phase, self.quarantine) = (Phase::Opening, None);
+                self.phase = Phase::Opening;
+                self.quarantine = None;
             }
             return;
         };
@@ -41,7 +42,8 @@ impl<S: Service> Node<S> {
         self.phase = if is_stopping { Phase::Stopping } else { Phase::Quarantined };
         self.last_snapshot = None;
         self.availability = Availability::starting(self.now);
-        (self.quarantine, self.is_execution_deferred) = (Some((reason, Some(ticket))), false);
+        self.quarantine = Some((reason, Some(ticket)));
+        self.is_execution_deferred = false;
     }
 
     pub(super) fn report_quarantine(&mut self, out: &mut Vec<Output>) {

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn rate_limit_allows_a_burst_and_then_throttles() {
-        let (mut limits, limit) = (RateLimits::default(), NonZeroU32::new(10).unwrap());
+        let mut limits = RateLimits::default();
+        let limit = NonZeroU32::new(10).unwrap();
         let mut admitted = |millis, tenant| {
             (0..)
                 .take_while(|_| limits.admit(Time::ZERO + Nanos::millis(millis), Tenant(tenant), limit).is_ok())

@@ -216,7 +216,8 @@ mod tests {
 
     #[test]
     fn flood_of_costly_reads_does_not_starve_another_user() {
-        let (mut ready, options) = (ReadyReads::default(), options(100));
+        let mut ready = ReadyReads::default();
+        let options = options(100);
         let of_ada = |tag| Read { caller: crate::Caller::ANONYMOUS.with_user("ada").unwrap(), ..read(2, tag, 10) };
         while ready.push(read(1, 0, 10), &options).is_ok() {}
         (1..=3).for_each(|tag| ready.push(of_ada(tag), &options).unwrap());

@@ -88,8 +88,8 @@ impl<S: Service> StateReplay<S> {
 
     /// Another state before index 1. Nothing must have been restored yet.
     fn blank(&self) -> Machine<S> {
-        let (genesis, mut service) =
-            (&self.history.epoch_after(Index::ZERO).configuration, self.machine.service().blank());
+        let genesis = &self.history.epoch_after(Index::ZERO).configuration;
+        let mut service = self.machine.service().blank();
         service.configure(genesis);
         Machine::new(service, genesis.session_ttl()).with_limits(*self.machine.limits())
     }
@@ -103,7 +103,9 @@ impl<S: Service> Replay for StateReplay<S> {
     fn finish_snapshot(&mut self, meta: &SnapshotMeta) -> bool {
         let restored = self.restorer.take().and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
         let Some((machine, history)) = restored else { return false };
-        (self.snapshot_revision, self.machine, self.history) = (machine.revision(), machine, history);
+        self.snapshot_revision = machine.revision();
+        self.machine = machine;
+        self.history = history;
         true
     }
 
@@ -112,13 +114,15 @@ impl<S: Service> Replay for StateReplay<S> {
         if self.is_too_large {
             return;
         }
-        let (mut machine, mut history) = (self.blank(), self.history.clone());
+        let mut machine = self.blank();
+        let mut history = self.history.clone();
         let meta = salvage::replay_from_start(disk, |index, batch| {
             execute_batch((&mut machine, &mut history), index, batch, &mut Vec::new(), &mut Vec::new());
         });
         self.rebuilt = meta.filter(|meta| meta.state_hash == machine.state_hash());
         if self.rebuilt.is_some() {
-            (self.machine, self.history) = (machine, history);
+            self.machine = machine;
+            self.history = history;
         }
     }
 
@@ -183,7 +187,9 @@ pub(super) fn execute_batch<S: Service>(
 ) -> u64 {
     machine.apply(index, batch, out, replies);
     machine.follow(history, batch);
-    let (digest, log_time, state_hash) = (batch.digest(), machine.log_time(), machine.state_hash());
+    let digest = batch.digest();
+    let log_time = machine.log_time();
+    let state_hash = machine.state_hash();
     Output::put_event(out, NodeEvent::Applied { index, digest, log_time, state_hash });
     state_hash
 }

@@ -45,7 +45,8 @@ impl<S: Service> Node<S> {
     pub(super) fn handle_request(&mut self, out: &mut Vec<Output>, connection: ConnectionId, request: ClientRequest) {
         let is_about_watch = matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Unwatch);
         *self.connections.entry(connection).or_default() |= !is_about_watch;
-        let (key, ClientRequest { tag, caller, body }) = (request.key(), request);
+        let key = request.key();
+        let ClientRequest { tag, caller, body } = request;
         let waiter = Waiter::Client { connection, request: key, at: self.now };
         let caller = if connection.is_local() { self.local_caller(caller, &body) } else { caller };
         if let Need::Permission(right) = body.need()
@@ -123,7 +124,8 @@ impl<S: Service> Node<S> {
     /// Enforces the caller's per-user limits.
     #[inline]
     fn check_limits(&mut self, caller: &Caller, body: &Body) -> Result<(), Rejection> {
-        let (service, caller) = (self.machine.service(), caller.borrowed());
+        let service = self.machine.service();
+        let caller = caller.borrowed();
         let limits = service.limits_of(caller);
         if let (Some(limit), Body::Watch { .. }) = (limits.watches, body)
             && self.watches.count_of(caller.tenant()) >= limit.get() as usize
@@ -177,7 +179,8 @@ impl<S: Service> Node<S> {
         if self.is_too_far_behind_for(&request) {
             return Err(self.redirection());
         }
-        let (service, caller) = (self.machine.service(), request.caller.borrowed());
+        let service = self.machine.service();
+        let caller = request.caller.borrowed();
         // Keep unauthenticated requests out of the log. Only the leader denies them at once.
         if let Err(denial) = service.identify(caller) {
             if self.replica.member.role() == ReportedRole::Leader {
@@ -248,7 +251,8 @@ impl<S: Service> Node<S> {
     /// Refuses a command for the reason that the current state gives. If there is none, the client is told to retry.
     #[cold]
     fn recheck(&mut self, out: &mut Vec<Output>, read: &Read) {
-        let (service, caller) = (self.machine.service(), read.caller.borrowed());
+        let service = self.machine.service();
+        let caller = read.caller.borrowed();
         let rejection = match service.identify(caller) {
             Err(denial) => report_denial(out, &read.caller, denial, USE_OF_SESSION),
             Ok(_) if read.payload.is_empty() => Rejection::NotReady,
@@ -289,9 +293,11 @@ impl<S: Service> Node<S> {
         payload: &[u8],
         check: impl FnOnce(&S) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
-        let (service, (since, debts)) = (self.machine.service(), &mut self.check_debts);
+        let service = self.machine.service();
+        let (since, debts) = &mut self.check_debts;
         if self.now.since(*since) >= CHECK_INTERVAL {
-            (*since, *debts) = (self.now, Debts::new(&self.config.options.limits));
+            *since = self.now;
+            *debts = Debts::new(&self.config.options.limits);
         }
         if debts.bars(|| caller.tenant()) {
             return Err(Rejection::OVERLOADED);
@@ -493,7 +499,8 @@ impl<S: Service> Node<S> {
             self.recheck(out, read);
             return 0;
         };
-        let (service, action) = (self.machine.service(), Action::Request(payload));
+        let service = self.machine.service();
+        let action = Action::Request(payload);
         if let Err(denial) = service.authorize(caller.borrowed(), action) {
             send_denial(out, (*connection, RequestKey::Tag(*tag)), caller, denial, &service.summarize(action));
             return 0;
@@ -538,7 +545,8 @@ fn send_denial(
 
 fn reject_read(out: &mut Vec<Output>, RejectedRead { read, limit }: &RejectedRead) {
     out.extend(limit.map(|limit| Output::Event(NodeEvent::LimitReached(limit))));
-    let (request, rejection) = (read.key(), Rejection::OVERLOADED);
+    let request = read.key();
+    let rejection = Rejection::OVERLOADED;
     out.push(Output::Reply { connection: read.connection, response: ClientResponse::Rejected { request, rejection } });
 }
 

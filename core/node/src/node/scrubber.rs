@@ -60,7 +60,8 @@ impl<S: Service> Node<S> {
 
     pub(super) fn scrub(&mut self, out: &mut Vec<Output>) {
         let is_memory_checked = self.scrub_memory(WORK_PER_STEP.min(self.config.options.limits.work_per_step as Work));
-        let (now, pause) = (self.now, self.config.options.scrub_pause);
+        let now = self.now;
+        let pause = self.config.options.scrub_pause;
         let scrubber = self.scrubber.as_mut().expect("a step is due");
         if scrubber.steps == 0 {
             self.journal.begin_scrub();
@@ -77,7 +78,8 @@ impl<S: Service> Node<S> {
             && scrubber.next_read_at <= now
             && let Some((op, bytes)) = self.journal.scrub(out)
         {
-            (scrubber.read, scrubber.next_read_at) = (Some((op, now)), now + pause.times(bytes / SCRUB_BYTES));
+            scrubber.read = Some((op, now));
+            scrubber.next_read_at = now + pause.times(bytes / SCRUB_BYTES);
         }
     }
 

@@ -69,7 +69,8 @@ impl<S: Service> Node<S> {
 
     #[inline]
     pub(super) fn begin_snapshot_if_due(&mut self, out: &mut Vec<Output>) {
-        let (index, state_bytes) = (self.applied, self.machine.service().size());
+        let index = self.applied;
+        let state_bytes = self.machine.service().size();
         if self.phase == Phase::Running
             && !self.is_encoding_in_memory()
             && self.with_context(out, |replica, context| {
@@ -105,9 +106,11 @@ impl<S: Service> Node<S> {
 
     /// Whether the cluster does not adapt to this member, and is about to exhaust its memory or its disk.
     pub(super) fn is_outgrown(&self) -> bool {
-        let (options, received) = (&self.config.options, self.restorer.as_ref().map(Restorer::service));
+        let options = &self.config.options;
+        let received = self.restorer.as_ref().map(Restorer::service);
         let bytes = |service: &S| service.size() + service.history_size();
-        let (own, other) = (bytes(self.machine.service()), received.map_or(0, bytes));
+        let own = bytes(self.machine.service());
+        let other = received.map_or(0, bytes);
         // A voter that was down may have missed the entry that has left it out.
         let receives_too_much =
             || options.capacity.zip(received).is_some_and(|(it, copy)| it.is_too_small_for(copy.size()));
@@ -221,14 +224,16 @@ impl<S: Service> Node<S> {
     fn snapshot_finalized(&mut self, out: &mut Vec<Output>, meta: &SnapshotMeta) {
         self.durable_snapshot_revision = self.started_snapshot_revision;
         if let Some((machine, history)) = self.restored.take().filter(|_| meta.index > self.applied) {
-            (self.machine, self.history) = (machine, history.clone());
+            self.machine = machine;
+            self.history = history.clone();
             self.peak_history_bytes = self.machine.service().history_size();
             self.watches.observe_changes(self.machine.service());
             self.applied = meta.index;
             self.memory.state_hash = meta.state_hash;
             self.with_context(out, |replica, context| replica.install(context, meta, history));
         } else {
-            let (index, state_hash) = (meta.index, meta.state_hash);
+            let index = meta.index;
+            let state_hash = meta.state_hash;
             out.push(Output::Event(NodeEvent::SnapshotTaken { index, state_hash }));
             self.with_context(out, |replica, context| replica.catch_up.continue_receiving(context, &replica.member));
             self.replica.catch_up.compact_to(&self.replica.member, index);

@@ -33,7 +33,8 @@ impl Node<Tape> {
 
     /// Returns the immediate responses to a request of connection 1.
     pub(crate) fn send_request(&mut self, tag: u64, body: impl Into<Body>) -> Vec<ClientResponse> {
-        let (request, mut out) = (ClientRequest::new(tag, body.into()), Vec::new());
+        let request = ClientRequest::new(tag, body.into());
+        let mut out = Vec::new();
         self.step(self.now, Input::Client { connection: ConnectionId(1), request }, &mut out);
         let response = |output| if let Output::Reply { response, .. } = output { Some(response) } else { None };
         out.into_iter().filter_map(response).collect()
@@ -59,7 +60,8 @@ fn a_long_iteration_pauses_execution_despite_a_backlog() {
     let mut cluster = cluster();
     cluster.register(NodeId(0));
     let mut node = cluster.take(0);
-    (node.applied, node.config.options.limits.log_memory_bytes) = (node.applied.minus(1), 1);
+    node.applied = node.applied.minus(1);
+    node.config.options.limits.log_memory_bytes = 1;
     let long = LONG_ITERATION_STEPS * node.config.options.limits.work_per_step as Work;
     for (work, pauses) in [(long - 1, false), (long, true)] {
         node.batch_work = work;
@@ -85,7 +87,8 @@ fn clients_read_at_most_four_blocks_at_once() {
 #[test]
 fn a_disk_with_two_committed_batches_at_an_index_or_an_impossible_promise_is_rejected() {
     let mut cluster = cluster();
-    let (genesis, options) = (cluster.configuration.genesis_hash(), cluster.options.journal.clone());
+    let genesis = cluster.configuration.genesis_hash();
+    let options = cluster.options.journal.clone();
     let (_, mut recovered) = Journal::open(NodeId(1), genesis, options, &mut cluster.member(NodeId(1)).disk).unwrap();
     assert_eq!(check_recovered(&recovered), Ok(()));
     let diverged = Recovered { divergence: Some(Index(1)), ..recovered.clone() };

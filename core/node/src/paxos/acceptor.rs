@@ -106,7 +106,8 @@ impl<R: RoleState> Paxos<R> {
         assert!(view == self.promised, "has_promised: a report follows its promise");
         let end = self.log.last().next().max(from);
         // Older indexes are covered by `compacted_through`.
-        let (mut to, mut entries) = (from.max(self.log.first_remembered()).min(end), Vec::new());
+        let mut to = from.max(self.log.first_remembered()).min(end);
+        let mut entries = Vec::new();
         while to < end && entries.len() < entries_max {
             entries.extend(self.report_entry(to));
             to = to.next();
@@ -156,7 +157,8 @@ impl<R: RoleState> Paxos<R> {
         // Of a batch that was compacted recently, only the digest is known, as of a damaged one.
         let compacted =
             self.log.compacted_digest(index).map(|digest| Unknown { view: View::ZERO, digest, committed: true });
-        let (unknown, certain) = (unknown.map(|unknown| *unknown).or(compacted), certain || compacted.is_some());
+        let unknown = unknown.map(|unknown| *unknown).or(compacted);
+        let certain = certain || compacted.is_some();
         let has_record = accepted.is_some() || omitted.is_some() || unknown.is_some();
         has_record.then_some(PromiseEntry { index, accepted, omitted, committed, unknown, certain })
     }
@@ -179,7 +181,8 @@ impl<R: RoleState> Paxos<R> {
             return Err(Diverged);
         }
         self.log.storage().unspill(index, &batch);
-        let (old, acceptance) = (self.log.at(index), self.log.acceptance(index));
+        let old = self.log.at(index);
+        let acceptance = self.log.acceptance(index);
         // An entry in doubt is written again, so that its record is newer than every lost one.
         let is_repeated = acceptance == Some((view, digest)) && old.is_intact();
         if !is_repeated {

@@ -154,7 +154,9 @@ impl<R: RoleState> Paxos<R> {
     ) -> Self {
         let mut log = Log::above(recovered.base, recovered.base_hash, recovered.evicted, history);
         for entry in recovered.entries {
-            let (accepted, committed, unknown) = (entry.accepted, entry.committed, entry.unknown.map(Box::new));
+            let accepted = entry.accepted;
+            let committed = entry.committed;
+            let unknown = entry.unknown.map(Box::new);
             log.put(entry.index, LogEntry { accepted, committed, unknown, certain: entry.certain });
         }
         let mut paxos = Self {
@@ -212,7 +214,9 @@ impl<R: RoleState> Paxos<R> {
         assert!(view.epoch() == epoch, "earlier_epochs_over: the view belongs to the next epoch");
         assert!(self.learner.recorded.next() >= first, "a restart in the new epoch must find the old one committed");
         recorder.journal().enter(view, EnteredEpoch { first, draft: configuration.spec().clone(), disks, is_removed });
-        (self.epoch, self.epoch_start, self.configuration) = (epoch, first, configuration);
+        self.epoch = epoch;
+        self.epoch_start = first;
+        self.configuration = configuration;
         self.resign()
     }
 }

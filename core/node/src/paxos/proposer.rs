@@ -340,7 +340,9 @@ impl<R: RoleState> Paxos<R> {
         new_leader: impl FnOnce(&QuorumSystem, NodeSet) -> R::Leader,
     ) -> Outcome {
         let Some(Phase1 { campaign, replies }) = self.phase1() else { return Outcome::Wait };
-        let (view, first, quorums) = (campaign.view, self.log.commit_index().next(), self.configuration.quorums());
+        let view = campaign.view;
+        let first = self.log.commit_index().next();
+        let quorums = self.configuration.quorums();
         let mut replies = replies.clone();
         replies.retain(|_, answer| answer.complete);
         // The own report is durable: `Campaign` has waited for all acceptances, and a candidate accepts nothing.
@@ -351,7 +353,9 @@ impl<R: RoleState> Paxos<R> {
             return Outcome::Wait;
         }
         let end = replies.values().map(|answer| answer.end).fold(first, Index::max);
-        let (required, mut plan, mut wanted) = (RequiredReports::for_election(quorums), VecDeque::new(), Wanted::new());
+        let required = RequiredReports::for_election(quorums);
+        let mut plan = VecDeque::new();
+        let mut wanted = Wanted::new();
         for index in (first.0..end.0).map(Index) {
             match pick(index, quorums, required, campaign.known_chosen, &replies, fetched.get(&index)) {
                 Decision::Propose(batch) => plan.push_back(RecoveredBatch { batch, is_chosen: false }),

@@ -70,8 +70,8 @@ impl<R: RoleState> Voter<R> {
         let opened = Journal::open(id, configuration().genesis_hash(), JournalOptions::default(), &mut disk);
         let (journal, mut recovered) = opened.unwrap();
         corruption(&mut recovered);
-        let (history, epoch) =
-            (ConfigurationHistory::new(configuration()), EpochConfiguration::genesis(configuration()));
+        let history = ConfigurationHistory::new(configuration());
+        let epoch = EpochConfiguration::genesis(configuration());
         let inbox = Inbox::new(&recovered);
         Self { paxos: Paxos::restart(recovered, history, epoch, journal.ticket()), journal, disk, inbox }
     }
@@ -84,7 +84,8 @@ impl Voter {
 
     /// Runs the disk until `value` may leave.
     fn sync<T>(&mut self, value: AfterSync<T>) -> T {
-        let (mut queue, mut out) = (SyncQueue::default(), Vec::new());
+        let mut queue = SyncQueue::default();
+        let mut out = Vec::new();
         queue.push(&self.journal, value);
         loop {
             if out.is_empty()
@@ -167,7 +168,8 @@ fn chosen() -> [Voter; 3] {
     assert_eq!(n0.send_request(&mut n1), Outcome::Elected);
     assert_eq!(n0.paxos.leader_mut().copied(), Some(NodeSet::only(NodeId(0)).with(NodeId(1))));
     let mut tally = n0.propose(7);
-    let (own, other) = (n0.accept(view(1, 0), 7).unwrap(), n1.accept(view(1, 0), 7).unwrap());
+    let own = n0.accept(view(1, 0), 7).unwrap();
+    let other = n1.accept(view(1, 0), 7).unwrap();
     let Proposal { index, digest, .. } = other.proposal();
     let stale = PeerMessage::Accepted { view: view(0, 1), index, digest, incarnation: Incarnation(1) };
     let Content::Accepted { vote: stale, .. } = n0.receive(NodeId(1), stale) else { unreachable!() };
@@ -188,7 +190,10 @@ fn chosen_batch_survives_a_power_loss_and_the_election_of_a_member_without_it() 
 #[test]
 fn candidate_waits_for_another_copy_of_a_corrupted_record() {
     let [mut n0, n1, mut n2] = chosen();
-    let mut n1 = n1.restart(|found| (found.entries, found.lost_through) = (Vec::new(), Index(1)));
+    let mut n1 = n1.restart(|found| {
+        found.entries = Vec::new();
+        found.lost_through = Index(1);
+    });
     assert_eq!(n1.paxos.report_high_water(), None);
     n2.campaign(2);
     assert_eq!(n2.send_request(&mut n1), Outcome::Wait);
@@ -296,7 +301,8 @@ fn header_of_a_committed_record_rules_out_every_other_batch() {
     let [_, n1, _] = chosen();
     let mut n1 = n1.restart(|found| {
         let unknown = Unknown { view: view(1, 0), digest: batch(7).digest(), committed: true };
-        (found.entries[0].accepted, found.entries[0].unknown) = (None, Some(unknown));
+        found.entries[0].accepted = None;
+        found.entries[0].unknown = Some(unknown);
     });
     assert_eq!(n1.fetch(8), Err(Diverged));
     assert_eq!(n1.accept(view(1, 0), 8), Err(Diverged));
@@ -317,7 +323,10 @@ fn only_a_leader_of_the_promised_view_or_a_later_one_bounds_a_loss() {
 /// n1 of [`chosen`], after a loss that may hide a newer record than its acceptance.
 fn in_doubt() -> Voter {
     let [_, n1, _] = chosen();
-    n1.restart(|found| (found.entries[0].certain, found.lost_through) = (false, Index(1)))
+    n1.restart(|found| {
+        found.entries[0].certain = false;
+        found.lost_through = Index(1);
+    })
 }
 
 #[test]

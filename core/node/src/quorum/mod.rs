@@ -295,14 +295,16 @@ fn quorum_rules(spec: &QuorumSpec, members: NodeSet) -> Result<(QuorumRule, Quor
             Ok((rule(*phase2), rule(*phase1)))
         }
         QuorumSpec::Grid { rows, columns, transposed } => {
-            let (height, width) = (usize::from(*rows), usize::from(*columns));
+            let height = usize::from(*rows);
+            let width = usize::from(*columns);
             if height * width != n {
                 return Err(QuorumError::Shape { spec: spec.clone(), expected: height * width, members: n });
             }
             let ids: Vec<NodeId> = members.iter().collect();
             let rows = ids.chunks(width).map(|row| row.iter().copied().collect()).collect();
             let columns = (0..width).map(|column| ids.iter().skip(column).step_by(width).copied().collect()).collect();
-            let (rows, columns) = (QuorumRule::AnyOf(rows), QuorumRule::AnyOf(columns));
+            let rows = QuorumRule::AnyOf(rows);
+            let columns = QuorumRule::AnyOf(columns);
             Ok(if *transposed { (rows, columns) } else { (columns, rows) })
         }
         QuorumSpec::Explicit { phase2, phase1 } => {

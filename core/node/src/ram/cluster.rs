@@ -162,7 +162,9 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
     /// Executes a write in a new session, and returns the service's reply. Panics if the write is refused or not
     /// answered.
     pub fn write(&mut self, id: NodeId, payload: Bytes) -> Bytes {
-        let (session, sequence, acked) = (self.register(id), Sequence(1), Sequence(0));
+        let session = self.register(id);
+        let sequence = Sequence(1);
+        let acked = Sequence(0);
         let write = Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload };
         match self.request(id, ClientRequest::new(0, write)) {
             Some(ClientResponse::Written { payload, .. }) => payload,
@@ -209,7 +211,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
     /// Starts a node from the content of its disk, and brings its links up.
     pub fn start(&mut self, id: NodeId) -> Result<(), OpenError> {
         let config = NodeConfig { node: id, configuration: self.configuration.clone(), options: self.options.clone() };
-        let (service, now) = (self.service.blank(), self.now);
+        let service = self.service.blank();
+        let now = self.now;
         let member = self.member(id);
         member.starts += 1;
         member.pending.clear();
@@ -339,7 +342,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         };
         let is_disk_paused = members[position].is_disk_paused;
         observer.observe(&NodeStep { node: id, outputs, is_disk_paused, reaches: &|to| reaches(members, to) });
-        let (mut hellos, mut has_stopped) = (VecDeque::new(), false);
+        let mut hellos = VecDeque::new();
+        let mut has_stopped = false;
         for output in outputs.drain(..) {
             match output {
                 Output::Send { message: PeerMessage::Ping(_), .. } if self.loses_pings => {}

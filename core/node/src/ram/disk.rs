@@ -38,7 +38,8 @@ impl RamDisk {
             DiskAction::Write { file, writes } => {
                 let Some(content) = self.files.get_mut(file) else { return DiskResult::Failed(DiskError::Io) };
                 for (offset, bytes) in writes {
-                    let (start, end) = (*offset as usize, *offset as usize + bytes.len());
+                    let start = *offset as usize;
+                    let end = *offset as usize + bytes.len();
                     if end > content.len() {
                         content.resize(end, 0);
                     }

@@ -111,7 +111,8 @@ impl Replica {
     ) -> Self {
         let links = Links::new(config, &recovered.identity, &epoch_config);
         let is_removed = recovered.identity.entered.as_ref().is_some_and(|entered| entered.is_removed);
-        let (incarnation, lost_through) = (recovered.identity.incarnation, recovered.lost_through);
+        let incarnation = recovered.identity.incarnation;
+        let lost_through = recovered.lost_through;
         let paxos = Paxos::restart(recovered, history, epoch_config, ticket);
         let votes = RecoveredVotes { promised: paxos.promised(), last: paxos.log().last().max(lost_through) };
         let last_stored = paxos.log().last();

@@ -15,7 +15,8 @@ pub(super) struct RecentMax {
 impl RecentMax {
     pub(super) fn record(&mut self, now: Time, period: Nanos, sample: Nanos) {
         if now >= self.period_end {
-            (self.spans, self.period_end) = ([Nanos::ZERO, self.spans[0]], now + period);
+            self.spans = [Nanos::ZERO, self.spans[0]];
+            self.period_end = now + period;
         }
         self.spans[0] = self.spans[0].max(sample);
     }

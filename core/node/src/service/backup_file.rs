@@ -63,7 +63,8 @@ impl Head {
     /// Parses a line. Returns `None` if it is not the first line of a backup.
     pub fn parse(line: &[u8]) -> Option<Self> {
         let head: Value = serde_json::from_slice(line.strip_suffix(b"\n")?).ok()?;
-        let (text, number) = (|name: &str| head.get(name)?.as_str(), |name: &str| head.get(name)?.as_u64());
+        let text = |name: &str| head.get(name)?.as_str();
+        let number = |name: &str| head.get(name)?.as_u64();
         if text("format")? != FORMAT {
             return None;
         }
@@ -93,7 +94,8 @@ pub struct Encoder<P, H> {
 impl<P: KeptParts + Default, H: Sha256> Encoder<P, H> {
     /// Starts a backup. Returns the encoder and the first bytes of the file.
     pub fn begin(head: &Head) -> (Self, Vec<u8>) {
-        let (line, mut checksum) = (head.line().into_bytes(), Checksum::default());
+        let line = head.line().into_bytes();
+        let mut checksum = Checksum::default();
         checksum.add(&line);
         (Self { filter: BackupFilter::default(), checksum }, line)
     }

@@ -33,7 +33,8 @@ impl<P: KeptParts> BackupFilter<P> {
     /// Consumes the next bytes of the snapshot, and returns the next bytes of the backup.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.pending.extend_from_slice(bytes);
-        let (mut kept, mut consumed) = (Vec::new(), 0);
+        let mut kept = Vec::new();
+        let mut consumed = 0;
         while let Some((length, rest)) = self.pending[consumed..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
             if !(1..=SNAPSHOT_PART_MAX).contains(&length) {

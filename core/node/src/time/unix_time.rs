@@ -72,7 +72,8 @@ impl fmt::Display for UnixTime {
             // RFC 3339 ends with the year 9999.
             return write!(f, "{} ms after 1970", self.0);
         };
-        let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.as_hms());
+        let (year, month, day) = time.to_calendar_date();
+        let (hour, minute, second) = time.as_hms();
         write!(f, "{year}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}", u8::from(month))?;
         if f.precision() == Some(0) { f.write_str("Z") } else { write!(f, ".{:03}Z", self.0 % 1000) }
     }
@@ -108,7 +109,9 @@ fn parse(text: &str) -> Option<u64> {
 fn parse_date(date: &str) -> Option<u64> {
     let (year, rest) = date.split_once('-')?;
     let (month, day) = rest.split_once('-')?;
-    let (year, month, day) = (parse_below(year, 10_000)?, parse_below(month, 13)?, parse_below(day, 32)?);
+    let year = parse_below(year, 10_000)?;
+    let month = parse_below(month, 13)?;
+    let day = parse_below(day, 32)?;
     let date = Date::from_calendar_date(year as i32, (month as u8).try_into().ok()?, day as u8).ok()?;
     u64::try_from(date.midnight().as_utc().unix_timestamp() * 1000).ok()
 }

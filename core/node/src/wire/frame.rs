@@ -228,7 +228,8 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 /// use iosdb_core::{message::{Admin, ClientRequest}, wire::{Encoder, FrameReader, SmallPayloads}};
 /// let mut encoder = Encoder::default();
 /// let received = encoder.encode(&ClientRequest::new(7, Admin::Status)).unwrap().concat();
-/// let (mut reader, mut payloads) = (FrameReader::<ClientRequest>::default(), SmallPayloads::default());
+/// let mut reader = FrameReader::<ClientRequest>::default();
+/// let mut payloads = SmallPayloads::default();
 /// let mut bytes = received.as_slice();
 /// while let Some(request) = reader.read(&mut bytes, &mut payloads).unwrap() {
 ///     assert_eq!(request, ClientRequest::new(7, Admin::Status));

@@ -143,7 +143,8 @@ impl<T: Clone> Outbox<T> {
         // Four acks per send window keep data flowing.
         let ack_interval_bytes = (limit as usize / 4).min(CHUNK_MAX);
         let range = self.offset..(self.offset + free_bytes.min(ack_interval_bytes)).min(*length);
-        let (frame, is_last) = ((free_bytes > 0).then(|| frame.clone()), range.end == *length);
+        let frame = (free_bytes > 0).then(|| frame.clone());
+        let is_last = range.end == *length;
         self.offset = if is_last { 0 } else { range.end };
         self.frames.pop_front_if(|_| is_last);
         self.queued_bytes -= range.len();
@@ -154,7 +155,8 @@ impl<T: Clone> Outbox<T> {
         if wants_ack {
             self.ack_requests += 1;
             self.window.send(now, self.ack_requests, self.bytes_since_ack_request);
-            (self.bytes_since_ack_request, self.ack_requested_at) = (0, now);
+            self.bytes_since_ack_request = 0;
+            self.ack_requested_at = now;
         }
         let has_backlog = !is_last || self.queued_bytes > free_bytes - range.len();
         Some(Chunk { frame, range, is_last, wants_ack, has_backlog })
@@ -264,7 +266,8 @@ mod tests {
 
     fn entries(payload_len: usize) -> PeerMessage {
         let mut batch = BatchBuilder::default();
-        let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![CHUNK_MAGIC; payload_len].into());
+        let session = SessionId { index: Index(1), position: 0 };
+        let payload = vec![CHUNK_MAGIC; payload_len].into();
         batch.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
         let entries = vec![(Index(1), batch.finish(Timestamp::without_leader(Time::ZERO)))];
         PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries }
@@ -288,11 +291,13 @@ mod tests {
             PeerMessage::Heartbeat { view: View::ZERO, number: 1, commit_index: Index(1), prefix: Default::default() };
         let bulk = [entries(1 << 20), entries(10), entries(100_000)];
         for chunk_len in [1, 7, 1 << 20] {
-            let (mut outbox, mut reader) = (Outbox::new(&Options::default()), LinkReader::default());
+            let mut outbox = Outbox::new(&Options::default());
+            let mut reader = LinkReader::default();
             for frame in bulk.iter().map(frame) {
                 assert!(outbox.push(frame.clone(), frame.len()));
             }
-            let (mut now, mut messages) = (Time::ZERO, Vec::new());
+            let mut now = Time::ZERO;
+            let mut messages = Vec::new();
             let mut stream = [drain(&mut outbox, now), frame(&heartbeat)].concat();
             assert!(stream.len() < 40_000, "{} bytes before the first ack", stream.len());
             while !stream.is_empty() {
@@ -321,7 +326,10 @@ mod tests {
         let mut outboxes = [(); 2].map(|()| Outbox::new(&Options::default()));
         // What each end has sent, with its time of arrival: an ack, or else a piece that asks for one.
         let mut wires = [(); 2].map(|()| VecDeque::<(Time, Option<ChunkAck>)>::new());
-        let (mut now, mut idle_at, mut moved, mut longest) = (Time::ZERO, [Time::ZERO; 2], [0; 2], Nanos::ZERO);
+        let mut now = Time::ZERO;
+        let mut idle_at = [Time::ZERO; 2];
+        let mut moved = [0; 2];
+        let mut longest = Nanos::ZERO;
         assert!(outboxes.iter_mut().take(senders).all(|outbox| outbox.push((), usize::MAX / 2)));
         while now < end {
             let one_way = Nanos::micros(500 * millis[usize::from(now >= changed)]);

@@ -83,7 +83,8 @@ fn meta() -> SnapshotMeta {
 
 /// At least one message of each variant, in the order of the enum. The samples include empty, small and large payloads.
 pub(super) fn peer_messages() -> Vec<PeerMessage> {
-    let (nonce, incarnation) = (DataDirectoryId(7 << 100), Incarnation(4));
+    let nonce = DataDirectoryId(7 << 100);
+    let incarnation = Incarnation(4);
     let hello = Hello {
         levels: (1, 1),
         node: NodeId(63),
@@ -108,7 +109,8 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         prefix: PREFIX,
     };
     let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
-    let (request_id, commit_index) = ((incarnation, 77), Index(4));
+    let request_id = (incarnation, 77);
+    let commit_index = Index(4);
     let accept =
         |batch| PeerMessage::Accept { view: VIEW, index: Index(5), batch, commit_index, coordinator: NodeId(2) };
     let first_messages = vec![
@@ -147,7 +149,9 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
 
 /// The second part of the list that [`peer_messages`] returns.
 fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
-    let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
+    let index = Index(5);
+    let digest = Digest(9);
+    let commit_index = Index(4);
     let options = ForwardOptions { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
     let caller = Caller::from_address(([10, 0, 0, 7], 4100).into());
     let forwarded_change =
@@ -285,7 +289,8 @@ fn addresses() -> Addresses {
 }
 
 fn reservation() -> crate::Reservation {
-    let (peer_urls, client_urls) = (vec!["http://b:1".into()], vec!["http://b:2".into()]);
+    let peer_urls = vec!["http://b:1".into()];
+    let client_urls = vec!["http://b:2".into()];
     let addresses = Addresses { name: Some("b".into()), peer_urls, client_urls, zone: "east".into(), ..addresses() };
     crate::Reservation { addresses, promotes: true, role: crate::ConfiguredRole::Reader }
 }
@@ -391,7 +396,8 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     };
     all.push(ClientResponse::Status { tag, status: Box::new(status.clone()) });
     let members = [(NodeId(0), "127.0.0.1:8080".into()), (NodeId(63), "n63.example:80".into())];
-    let (node, cluster) = (NodeId(2), Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 }));
+    let node = NodeId(2);
+    let cluster = Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 });
     let offer = Some(Box::new(SessionOffer { session: SESSION, ttl: Nanos::secs(60) }));
     all.push(ClientResponse::Members { tag, node, cluster, members: members.clone().into(), offer });
     all.push(ClientResponse::Members { tag, node, cluster: None, members: [].into(), offer: None });

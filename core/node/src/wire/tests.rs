@@ -35,7 +35,8 @@ fn encode_head(kind: u8, header_len: u32, payload_len: u32) -> Vec<u8> {
 
 /// The error that a link reports when it receives `bytes`. Further reads must return the same error.
 fn read_error<M: Framed + Debug>(bytes: &[u8]) -> FrameError {
-    let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
+    let mut reader = FrameReader::<M>::default();
+    let mut payloads = SmallPayloads::default();
     let mut rest = bytes;
     let error = loop {
         match reader.read(&mut rest, &mut payloads) {
@@ -64,7 +65,8 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
     }
     // Read the stream in parts of every size up to a few times `HEAD_LEN`, then in parts that hold many frames.
     for part_len in (1..64).chain([1000, 5000, stream.len()]) {
-        let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
+        let mut reader = FrameReader::<M>::default();
+        let mut payloads = SmallPayloads::default();
         let mut received = Vec::new();
         for mut bytes in stream.chunks(part_len) {
             while let Some(message) = reader.read(&mut bytes, &mut payloads).unwrap() {

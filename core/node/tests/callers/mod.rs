@@ -84,7 +84,9 @@ fn every_member_applies_a_write_with_its_caller() {
     let session = cluster.register(FOLLOWER);
     let callers = [ada(), ada(), Caller::ANONYMOUS, guest(), ada()];
     let write = |(sequence, caller): (u64, &Caller)| {
-        let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from_static(b"public"));
+        let sequence = Sequence(sequence);
+        let acked = Sequence(0);
+        let payload = Bytes::from_static(b"public");
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
             .by(caller.clone())
     };

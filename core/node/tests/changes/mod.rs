@@ -127,7 +127,8 @@ fn check(case: &Case, is_safe: bool) {
     let Ok(Some(change)) = leader(cluster).membership().edited(&edit) else {
         return assert!(matches!(case.joins, Some((_, Stopped))), "a valid edit yields no change");
     };
-    let (quorum, unchanged) = (case.quorum.clone(), cluster.configuration.spec().clone());
+    let quorum = case.quorum.clone();
+    let unchanged = cluster.configuration.spec().clone();
     let draft = ConfigurationSpec { members: members.iter().collect(), quorum, window: 2, ..unchanged };
     assert_eq!((change.epoch, &change.draft), (Epoch(1), &draft));
 

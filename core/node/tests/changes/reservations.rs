@@ -18,7 +18,8 @@ fn a_learner_with_the_reserved_address_gets_its_vote_despite_restarts() {
 
 #[test]
 fn a_promotion_ends_the_reservation() {
-    let (cluster, new) = (&mut reserve_and_join(3, false, true, 20), NodeId(3));
+    let cluster = &mut reserve_and_join(3, false, true, 20);
+    let new = NodeId(3);
     check(cluster, cluster.ids().without(new), true);
     change(cluster, &Edit { add: NodeSet::only(new), ..Edit::default() });
     check(cluster, cluster.ids(), false);
@@ -26,7 +27,8 @@ fn a_promotion_ends_the_reservation() {
 
 #[test]
 fn a_learner_at_another_address_gets_no_vote_and_stops_when_its_reservation_is_cancelled() {
-    let (cluster, new) = (&mut reserve_and_join(2, true, false, 30), NodeId(2));
+    let cluster = &mut reserve_and_join(2, true, false, 30);
+    let new = NodeId(2);
     check(cluster, cluster.ids().without(new), true);
     change(cluster, &Edit { remove: NodeSet::only(new), ..Edit::default() });
     run_timeouts(cluster, 2);
@@ -37,7 +39,8 @@ fn a_learner_at_another_address_gets_no_vote_and_stops_when_its_reservation_is_c
 /// Some members restart `steps` messages after the learner has started.
 fn reserve_and_join(size: u8, promotes: bool, has_its_address: bool, steps: u8) -> Cluster {
     let mut cluster = formatted(size, options());
-    let (members, new) = (cluster.ids(), NodeId(size));
+    let members = cluster.ids();
+    let new = NodeId(size);
     restart(&mut cluster, members);
     check(&mut cluster, members, false);
 
@@ -69,7 +72,8 @@ fn peer_addresses(id: NodeId) -> Addresses {
 }
 
 fn addresses_of(id: NodeId) -> Addresses {
-    let (name, client) = (Some(format!("etcd-{id}")), Some(format!("{id}:2")));
+    let name = Some(format!("etcd-{id}"));
+    let client = Some(format!("{id}:2"));
     Addresses { name, client, client_urls: vec![format!("https://{id}:2")], ..peer_addresses(id) }
 }
 

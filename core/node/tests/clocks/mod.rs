@@ -93,8 +93,10 @@ fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
         (3, 3, MONTH, true),
     ] {
         println!("{case:?}");
-        let (clocks, is_minority) = (&mut Clocks::new(members, 0), 2 * wrong < members);
-        let (must_respond, mut backup_time) = (is_minority || !restarts, UnixTime::UNKNOWN);
+        let clocks = &mut Clocks::new(members, 0);
+        let is_minority = 2 * wrong < members;
+        let must_respond = is_minority || !restarts;
+        let mut backup_time = UnixTime::UNKNOWN;
         for error in [error, 0] {
             clocks.errors[..usize::from(wrong)].fill(error);
             if restarts {

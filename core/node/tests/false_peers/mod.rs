@@ -58,7 +58,8 @@ fn near(dice: &mut Dice, value: u64) -> u64 {
 fn start(dice: &mut Dice) -> Cluster {
     let members = (0..pick(dice, &[2, 3, 3, 3, 5])).map(NodeId).collect();
     let quorum = pick(dice, &[QuorumSpec::Majority, QuorumSpec::Majority, QuorumSpec::AllIn, QuorumSpec::OneIn]);
-    let (window, lease) = (pick(dice, &[1, 2, 4, 32]), pick(dice, &[None, None, "300ms/500ppm".parse().ok()]));
+    let window = pick(dice, &[1, 2, 4, 32]);
+    let lease = pick(dice, &[None, None, "300ms/500ppm".parse().ok()]);
     let draft = ConfigurationSpec { members, quorum, window, lease, ..Default::default() };
     let mut options =
         Options { max_batch_bytes: 4 << 10, snapshot_block: 1024, snapshot_growth: 1, ..Options::default() };
@@ -66,8 +67,10 @@ fn start(dice: &mut Dice) -> Cluster {
     options.delegate = pick(dice, &[Delegate::None, Delegate::Rotate(2), Delegate::Forwarder]);
     options.participant = pick(dice, &[Participant::Forward, Participant::Refer]);
     (options.snapshot_interval, options.length) = pick(dice, &[(2, 1), (6, 3), (1000, 1000)]);
-    (options.journal.segment_bytes, options.journal.segment_records) = (24 << 10, 16);
-    (options.limits.promise_entries, options.limits.log_gap_entries) = (pick(dice, &[2, 128]), 64);
+    options.journal.segment_bytes = 24 << 10;
+    options.journal.segment_records = 16;
+    options.limits.promise_entries = pick(dice, &[2, 128]);
+    options.limits.log_gap_entries = 64;
     options.limits.log_memory_bytes = pick(dice, &[1, 4000, 1 << 20]);
     let seen = Seen(vec![], vec![(View::ZERO, Index(1), Batch::noop())]);
     let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), seen);
@@ -80,14 +83,19 @@ fn run(dice: &mut Dice) {
     let mut cluster = start(dice);
     let leader = cluster.nodes().find_map(Node::leader).unwrap();
     let session = cluster.register(leader);
-    let (ids, mut copies): (Vec<_>, _) = (cluster.ids().iter().collect(), cluster.members.clone());
+    let ids: Vec<_> = cluster.ids().iter().collect();
+    let mut copies = cluster.members.clone();
     let has_bad_disks = dice.random_ratio(1, 3);
     // Lies soon paralyse a cluster. So each spell of them is undone, and only its messages are kept for replays.
-    let (mut honest, mut kinds) = (cluster.clone(), [0; 3]);
+    let mut honest = cluster.clone();
+    let mut kinds = [0; 3];
     for step in 1..2000 {
         match step % 100 {
             0 => cluster.observer = std::mem::replace(&mut cluster, honest.clone()).observer,
-            40 => (honest, kinds) = (cluster.clone(), kinds.map(|_| dice.random_range(0..18))),
+            40 => {
+                honest = cluster.clone();
+                kinds = kinds.map(|_| dice.random_range(0..18));
+            }
             _ => {}
         }
         let any = pick(dice, &ids);
@@ -97,7 +105,8 @@ fn run(dice: &mut Dice) {
             _ = cluster.start(id);
             continue;
         };
-        let (from, lies) = (pick(dice, &Vec::from_iter(cluster.ids().without(id).iter())), step % 100 >= 40);
+        let from = pick(dice, &Vec::from_iter(cluster.ids().without(id).iter()));
+        let lies = step % 100 >= 40;
         match dice.random_range(0..100) {
             0..20 => {
                 let request = ClientRequest::new(step, request(dice, node, session, step));
@@ -137,7 +146,8 @@ fn run(dice: &mut Dice) {
 fn request(dice: &mut Dice, node: &Node<Store>, session: SessionId, step: u64) -> Body {
     let mode = pick(dice, &[ReadMode::Leader, ReadMode::Participant, ReadMode::Stale]);
     let payload = encode(&[Operation::put(b"k", &vec![0; pick(dice, &[1, 1, 1500])])]).unwrap();
-    let (membership, member) = (node.membership(), NodeSet::only(NodeId(dice.random_range(0..12))));
+    let membership = node.membership();
+    let member = NodeSet::only(NodeId(dice.random_range(0..12)));
     let remove = member.intersection(membership.voters.keys().copied().collect());
     let edit = Edit { remove, settings: vec![Setting::Window(dice.random_range(1..6))], ..Edit::default() };
     match (dice.random_range(0..30), membership.edited(&edit)) {
@@ -177,8 +187,10 @@ fn mutate(dice: &mut Dice, real: Envelope) -> Envelope {
 /// Makes up a message from the state of its receiver, a real proposal, and the receiver's latest question.
 fn invent(dice: &mut Dice, cluster: &Cluster, kinds: &[u8], from: NodeId, to: &Status) -> PeerMessage {
     use PeerMessage as M;
-    let (Seen(messages, proposals), next) = (&cluster.observer, to.commit_index.next());
-    let (any, due) = (pick(dice, proposals), proposals.iter().rfind(|it| it.1 == next).unwrap_or(&proposals[0]));
+    let Seen(messages, proposals) = &cluster.observer;
+    let next = to.commit_index.next();
+    let any = pick(dice, proposals);
+    let due = proposals.iter().rfind(|it| it.1 == next).unwrap_or(&proposals[0]);
     let (old, at, batch) = pick(dice, &[any, due.clone(), (to.view, next, Batch::noop())]);
     let other = View { round: near(dice, to.view.round), node: from };
     let [view, promised] = [(); 2].map(|()| pick(dice, &[to.view, to.view, to.view, old, other]));
@@ -186,7 +198,9 @@ fn invent(dice: &mut Dice, cluster: &Cluster, kinds: &[u8], from: NodeId, to: &S
     let [index, high, low] = bases.map(|base| Index(near(dice, base.0)));
     let [compacted_through, lost_through] = [(); 2].map(|()| pick(dice, &[Index(0), Index(0), Index(0), low]));
     let commit_index = pick(dice, &[Index(0), Index(0), low, low.plus(9)]);
-    let (digest, prefix, number) = (batch.digest(), Prefix::default(), near(dice, 3));
+    let digest = batch.digest();
+    let prefix = Prefix::default();
+    let number = near(dice, 3);
     let sent = messages.iter().rev().filter(|it| (it.from, it.to) == (to.node, from)).take(8);
     let is_question = |it: &M| matches!(it, M::Fetch { .. } | M::Prepare { .. } | M::HighWaterAsk { .. });
     match (pick(dice, kinds), sent.map(|it| &it.message).find(|it| is_question(it)).filter(|_| dice.random())) {

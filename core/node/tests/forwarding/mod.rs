@@ -77,7 +77,9 @@ fn duplicate_of_rejected_write_is_not_executed() {
     let follower = NodeId(1);
     let session = cluster.register(follower);
     for (sequence, text) in [(1, "long"), (2, "short")] {
-        let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from(text));
+        let sequence = Sequence(sequence);
+        let acked = Sequence(0);
+        let payload = Bytes::from(text);
         let request = ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload });
         cluster.feed(follower, Input::Client { connection: ConnectionId(1), request });
     }

@@ -20,7 +20,8 @@ impl Backup {
     /// Builds a backup from a given state, instead of copying it from a node.
     pub fn from_state(mut state: Machine<Store>, history: &ConfigurationHistory) -> Self {
         let mut snapshotter = Snapshotter::begin(&mut state, history);
-        let (index, state_hash) = (snapshotter.index(), snapshotter.state_hash());
+        let index = snapshotter.index();
+        let state_hash = snapshotter.state_hash();
         let mut stream = Vec::new();
         while !snapshotter.is_finished() {
             stream.extend(snapshotter.block(&mut state, 4096, <[u8]>::to_vec).unwrap_or_default());

@@ -79,7 +79,9 @@ fn default_options() -> Options {
 impl Cluster {
     /// Opens the nodes, connects them and bootstraps the cluster. With `hello=manual` it only formats the disks.
     pub fn new(words: &[&str]) -> Result<Self, String> {
-        let (mut nodes, mut manual_hello, mut client) = (3, false, CLIENT);
+        let mut nodes = 3;
+        let mut manual_hello = false;
+        let mut client = CLIENT;
         let mut draft = ConfigurationSpec { members: Vec::new(), ..Default::default() };
         let mut options = default_options();
         for word in words {
@@ -124,7 +126,8 @@ impl Cluster {
         let configuration = Configuration::new(draft).map_err(|error| error.to_string())?;
         let transcript = Transcript { shows_hellos: manual_hello, ..Transcript::default() };
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), transcript);
-        (ram.queues_hellos, ram.loses_pings) = (manual_hello, true);
+        ram.queues_hellos = manual_hello;
+        ram.loses_pings = true;
         let mut cluster = Self {
             ram,
             held_messages: Vec::new(),
@@ -256,7 +259,8 @@ impl StepObserver for Transcript {
 impl Transcript {
     fn record_reply(&mut self, id: NodeId, response: &ClientResponse) {
         if let ClientResponse::Registered { session, .. } = response {
-            (self.session, self.sequence) = (Some(*session), 0);
+            self.session = Some(*session);
+            self.sequence = 0;
         }
         let payload_text = |key: RequestKey, payload: &[u8]| {
             let (Ok(text) | Err(text)) = iosdb_store::text::format_reply(&self.requests[&key], payload);

@@ -141,7 +141,8 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         "forge" => {
             let (from, to) = parse_direction(word(1)?)?;
             let message = forge::message(&words[2..])?;
-            let (from, to) = (from.ok_or("the sender must be one node")?, to.ok_or("the receiver must be one node")?);
+            let from = from.ok_or("the sender must be one node")?;
+            let to = to.ok_or("the receiver must be one node")?;
             cluster.deliver(Envelope { from, to, message });
             Ok(())
         }
@@ -161,13 +162,15 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
     let id = || parse_node(word(1)?);
     match name {
         "disk" => {
-            let (id, manual) = (id()?, word(2)? == "manual");
+            let id = id()?;
+            let manual = word(2)? == "manual";
             cluster.member(id)?.is_disk_paused = manual;
             cluster.finish_iteration(id);
             Ok(())
         }
         "sync" => {
-            let (id, count) = (id()?, words.get(2).map_or(Ok(u64::MAX), |count| number(count))?);
+            let id = id()?;
+            let count = words.get(2).map_or(Ok(u64::MAX), |count| number(count))?;
             let done = (0..count).take_while(|_| cluster.sync(id, None)).count();
             if done == 0 { Err(format!("{id}'s disk has no pending operation")) } else { Ok(()) }
         }
@@ -286,13 +289,15 @@ fn send_session_request(cluster: &mut Cluster, name: &str, id: NodeId) -> Result
 fn transfer_leadership(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> Result<(), String> {
     cluster.node(id)?;
     cluster.last_tag += 1;
-    let (tag, to) = (cluster.last_tag, to.map(parse_node).transpose()?);
+    let tag = cluster.last_tag;
+    let to = to.map(parse_node).transpose()?;
     cluster.send_request(id, ClientRequest::new(tag, Admin::Transfer { to }));
     Ok(())
 }
 
 fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), String> {
-    let (mut edit, mut force) = (Edit::default(), false);
+    let mut edit = Edit::default();
+    let mut force = false;
     for word in settings {
         let bad = || format!("`{word}` has an invalid value");
         match word.split_once('=') {

@@ -116,7 +116,8 @@ impl Disk {
     fn flip_in_newest(&mut self, is_target: impl Fn(&Fact) -> bool, offset_in_extent: u64) -> Result<(), String> {
         let found = self.extents.iter().rev().find(|(_, extent)| is_target(&extent.fact));
         let Some((file, extent)) = found else { return Err("no such record is durable".to_string()) };
-        let (file, offset) = (*file, extent.offset + offset_in_extent);
+        let file = *file;
+        let offset = extent.offset + offset_in_extent;
         self.flip(file, offset)
     }
 

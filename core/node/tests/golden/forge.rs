@@ -116,10 +116,13 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
 /// script's values for `incarnation` and `counter`.
 fn message_with_nonce(kind: &str, words: &Tokens) -> Result<PeerMessage, String> {
     let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
-    let (view, index) = (words.view(), words.index("index"));
+    let view = words.view();
+    let index = words.index("index");
     Ok(match kind {
         "Fetch" => {
-            let (from, to, chunks) = (words.index("from"), words.index("to"), words.number("pieces").max(1) as u8);
+            let from = words.index("from");
+            let to = words.index("to");
+            let chunks = words.number("pieces").max(1) as u8;
             PeerMessage::Fetch { nonce, from, to, chunks, prefix: Default::default() }
         }
         "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
@@ -132,7 +135,8 @@ fn message_with_nonce(kind: &str, words: &Tokens) -> Result<PeerMessage, String>
             prefix: Default::default(),
         },
         "HighWater" => {
-            let (high, commit_index) = (words.index("high"), words.index("commit"));
+            let high = words.index("high");
+            let commit_index = words.index("commit");
             PeerMessage::HighWater { nonce, high, commit_index, view: words.promised(), prefix: Default::default() }
         }
         "Forward" => {

@@ -33,14 +33,16 @@ fn tell(cluster: &mut Cluster, from: NodeId, message: PeerMessage) -> Vec<PeerMe
 
 /// Lets the leader propose a batch at `index` to n1.
 fn propose(cluster: &mut Cluster, index: Index, commit_index: Index) -> Vec<PeerMessage> {
-    let (view, batch) = (status(cluster).view, Batch::noop());
+    let view = status(cluster).view;
+    let batch = Batch::noop();
     tell(cluster, N0, PeerMessage::Accept { view, index, batch, commit_index, coordinator: N0 })
 }
 
 /// Lets the leader announce a commit that n1 lacks, and returns the `Fetch` of n1.
 fn provoke_fetch(cluster: &mut Cluster) -> PeerMessage {
     let Status { view, commit_index, .. } = status(cluster);
-    let (commit_index, prefix) = (commit_index.next(), Default::default());
+    let commit_index = commit_index.next();
+    let prefix = Default::default();
     let sent = tell(cluster, N0, PeerMessage::Heartbeat { view, number: 1, commit_index, prefix });
     sent.into_iter().find(|message| matches!(message, PeerMessage::Fetch { .. })).expect("n1 fetches")
 }
@@ -73,7 +75,8 @@ fn a_snapshot_is_installed_only_if_it_matches_its_offer() {
     let cluster = &mut idle(options());
     cluster.cuts.extend([(N0, N1), (N2, N1)]);
     write(cluster, Operation::put(b"k", b"2"));
-    let (applied, (meta, data)) = (status(cluster).applied, copy_snapshot(cluster));
+    let applied = status(cluster).applied;
+    let (meta, data) = copy_snapshot(cluster);
     for (offer, expected) in [
         (SnapshotMeta { checksum: !meta.checksum, ..meta }, applied),
         (SnapshotMeta { state_hash: !meta.state_hash, ..meta }, applied),
@@ -91,7 +94,8 @@ fn a_snapshot_is_installed_only_if_it_matches_its_offer() {
 fn with_log_room(segments: u64) -> Cluster {
     let mut options = options();
     let log_bytes = segments * options.journal.segment_bytes;
-    (options.journal.log_bytes, options.max_batch_bytes) = (Some(log_bytes), log_bytes as usize / 16);
+    options.journal.log_bytes = Some(log_bytes);
+    options.max_batch_bytes = log_bytes as usize / 16;
     idle(options)
 }
 
@@ -103,7 +107,8 @@ fn a_member_fetches_first_if_the_gap_before_a_proposal_may_not_fit_on_its_disk()
     {
         let cluster = &mut with_log_room(16);
         let missing = status(cluster).last.next();
-        let (index, commit_index) = (missing.plus(gap), if is_gap_chosen { missing } else { Index::ZERO });
+        let index = missing.plus(gap);
+        let commit_index = if is_gap_chosen { missing } else { Index::ZERO };
         votes.into_iter().for_each(|gap| _ = propose(cluster, missing.plus(gap), commit_index));
         let sent = propose(cluster, index, commit_index);
         assert_eq!(status(cluster).last == index, is_accepted, "a gap of {gap} after {votes:?}");

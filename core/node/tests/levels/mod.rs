@@ -73,12 +73,15 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     let cluster = &mut Cluster::formatted(genesis.clone(), options, Store::default(), DiskLog::default());
     cluster.start_all();
     assert!(cluster.elect(N0));
-    let (status, membership) = (cluster.node(N0).unwrap().status(), cluster.node(N0).unwrap().membership());
+    let status = cluster.node(N0).unwrap().status();
+    let membership = cluster.node(N0).unwrap().membership();
     let change = Change { level: NEW, ..membership.as_change() };
     let batch = Batch::change(&change);
 
     // An old program does not accept the change, and a leader does not propose it while any member is old.
-    let (view, index, commit_index) = (status.view, status.commit_index.next(), status.commit_index);
+    let view = status.view;
+    let index = status.commit_index.next();
+    let commit_index = status.commit_index;
     let message = PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: N0 };
     cluster.step(N1, Input::Peer { from: N0, message });
     for (id, level, old) in [(N1, NEW, N0), (N0, NEW, N2), (N1, OLD, N1), (N2, NEW, N1)] {

@@ -108,7 +108,8 @@ fn a_takeover_is_believed_only_at_the_address_of_its_disk() {
 #[test]
 fn a_few_foreign_members_are_reported_for_a_minute() {
     let (cluster, Call { metadata, other, now, .. }) = cluster_and_call(3);
-    let (mut gate, node) = (Gate::new(metadata), cluster.node(N0).unwrap());
+    let mut gate = Gate::new(metadata);
+    let node = cluster.node(N0).unwrap();
     for id in (1..=9).map(NodeId) {
         gate.admits(node, now, &Handshake { node: id, addresses: addresses(id), ..other.clone() }, None, &|_| true);
     }

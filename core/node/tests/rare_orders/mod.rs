@@ -28,7 +28,8 @@ fn change_window(cluster: &mut RamCluster<Store>) {
 
 #[test]
 fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
-    let ([old, new, other], limits) = (IDS, Limits { log_memory_bytes: 1, ..Limits::DEFAULT });
+    let [old, new, other] = IDS;
+    let limits = Limits { log_memory_bytes: 1, ..Limits::DEFAULT };
     let mut cluster = start(Options { participant_read: true, limits, ..Options::default() });
     change_window(&mut cluster);
     // Only the `Prepare` of the next epoch tells `new` that its last batch is chosen.
@@ -50,8 +51,8 @@ fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
 
 #[test]
 fn a_forked_snapshot_undoes_the_end_of_an_epoch() {
-    let ([leader, to, from], mut before) =
-        (IDS, start(Options { snapshot_interval: 2, snapshot_growth: 1, ..Options::default() }));
+    let [leader, to, from] = IDS;
+    let mut before = start(Options { snapshot_interval: 2, snapshot_growth: 1, ..Options::default() });
     let mut fork = before.clone();
     (0..20).for_each(|_| _ = fork.register(leader));
     let mut answer = |message| {

@@ -31,7 +31,8 @@ fn a_changed_replay_is_rejected_and_leaves_no_mark() {
     spilling.limits.log_memory_bytes = 1;
     for options in [options(), spilling] {
         let cluster = &mut with_history(3, options);
-        let (unchanged, hash) = (cluster.options.clone(), leader(cluster).status().state_hash);
+        let unchanged = cluster.options.clone();
+        let hash = leader(cluster).status().state_hash;
         for id in cluster.ids().iter() {
             cluster.stop(id);
             change_program(cluster);

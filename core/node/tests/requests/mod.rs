@@ -46,7 +46,8 @@ fn send_requests(cluster: &mut Cluster, member: NodeId, round: u64) -> Vec<Sent>
         let body = match mode {
             Some(mode) => Body::Read { mode, payload: payload(Operation::get(b"key")) },
             None => {
-                let (sequence, payload) = (Sequence(number), payload(Operation::put(b"key", b"value")));
+                let sequence = Sequence(number);
+                let payload = payload(Operation::put(b"key", b"value"));
                 Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload }
             }
         };

@@ -88,7 +88,8 @@ fn keys_users_and_the_owners_of_leases_are_restored_but_no_alarm() {
 fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     let old = &mut old_cluster();
     let new = &mut restored(old);
-    let (status, (session, _)) = (leader(old).status(), old.observer.session.unwrap());
+    let status = leader(old).status();
+    let (session, _) = old.observer.session.unwrap();
     assert!(leader(new).status().cluster.is_some_and(|id| Some(id) != status.cluster));
     assert_eq!(leader(new).service().revision().0, UNIX_NS / 1000);
     // A new session comes first, so that a reused id would show.

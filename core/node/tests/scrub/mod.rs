@@ -25,7 +25,8 @@ fn survives(members: u8, seal: Seal, corruption: impl FnOnce(&mut Cluster)) {
     corruption(cluster);
     for id in cluster.ids().iter() {
         cluster.stop(id);
-        let (genesis, options) = (cluster.configuration.genesis_hash(), cluster.options.journal.clone());
+        let genesis = cluster.configuration.genesis_hash();
+        let options = cluster.options.journal.clone();
         let (_, found) = Journal::open(id, genesis, options, &mut cluster.member(id).disk).unwrap();
         assert!((found.base == Index::ZERO || found.snapshot.is_some()) && !found.has_loss());
         assert!(found.entries.iter().all(|entry| entry.unknown.is_none()));

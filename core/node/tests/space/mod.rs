@@ -101,8 +101,10 @@ fn a_member_without_a_disk_budget_fills_its_volume() {
 }
 
 fn check(case: Case) {
-    let (cluster, value) = (&mut formatted(case.volumes.len() as u8, options()), vec![7; case.value_bytes]);
-    let (ids, absent) = (cluster.ids(), NodeId(case.absent.0));
+    let cluster = &mut formatted(case.volumes.len() as u8, options());
+    let value = vec![7; case.value_bytes];
+    let ids = cluster.ids();
+    let absent = NodeId(case.absent.0);
     ids.iter().for_each(|id| start(cluster, id, case));
     let put = |cluster: &mut _, key: u64| try_write(cluster, Operation::put(&key.to_be_bytes(), &value));
     let keys = (0..).take_while(|key| put(cluster, *key)).count() as u64;
@@ -140,7 +142,8 @@ fn start(cluster: &mut Cluster<Volume>, id: NodeId, case: Case) {
 
 /// Returns false if the quota refuses the write. Snapshots hardly advance unless the write has to wait.
 fn try_write(cluster: &mut Cluster<Volume>, operation: Operation<'_>) -> bool {
-    let (request, mut must_send) = (ClientRequest::new(1, next_write(cluster, operation)), true);
+    let request = ClientRequest::new(1, next_write(cluster, operation));
+    let mut must_send = true;
     for _ in 0..ROUNDS_MAX {
         let leader = leader(cluster).id();
         cluster.members.iter_mut().for_each(|member| member.is_disk_paused = true);

@@ -100,7 +100,8 @@ impl World {
         payload: Bytes,
     ) -> Result<ClientResponse, Rejection> {
         self.sequence += 1;
-        let (sequence, acked) = (Sequence(self.sequence), Sequence(self.sequence - 1));
+        let sequence = Sequence(self.sequence);
+        let acked = Sequence(self.sequence - 1);
         self.send_request(id, user, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
     }
 
@@ -116,9 +117,12 @@ impl World {
 
 #[test]
 fn every_member_enforces_the_latest_permissions() {
-    let (mut world, mut random) = (World::new(), ChaCha8Rng::seed_from_u64(1));
-    let (put, get) = (encode(&[Operation::put(b"k", b"")]).unwrap(), encode(&[Operation::get(b"k")]).unwrap());
-    let (session, mut down) = (world.register(N0, "ada"), None);
+    let mut world = World::new();
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let put = encode(&[Operation::put(b"k", b"")]).unwrap();
+    let get = encode(&[Operation::get(b"k")]).unwrap();
+    let session = world.register(N0, "ada");
+    let mut down = None;
     for step in 0..300 {
         let id = NodeId((random.next_u32() % 3) as u8);
         if step % 20 == 0 {
@@ -148,7 +152,8 @@ fn every_member_enforces_the_latest_permissions() {
 fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
     for is_proposed in [false, true] {
         let mut world = World::new();
-        let (session, payload) = (world.register(N0, "root"), encode(&[Operation::get(b"secret")]).unwrap());
+        let session = world.register(N0, "root");
+        let payload = encode(&[Operation::get(b"secret")]).unwrap();
         let write =
             Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
         let request = ClientRequest::new(1, write.clone()).by(Caller::ANONYMOUS.with_user("root").unwrap());
@@ -162,7 +167,8 @@ fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
 #[test]
 fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
     for is_revoked in [false, true] {
-        let (mut world, follower) = (World::new(), NodeId(1));
+        let mut world = World::new();
+        let follower = NodeId(1);
         world.manage(N0, AuthRequest::GrantRole { user: "ada", role: "ios:operator" });
         world.cluster.run_for(Nanos::secs(1));
         world.cluster.cuts.insert((N0, follower));
@@ -197,10 +203,12 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
     let mut world = World::with_participant(Participant::Redirect);
     let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };
     world.manage(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
-    let (session, kind) = (world.register(N0, "root"), AlarmKind::NoSpace);
+    let session = world.register(N0, "root");
+    let kind = AlarmKind::NoSpace;
     let raise = Operation::Alarm { alarm: Alarm { member: 1, kind }, is_active: true };
     world.write(N0, "root", session, encode(&[raise]).unwrap()).unwrap();
-    let (session, payload) = (world.register(N0, "ada"), encode(&[Operation::put(b"k", b"")]).unwrap());
+    let session = world.register(N0, "ada");
+    let payload = encode(&[Operation::put(b"k", b"")]).unwrap();
     let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
     let request = ClientRequest::new(1, write).by(Caller::ANONYMOUS.with_user("ada").unwrap());
     let limited = Rejection::RateLimited { limit: 1, retry_after: Nanos::secs(1) };
@@ -221,7 +229,8 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
 
 #[test]
 fn partitioned_member_honours_stale_permissions_for_a_minute() {
-    let (mut world, follower) = (World::new(), NodeId(1));
+    let mut world = World::new();
+    let follower = NodeId(1);
     world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
     world.cluster.run_for(Nanos::secs(1));
     [N0, NodeId(2)].into_iter().for_each(|other| world.cluster.stop(other));
@@ -245,7 +254,8 @@ fn follower_does_not_forward_unauthenticated_requests() {
 
 #[test]
 fn a_new_disk_serves_no_data_until_it_knows_the_users() {
-    let (mut world, new) = (World::new(), NodeId(2));
+    let mut world = World::new();
+    let new = NodeId(2);
     world.replace_disk(new);
     world.cluster.cuts.extend([(new, N0), (new, NodeId(1))]);
     let requests = [
@@ -265,7 +275,8 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
 #[test]
 fn a_new_disk_serves_stale_reads_in_a_cluster_without_any_write() {
     let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
-    let (configuration, new) = (Configuration::new(draft).unwrap(), NodeId(2));
+    let configuration = Configuration::new(draft).unwrap();
+    let new = NodeId(2);
     let mut cluster = RamCluster::formatted(configuration, Options::default(), Store::default(), Snapshots::default());
     cluster.start_all();
     assert!(cluster.elect(N0));
@@ -301,9 +312,11 @@ fn the_hash_of_the_state_needs_the_permission_to_monitor() {
 
 #[test]
 fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() {
-    let (mut world, new) = (World::new(), NodeId(1));
+    let mut world = World::new();
+    let new = NodeId(1);
     world.manage(N0, AuthRequest::AddUser { name: "bob", password: None });
-    let (cluster, bob) = (&mut world.cluster, Caller::ANONYMOUS.with_user("bob").unwrap());
+    let cluster = &mut world.cluster;
+    let bob = Caller::ANONYMOUS.with_user("bob").unwrap();
     cluster.stop(N0);
     cluster.now = cluster.now + Nanos::secs(2);
     let mut has_lagged = false;
@@ -356,7 +369,8 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
 
 #[test]
 fn the_long_read_of_an_unknown_user_is_denied_unparsed() {
-    let (mut world, read) = (World::new(), Body::Read { mode: ReadMode::Leader, payload: vec![0xff; 2000].into() });
+    let mut world = World::new();
+    let read = Body::Read { mode: ReadMode::Leader, payload: vec![0xff; 2000].into() };
     assert_eq!(world.send_request(N0, "eve", read.clone()), Err(Rejection::Denied(Denial::Forbidden)));
     assert!(matches!(world.send_request(N0, "ada", read), Err(Rejection::Invalid(_))));
 }
@@ -369,7 +383,8 @@ fn a_gateway_that_registers_as_authentication_begins_is_told_to_retry() {
     {
         let mut world = World::new();
         world.manage(N0, AuthRequest::Disable);
-        let (session, payload) = (world.register(N0, "root"), AuthRequest::Enable.to_bytes());
+        let session = world.register(N0, "root");
+        let payload = AuthRequest::Enable.to_bytes();
         let enable =
             Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
         let request = ClientRequest::new(1, enable).by(Caller::ANONYMOUS.with_user("root").unwrap());

@@ -65,7 +65,9 @@ impl Object {
         let mut points = points.split('_');
         let mut point = || {
             let mut numbers = points.next()?.split('-').map_while(|number| number.parse::<u64>().ok());
-            let (time, revision, position) = (numbers.next()?, Revision(numbers.next()?), numbers.next()?);
+            let time = numbers.next()?;
+            let revision = Revision(numbers.next()?);
+            let position = numbers.next()?;
             let shift = numbers.next().map_or(0, |time_of_day| time_of_day.wrapping_sub(time).cast_signed());
             Some(Point { position, time: UnixTime(time), revision, shift })
         };
@@ -258,7 +260,8 @@ impl Catalog {
 
     /// The plan that replays the changes from `base` on. If there is a gap before `until`, the plan ends at the gap.
     pub fn plan_from(&self, base: Point, until: Until) -> Plan {
-        let (mut reached, mut segments) = (base, Vec::new());
+        let mut reached = base;
+        let mut segments = Vec::new();
         for segment in self.chain(base) {
             if until.reaches(reached) && segment.end.position > reached.position {
                 segments.push(segment);

@@ -135,7 +135,8 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
         let mut follower =
             ArchiveWriter::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
         [Time::ZERO, Time::ZERO + Nanos::secs(1)].map(|now| {
-            let (task, mut reply) = (follower.poll(now).remove(0), Vec::new());
+            let task = follower.poll(now).remove(0);
+            let mut reply = Vec::new();
             let Task::Read(read @ BackupRequest::Read { position, .. }) = task else { panic!("not a read") };
             store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
             (position, follower.finish(now, &task, Some(Done { reply: Some(reply.into()), ..Done::default() })))
@@ -151,7 +152,8 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
     // The archive ends at time 2000, after two changes. The closure resumes the archive from a store that has made
     // `changes` at `time`. It returns the result of the first read, and whether a base is taken.
     let resume = |time, changes: &[Operation<'_>]| {
-        let (mut store, mut reply) = (Store::default(), Vec::new());
+        let mut store = Store::default();
+        let mut reply = Vec::new();
         store.set_time_of_day(UnixTime(time), None);
         for operation in [Operation::Backup(BackupRequest::Follow)].iter().chain(changes) {
             store.apply(&at, &encode_list(&[*operation]), &mut Vec::new());
@@ -180,7 +182,8 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
 /// Returns a store to use as a base, the period of the later changes, and an encoded page with those changes. The page
 /// has each kind of change.
 fn base_and_page() -> (Store, Period, Vec<u8>) {
-    let (mut store, lease) = (Store::default(), LeaseId(5));
+    let mut store = Store::default();
+    let lease = LeaseId(5);
     store.set_time_of_day(UnixTime(1000), None);
     let base = store.clone();
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
@@ -194,7 +197,8 @@ fn base_and_page() -> (Store, Period, Vec<u8>) {
     ] {
         store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
     }
-    let (mut reply, mut bytes) = (Vec::new(), Vec::new());
+    let mut reply = Vec::new();
+    let mut bytes = Vec::new();
     let read = BackupRequest::Read { position: 0, time: UnixTime(1000) };
     store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
     let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("refused") };
@@ -222,7 +226,8 @@ fn a_forged_segment_with_a_valid_checksum_causes_no_panic() {
     let until = Until::Revision(Revision(u64::MAX));
     let plan = Plan { cluster: CLUSTER, base: segment.start, segments: [segment].into(), until };
     let replay = |page: &[u8]| {
-        let (mut store, content) = (base.clone(), [page, &Object::Segment(segment).checksum(CLUSTER, page)].concat());
+        let mut store = base.clone();
+        let content = [page, &Object::Segment(segment).checksum(CLUSTER, page)].concat();
         Replay::begin(&mut store, &plan, None).unwrap().apply(segment, &content).map(|()| store.revision())
     };
     assert_eq!(replay(&page), Ok(Revision(10)));

@@ -40,7 +40,8 @@ impl Verifier {
             Some(result) => self.results.insert(object, result),
             None => self.results.remove(&object),
         };
-        (self.restorable, self.broken_at) = (None, None);
+        self.restorable = None;
+        self.broken_at = None;
         for object in catalog.newest_objects() {
             match (object, self.verdict(object)) {
                 (_, None) => break,
@@ -49,7 +50,8 @@ impl Verifier {
                     self.restorable = Some(object.end());
                 }
                 _ => {
-                    (self.restorable, self.broken_at) = (None, Some(object.end()));
+                    self.restorable = None;
+                    self.broken_at = Some(object.end());
                     break;
                 }
             }

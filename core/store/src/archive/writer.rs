@@ -233,7 +233,8 @@ impl ArchiveWriter {
         let has_news = !self.is_idle() || self.open_segment.is_none() || position != self.reported_position;
         let is_due = has_news || now + self.options.segment_every >= self.sealed.0 + self.options.empty_segment_every;
         if is_due && begin(&mut self.timers.write) {
-            (self.reported_position, self.report_floor) = (position, self.report_floor.max(restorable));
+            self.reported_position = position;
+            self.report_floor = self.report_floor.max(restorable);
             let time = restorable.map_or(UnixTime::UNKNOWN, |end| end.time);
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
             tasks.push(Task::Write(if self.open_segment.is_some() { report } else { BackupRequest::Follow }));
@@ -254,7 +255,8 @@ impl ArchiveWriter {
     /// An object that has expired by both the cluster's clock and the local clock. Both are checked so that a single
     /// wrong clock cannot cause an early deletion.
     fn expired(&mut self, now: Time) -> Option<Object> {
-        let (keep_for, end) = (self.options.keep_for?, self.open_segment?.end);
+        let keep_for = self.options.keep_for?;
+        let end = self.open_segment?.end;
         // A local clock that is far behind delays the pruning, but does not end it.
         let floor = *self.oldest_time.get_or_insert(self.catalog.bases.first()?.time);
         let local_time = self.started.1.shifted(end.shift.saturating_neg()).max(floor) + now.since(self.started.0);
@@ -287,7 +289,8 @@ impl ArchiveWriter {
 
     /// Ends a task. `done` is `None` if it has failed.
     pub fn finish(&mut self, now: Time, task: &Task, done: Option<Done>) -> Result<(), FollowError> {
-        let (has_succeeded, Done { reply, base, verdict, listed }) = (done.is_some(), done.unwrap_or_default());
+        let has_succeeded = done.is_some();
+        let Done { reply, base, verdict, listed } = done.unwrap_or_default();
         // A listing may contain an object that was pruned meanwhile. That object is then deleted a second time.
         self.catalog.extend(listed);
         match task {
@@ -310,7 +313,8 @@ impl ArchiveWriter {
             Ok(Some(_)) | Err(FollowError::Rejected(ExecutionError::Compacted(_)))
                 if self.unverified_base.is_some() =>
             {
-                (self.unverified_base, self.timers.read) = (None, now);
+                self.unverified_base = None;
+                self.timers.read = now;
                 Ok(())
             }
             Ok(Some(page)) if page.first == end.position => {

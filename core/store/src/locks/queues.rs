@@ -65,7 +65,8 @@ impl LockListing {
     }
 
     pub fn request(&self) -> Option<Bytes> {
-        let ((lease, key), mut end) = (self.next.as_ref()?, Vec::new());
+        let (lease, key) = self.next.as_ref()?;
+        let mut end = Vec::new();
         let locks = Some(Keys::with_prefix(&self.prefix, b"", &mut end));
         let query = LeaseQuery { locks, from: LeaseCursor { lease: *lease, key } };
         Some(encode_list(&[Operation::DescribeLeases(query)]).into())
@@ -132,7 +133,8 @@ impl<'a> Queue<'a> {
 impl<'a> Participant<'a> {
     fn of(row: &'a [u8]) -> Self {
         let row: LeaseRow<'_> = List::new(row).items().next().expect("the row was encoded here");
-        let (pair, owner) = (row.pair.expect("checked with the reply"), row.granted.author);
+        let pair = row.pair.expect("checked with the reply");
+        let owner = row.granted.author;
         let (value, host, process, program) = match serde_json::from_slice(pair.value) {
             Ok(Description { host, pid, program }) => (&b""[..], Some(host), Some(pid), Some(program)),
             Err(_) => match owner.program().map(ProgramName::parse) {
@@ -140,7 +142,8 @@ impl<'a> Participant<'a> {
                 None => (pair.value, None, None, None),
             },
         };
-        let (key, token) = (pair.key, pair.metadata.created);
+        let key = pair.key;
+        let token = pair.metadata.created;
         Self { key, value, lease: row.lease, token, since: row.written, owner, host, process, program }
     }
 }

@@ -92,12 +92,14 @@ impl Contender {
     fn cleanup(&self, key: &OwnKey) -> Transaction {
         // An adopter's write may still be on its way. Once it is done, a later write means that a retry has taken over.
         let is_own = if key.is_own_write { key.is_unchanged() } else { key.fence.compare() };
-        let (if_own, delete) = (Transaction::default().when(is_own), Operation::delete(&key.fence.key));
+        let if_own = Transaction::default().when(is_own);
+        let delete = Operation::delete(&key.fence.key);
         let is_creator = key.is_own_write && key.modified == key.fence.token;
         if is_creator {
             return if_own.then(delete);
         }
-        let (prefix, mut end) = ([&self.name[..], b"/"].concat(), Vec::new());
+        let prefix = [&self.name[..], b"/"].concat();
+        let mut end = Vec::new();
         let none_is_older = Compare {
             keys: Keys::with_prefix(&prefix, b"", &mut end),
             relation: Relation::Greater,
@@ -110,7 +112,8 @@ impl Contender {
         if let Some(key) = self.waiter.own_key().filter(|_| !matches!(self.state, ContenderState::Won(_))) {
             let payload = encode_list(&[self.cleanup(key).operation()]).into();
             // Id 0 is free, because the waiter's requests have odd ids.
-            let (request, deadline) = (OperationId(0), context.now + RELEASE_TIMEOUT);
+            let request = OperationId(0);
+            let deadline = context.now + RELEASE_TIMEOUT;
             context.out.push(RecipeOutput::Submit { request, execution_mode: ExecutionMode::Write, payload, deadline });
         }
         self.waiter.leave(context);

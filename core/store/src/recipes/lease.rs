@@ -130,7 +130,8 @@ impl LeaseKeeper {
         if self.deadline().is_none_or(|deadline| context.now < deadline) {
             return;
         }
-        let (lease, ttl) = (self.lease, self.ttl);
+        let lease = self.lease;
+        let ttl = self.ttl;
         let leases = encode_list(&[lease]);
         let (operation, timeout) = match self.stage {
             LeaseStage::Grant => (Operation::Grant { lease, ttl }, self.refresh_interval()),

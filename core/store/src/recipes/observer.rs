@@ -62,7 +62,8 @@ enum ObserverStage {
 
 impl Observer {
     pub fn new(name: &[u8]) -> Self {
-        let (requests, watcher) = (Requests::new(0), Watcher::default());
+        let requests = Requests::new(0);
+        let watcher = Watcher::default();
         Self {
             prefix: [name, b"/"].concat(),
             accepts_any_key: false,

@@ -81,7 +81,8 @@ impl Target {
 /// The error for a key under `NAME/` that has no lease. The key is user data, so the error does not suggest deleting
 /// it.
 pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
-    let (name, key) = (name.escape_ascii(), key.escape_ascii());
+    let name = name.escape_ascii();
+    let key = key.escape_ascii();
     format!(
         "the keys below \"{name}/\" hold other data: \"{key}\" has no lease. Use another name, such as \"{name}.lock\""
     )
@@ -189,7 +190,8 @@ enum RequestKind {
 impl Waiter {
     pub fn new(target: Target) -> Self {
         let pending = (RequestKind::Enter, Bytes::new());
-        let (requests, watcher) = (Requests::new(1), Watcher::default());
+        let requests = Requests::new(1);
+        let watcher = Watcher::default();
         Self {
             target,
             lease: None,
@@ -358,7 +360,9 @@ impl Waiter {
                 return self.process_queue(context, revision, queue);
             }
             (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own_key)) => {
-                (own_key.value, own_key.modified, own_key.has_unknown_write) = (value, revision, false);
+                own_key.value = value;
+                own_key.modified = revision;
+                own_key.has_unknown_write = false;
                 own_key.is_own_write = true;
                 context.report(match own_key.rejected_write.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
@@ -382,7 +386,9 @@ impl Waiter {
             *own_key = found.clone();
             return;
         }
-        (own_key.value, own_key.modified, own_key.has_unknown_write) = (found.value.clone(), found.modified, false);
+        own_key.value = found.value.clone();
+        own_key.modified = found.modified;
+        own_key.has_unknown_write = false;
         own_key.is_own_write = false;
         let (wanted, rejection) = match own_key.rejected_write.take() {
             // The stored value stays, regardless of which attempt wrote it.
@@ -444,14 +450,15 @@ impl Waiter {
         self.has_permit_conflict = has_permit_conflict;
         let oldest = queue.pairs.items().last().expect("the queue contains this participant's key");
         if let Some(holder_permits) = self.target.conflicting_permits(oldest.key).filter(|_| has_permit_conflict) {
-            let (key, own_permits) = (oldest.key.escape_ascii(), self.target.permits);
+            let key = oldest.key.escape_ascii();
+            let own_permits = self.target.permits;
             return Err(WaitError::Fatal(format!(
                 "the number of permits is {holder_permits} for the holder \"{key}\", but {own_permits} here. \
                  Use the same number, or another name"
             )));
         }
-        let (own_key, permits) =
-            (self.own_key.as_mut().expect("the key was found above"), self.target.permits as usize);
+        let own_key = self.own_key.as_mut().expect("the key was found above");
+        let permits = self.target.permits as usize;
         let ahead = queue.pairs.items().skip(1).take(permits);
         let mut ahead = ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
         own_key.is_holder = ahead.len() < permits && !has_permit_conflict;
@@ -465,8 +472,8 @@ impl Waiter {
 
     /// Opens a watch for the deletion of any of `keys`, from revision `from` on.
     fn watch(&mut self, context: &mut StepContext, keys: Vec<Bytes>, from: Revision) {
-        let (first, last) =
-            (keys.iter().min().expect("keys is not empty"), keys.iter().max().expect("keys is not empty"));
+        let first = keys.iter().min().expect("keys is not empty");
+        let last = keys.iter().max().expect("keys is not empty");
         let end = [&last[..], &[0]].concat();
         let key_range = if keys.len() == 1 { Keys::One(first) } else { Keys::Between(first, &end) };
         self.watcher.open(context, Watch { no_puts: true, ..Watch::new(key_range) }, from);

@@ -34,7 +34,9 @@ impl<'a> Codec<'a> for Event<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (revision, pair, deleted) = (Revision(from.u64()?), Pair::decode(from)?, from.flag()?);
+        let revision = Revision(from.u64()?);
+        let pair = Pair::decode(from)?;
+        let deleted = from.flag()?;
         let previous = List::<Pair<'a>>::new(from.bytes()?);
         let previous = if previous.is_empty() { None } else { Some(previous.into_iter().next()??) };
         Some(Self { revision, pair, deleted, previous })
@@ -77,7 +79,8 @@ impl<'a> Codec<'a> for TimestampedEvent<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (event, timestamp) = (Event::decode(from)?, ChangeTimestamp::decode(from)?);
+        let event = Event::decode(from)?;
+        let timestamp = ChangeTimestamp::decode(from)?;
         Some(Self { event, timestamp, value_len: from.u32()?, previous_len: from.u32()?, is_compacted: from.flag()? })
     }
 }

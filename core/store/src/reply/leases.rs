@@ -52,8 +52,11 @@ impl<'a> Codec<'a> for LeaseRow<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (lease, ttl, left) = (LeaseId::decode(from)?, Nanos::decode(from)?, Nanos::decode(from)?);
-        let (key_count, written) = (from.u64()?, UnixTime(from.u64()?));
+        let lease = LeaseId::decode(from)?;
+        let ttl = Nanos::decode(from)?;
+        let left = Nanos::decode(from)?;
+        let key_count = from.u64()?;
+        let written = UnixTime(from.u64()?);
         Some(Self { lease, ttl, left, key_count, written, granted: Codec::decode(from)?, pair: Codec::decode(from)? })
     }
 }

@@ -98,7 +98,8 @@ impl Codec<'_> for Metadata {
     }
 
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        let (created, modified) = (Revision(from.u64()?), Revision(from.u64()?));
+        let created = Revision(from.u64()?);
+        let modified = Revision(from.u64()?);
         Some(Metadata { created, modified, version: from.u64()?, lease: LeaseId(from.u64()?) })
     }
 }
@@ -307,7 +308,9 @@ impl Codec<'_> for ExecutionError {
     }
 
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        let (tag, key, number) = (from.u8()?, Box::from(from.bytes()?), from.u64()?);
+        let tag = from.u8()?;
+        let key = Box::from(from.bytes()?);
+        let number = from.u64()?;
         Some(match tag {
             0 => ExecutionError::Malformed,
             1 => ExecutionError::DuplicateKey(key),
@@ -576,7 +579,8 @@ impl<'a> Writer<'a> {
 
     /// Lifts the request's limits on visited keys and on deletions.
     pub fn allow_large(&mut self) {
-        (self.visits_left, self.deletion_bytes_left) = (usize::MAX, usize::MAX);
+        self.visits_left = usize::MAX;
+        self.deletion_bytes_left = usize::MAX;
     }
 
     pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), ExecutionError> {

@@ -109,8 +109,10 @@ impl<'a> Codec<'a> for Step<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (key, action) = (from.bytes()?, *Action::ALL.get(usize::from(from.u8()?))?);
-        let (wanted, replaced) = (Codec::decode(from)?, Codec::decode(from)?);
+        let key = from.bytes()?;
+        let action = *Action::ALL.get(usize::from(from.u8()?))?;
+        let wanted = Codec::decode(from)?;
+        let replaced = Codec::decode(from)?;
         Some(Self { key, action, wanted, replaced, changed: Revision(from.u64()?) })
     }
 }

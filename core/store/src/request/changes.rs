@@ -34,7 +34,10 @@ pub struct ChangeQuery<'a> {
 impl<'a> ChangeQuery<'a> {
     /// All retained changes of these keys, oldest first, with whole values and previous entries.
     pub const fn new(keys: Keys<'a>) -> Self {
-        let (first, last, limit, value_bytes) = (Revision(0), Revision(u64::MAX), u32::MAX, u32::MAX);
+        let first = Revision(0);
+        let last = Revision(u64::MAX);
+        let limit = u32::MAX;
+        let value_bytes = u32::MAX;
         Self { keys, first, last, newest_first: false, cursor: None, limit, value_bytes, previous: true }
     }
 }

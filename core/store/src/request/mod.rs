@@ -69,7 +69,8 @@ pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
 pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
-    let (mut written, mut deleted) = (BTreeSet::new(), Vec::new());
+    let mut written = BTreeSet::new();
+    let mut deleted = Vec::new();
     for operation in List::<Operation<'_>>::new(request).into_iter().flatten() {
         let mut writes = Vec::new();
         collect_writes(&operation, &mut writes);

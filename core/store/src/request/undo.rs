@@ -41,7 +41,9 @@ impl<'a> Codec<'a> for PlanQuery<'a> {
     }
 
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let (keys, first, last) = (Keys::decode(from)?, Revision(from.u64()?), Revision(from.u64()?));
+        let keys = Keys::decode(from)?;
+        let first = Revision(from.u64()?);
+        let last = Revision(from.u64()?);
         Some(Self { keys, scope: Scope { first, last, deletions_only: from.flag()?, with_leases: from.flag()? } })
     }
 }

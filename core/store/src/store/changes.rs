@@ -26,8 +26,8 @@ impl Store {
     /// Writes one page of changes. The page's cursor marks the boundary between visited and unvisited changes. The
     /// cursor is the history position of that boundary plus one, because 0 encodes "no cursor".
     pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
-        let (positions, mut page) =
-            (self.unread_positions(query)?, Page { query, writer, bytes: Vec::new(), count: 0 });
+        let positions = self.unread_positions(query)?;
+        let mut page = Page { query, writer, bytes: Vec::new(), count: 0 };
         let boundary = match (query.newest_first, query.keys) {
             (true, Keys::One(key)) => self.fill_from_key(&mut page, key, positions),
             (true, _) => self.fill(&mut page, positions.rev()).map(|position| position + 1),
@@ -35,7 +35,8 @@ impl Store {
         };
         let bytes = page.bytes;
         writer.meter.charge(work::copying(bytes.len()));
-        let (changes, cursor) = (List::new(&bytes), boundary.map(|boundary| boundary + 1));
+        let changes = List::new(&bytes);
+        let cursor = boundary.map(|boundary| boundary + 1);
         let now = self.calendar().time_of_day(self.timestamps.now());
         writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now });
         Ok(())
@@ -44,7 +45,8 @@ impl Store {
     /// The positions that the query has yet to visit. Fails if a compaction has removed changes that the reader still
     /// expects.
     fn unread_positions(&self, query: &ChangeQuery<'_>) -> Result<Range<u64>, ExecutionError> {
-        let (history, boundary) = (&self.history, query.cursor.map(|cursor| cursor.saturating_sub(1)));
+        let history = &self.history;
+        let boundary = query.cursor.map(|cursor| cursor.saturating_sub(1));
         let is_compacted = match boundary {
             Some(boundary) if !query.newest_first => boundary < history.first().0,
             _ => (Revision(1)..history.compacted()).contains(&query.first),
@@ -87,7 +89,8 @@ impl Store {
     /// so the changes of other keys cost nothing. If there is a next page, returns the end of the range of positions
     /// that are still unvisited.
     fn fill_from_key(&self, page: &mut Page<'_>, key: &[u8], positions: Range<u64>) -> Option<u64> {
-        let (history, current) = (&self.history, self.entries.get(key));
+        let history = &self.history;
+        let current = self.entries.get(key);
         let latest = current.map(|entry| entry.change).or_else(|| history.deletion_of(&Key::new(key)))?;
         let newest =
             history.earliest_from(Position(positions.end), latest).map_or(Some(latest), |it| history.previous(it));
@@ -120,7 +123,8 @@ impl Store {
         };
         let value_len = truncate_value(&mut event.pair.value);
         let previous_len = event.previous.as_mut().map_or(0, |previous| truncate_value(&mut previous.value));
-        let (timestamp, is_compacted) = (self.timestamps.unpack(timestamp), event.revision < self.history.compacted());
+        let timestamp = self.timestamps.unpack(timestamp);
+        let is_compacted = event.revision < self.history.compacted();
         let start = page.bytes.len();
         TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted }.encode(&mut page.bytes);
         if start > 0 && page.bytes.len() > self.work_limits.reply_bytes {
@@ -134,8 +138,11 @@ impl Store {
     /// The revision that the store had reached at `time`. Fails if that revision is compacted, or might be, and if
     /// the time is doubtful.
     pub(super) fn revision_at(&self, time: UnixTime) -> Result<Revision, ExecutionError> {
-        let (history, calendar, first_revision) = (&self.history, self.calendar(), self.timestamps.first_revision);
-        let (now, first_time) = (calendar.now(), calendar.since());
+        let history = &self.history;
+        let calendar = self.calendar();
+        let first_revision = self.timestamps.first_revision;
+        let now = calendar.now();
+        let first_time = calendar.since();
         let doubt = |times: [_; 2]| ExecutionError::DoubtfulTime(times.map(|time| self.revision_at_steady_time(time)));
         let time = calendar.steady_time(time).map_err(doubt)?;
         let oldest = if history.compacted() > first_revision {

@@ -33,7 +33,9 @@ impl<'a> Record<'a> {
         match part.u8()? {
             LEASE => Some(Self::Lease { id: LeaseId(part.u64()?), ttl: Nanos(part.u64()?) }),
             ENTRY => {
-                let (key, metadata, provenance) = (part.bytes()?, Metadata::decode(&mut part)?, part.array()?);
+                let key = part.bytes()?;
+                let metadata = Metadata::decode(&mut part)?;
+                let provenance = part.array()?;
                 Some(Self::Entry(Pair { key, metadata, value: part.rest() }, provenance))
             }
             tag => users::record(tag, part.rest()),
@@ -64,8 +66,10 @@ impl Store {
         if metadata.created.max(metadata.modified) > self.revision || metadata.version > SNAPSHOT_COUNTER_MAX {
             return None;
         }
-        let (mut provenance, key_hash) = (Cursor::new(provenance), xxh3_64(key));
-        let (change, timestamp) = (Position(provenance.u64()?), self.timestamps.decode(&mut provenance)?);
+        let mut provenance = Cursor::new(provenance);
+        let key_hash = xxh3_64(key);
+        let change = Position(provenance.u64()?);
+        let timestamp = self.timestamps.decode(&mut provenance)?;
         self.restore_entry(Key::new(key), key_hash, Entry::new(key_hash, value.into(), metadata, change, timestamp))
     }
 

@@ -42,8 +42,8 @@ impl Store {
         }
         check_time
             + self.metered(|meter| {
-                let (limits, mut reply) =
-                    (WorkLimits { request_work: DRY_RUN_WORK_MAX, ..self.work_limits }, Vec::new());
+                let limits = WorkLimits { request_work: DRY_RUN_WORK_MAX, ..self.work_limits };
+                let mut reply = Vec::new();
                 let changes = self.dry_run(List::new(request), &mut Writer::new(&mut reply, &limits, meter));
                 UNIT_TIME
                     .times(changes.map_or(Work::MAX, |work| work + meter.reading()).min(self.work_limits.request_work))

@@ -80,7 +80,8 @@ impl Deletions {
     /// The deletions at `oldest` or later, in the order of their keys, starting at `from`.
     pub fn range<'d>(&'d self, from: &Key, oldest: Position) -> impl Iterator<Item = (&'d Key, Position)> + use<'d> {
         // The nodes from the root down, each with the index of its next item.
-        let (mut path, mut node) = (Vec::new(), Some(self));
+        let mut path = Vec::new();
+        let mut node = Some(self);
         while let Some(parent) = node {
             let next = parent.items.partition_point(|(key, _)| key < from);
             path.push((parent, next));
@@ -119,10 +120,12 @@ mod tests {
 
     #[test]
     fn deletions_are_found_as_in_an_ordered_map() {
-        let (mut tree, mut map) = (Deletions::default(), BTreeMap::new());
+        let mut tree = Deletions::default();
+        let mut map = BTreeMap::new();
         for step in 0..10_000 {
             let draw = |limit| hash_words([step, limit]) % limit;
-            let (key, position) = (Key::new(&draw(3000).to_be_bytes()), Position(draw(500)));
+            let key = Key::new(&draw(3000).to_be_bytes());
+            let position = Position(draw(500));
             assert_eq!(tree.get(&key), map.get(&key).copied());
             if step % 50 == 0 {
                 let expected = map.range(&key..).map(|(key, at)| (key, *at)).filter(|(_, at)| *at >= position);

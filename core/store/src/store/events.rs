@@ -17,9 +17,11 @@ impl Store {
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> EventCursor {
-        let (start, mut revision) = (out.len(), from.revision);
+        let start = out.len();
+        let mut revision = from.revision;
         assert!(revision >= self.history.oldest_in_memory(), "revision {revision} is no longer in memory");
-        let (mut revision_start, work_before) = (start, self.meter.reading());
+        let mut revision_start = start;
+        let work_before = self.meter.reading();
         let first = Position(self.history.first_at(revision).0 + from.offset);
         let mut candidates = Candidates::new(watch, first, &self.work_limits);
         for visited in 0.. {
@@ -29,7 +31,8 @@ impl Store {
                 if out.len() - start >= bytes_max || self.has_scanned_enough(visited, work_before) {
                     return change.revision.into();
                 }
-                (revision, revision_start) = (change.revision, out.len());
+                revision = change.revision;
+                revision_start = out.len();
             } else if out.len() - revision_start >= bytes_max.max(self.work_limits.reply_bytes) {
                 if revision_start > start {
                     // Leave this revision to the next message. A partial revision never shares a message with other

@@ -39,7 +39,8 @@ struct Execution<'a> {
 
 impl Store {
     pub(super) fn execute(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        let (start, bytes) = (self.history.end(), self.bytes + self.history.bytes());
+        let start = self.history.end();
+        let bytes = self.bytes + self.history.bytes();
         let meter = &Meter::default();
         let mut execution = Execution {
             at,
@@ -111,7 +112,8 @@ impl Store {
                 }
                 Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
                 Operation::Refresh { leases } => {
-                    let (log_time, charge) = (self.log_time, |_: &_| execution.meter.charge(2 * work::SEARCH));
+                    let log_time = self.log_time;
+                    let charge = |_: &_| execution.meter.charge(2 * work::SEARCH);
                     let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Nanos::ZERO);
                     writer.refreshed(leases.into_iter().flatten().inspect(charge).map(refresh));
                 }
@@ -195,7 +197,8 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         execution.meter.charge(change_work(key) + work::copying(value.len()));
         let modified = execution.revision;
-        let (change, timestamp) = (self.history.end(), self.timestamps.current());
+        let change = self.history.end();
+        let timestamp = self.timestamps.current();
         if let PutLease::To(lease) = lease
             && lease != LeaseId::NONE
         {
@@ -351,7 +354,8 @@ impl Store {
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
         self.users.record_owner(lease, execution.at.caller);
         self.timestamps.set_grant(lease, Some(self.timestamps.current()));
-        let (owner, id_counter) = (self.users.identify(execution.at.caller).ok().flatten(), self.leases.id_counter);
+        let owner = self.users.identify(execution.at.caller).ok().flatten();
+        let id_counter = self.leases.id_counter;
         self.record(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
         self.lease_counts.granted += 1;
         writer.granted(lease, ttl);
@@ -372,7 +376,8 @@ impl Store {
 
     /// Revokes expired leases.
     pub(super) fn expire_leases(&mut self) {
-        let (mut deleted_count, work_end) = (0, self.meter.reading() + self.work_limits.request_work / 10);
+        let mut deleted_count = 0;
+        let work_end = self.meter.reading() + self.work_limits.request_work / 10;
         while deleted_count < self.work_limits.expired_keys
             && self.meter.reading() <= work_end
             && let Some(lease) = self.leases.next_expired(self.log_time)

@@ -69,7 +69,8 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         for index in 0..HEAD_BYTES / 8 {
-            let (one, other) = (self.word(index), other.word(index));
+            let one = self.word(index);
+            let other = other.word(index);
             if one != other {
                 return if one < other { Ordering::Less } else { Ordering::Greater };
             }

@@ -29,7 +29,8 @@ impl Store {
             let further_keys = keys.take_while(move |_| lock_range.is_some()).map(Some);
             [first_key].into_iter().chain(further_keys).map(move |key| (lease, key))
         });
-        let (mut rows, mut next) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut next = None;
         for (visited, (lease, key)) in visits.enumerate() {
             // The search in each lease compares its keys with the start of the range.
             writer

@@ -358,7 +358,8 @@ impl Service for Store {
     }
 
     fn fingerprint(&self) -> u64 {
-        let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
+        let history = self.history.fingerprint();
+        let leases = self.leases.fingerprint();
         let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
         let state = self.users.hash_with(state);
         let state = self.timestamps.hash_with(state);

@@ -110,7 +110,8 @@ impl Store {
     }
 
     pub(super) fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
-        let (mut is_empty, condition_work) = (true, if let Keys::One(_) = compare.keys { 0 } else { EXAMINE_WORK });
+        let mut is_empty = true;
+        let condition_work = if let Keys::One(_) = compare.keys { 0 } else { EXAMINE_WORK };
         for (key, entry) in self.entries_at(compare.keys, ReadView::at(self.revision), writer.meter) {
             writer.visit()?;
             let Some(entry) = entry else { continue };
@@ -135,7 +136,8 @@ impl Store {
 
     /// The state of the store that `range` must see.
     fn view_of(&self, range: &Range<'_>, pagination: Pagination) -> Result<ReadView, ExecutionError> {
-        let (history, compacted) = (&self.history, self.history.compacted());
+        let history = &self.history;
+        let compacted = self.history.compacted();
         // Members differ in how many compacted changes they still have in memory. So a request that writes, which every
         // member executes, must not read compacted changes.
         let oldest = if pagination == Pagination::Allowed { history.oldest_in_memory() } else { compacted };
@@ -164,7 +166,8 @@ impl Store {
         }
         let is_plain_count = range.part == Part::Count && !range.is_filtered();
         let may_use_index = is_plain_count && range.limit == u32::MAX && writer.take_index_count();
-        let (meter, work_max) = (writer.meter, writer.work_max);
+        let meter = writer.meter;
+        let work_max = writer.work_max;
         let mut found = writer.pairs(false);
         // Compare with the latest change, not with the store's revision, which excludes the changes of this request.
         let is_current = view.revision >= self.history.latest();
@@ -207,7 +210,8 @@ impl Store {
     /// or if `meter` reaches `work_max`.
     fn count_by_index(&self, keys: Keys<'_>, view: ReadView, meter: &Meter, work_max: Work) -> Option<u64> {
         let count_max = work_max / work::COUNT;
-        let (history, mut count) = (&self.history, self.entries.count(keys, count_max as usize) as u64);
+        let history = &self.history;
+        let mut count = self.entries.count(keys, count_max as usize) as u64;
         meter.charge(work::SEARCH + count * work::COUNT);
         if count == count_max {
             return None;
@@ -313,7 +317,8 @@ impl Store {
         view: ReadView,
         meter: &'s Meter,
     ) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
-        let (history, from) = (&self.history, Key::new(keys.first()));
+        let history = &self.history;
+        let from = Key::new(keys.first());
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
         // A key that was deleted before the view is absent in it.
         let first_deletion = (view.revision < history.latest()).then(|| history.first_at(view.revision.next()));
@@ -344,7 +349,8 @@ fn passes_filters(range: &Range<'_>, metadata: &Metadata) -> bool {
 }
 
 fn compare_by(by: SortBy, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Key, &Entry)) -> Ordering {
-    let (a, b) = (&one.metadata, &other.metadata);
+    let a = &one.metadata;
+    let b = &other.metadata;
     match by {
         SortBy::Key => one_key.cmp(other_key),
         SortBy::Version => a.version.cmp(&b.version),

@@ -153,7 +153,8 @@ impl Store {
                 return Scrubbed::Unfinished;
             }
             let Some((key, entry)) = self.entries.indexed_at(slot) else { return Scrubbed::Corrupt };
-            let (lease, bytes) = (entry.metadata.lease, key.as_slice());
+            let lease = entry.metadata.lease;
+            let bytes = key.as_slice();
             let is_attached = lease == LeaseId::NONE || self.leases.keys_from(lease, key).next() == Some(key);
             if !is_attached || !entry.is_intact(bytes) {
                 return Scrubbed::Corrupt;

@@ -46,7 +46,8 @@ impl Store {
         };
         writer.meter.charge(tally.visits as Work * work::VISIT);
         tally.rows.sort_unstable_by_key(|row| row.name);
-        let (rows, largest) = (encode_list(&tally.rows), encode_list(&tally.largest));
+        let rows = encode_list(&tally.rows);
+        let largest = encode_list(&tally.largest);
         writer.sizes(SizePage { rows: List::new(&rows), largest: List::new(&largest), cursor: cursor.as_deref() });
     }
 
@@ -62,7 +63,8 @@ impl Store {
     /// Adds changes to the page until it is full. Returns a cursor for the first change that does not fit: its
     /// revision, and its offset in that revision.
     fn tally_history<'s>(&'s self, tally: &mut Tally<'s>) -> Option<Vec<u8>> {
-        let (history, mut cursor) = (&self.history, Cursor::new(tally.query.cursor));
+        let history = &self.history;
+        let mut cursor = Cursor::new(tally.query.cursor);
         let first = match (cursor.u64().map(Revision), cursor.u64()) {
             (Some(revision), Some(offset)) if revision >= history.compacted() => {
                 Position(history.first_at(revision).0.saturating_add(offset))
@@ -88,7 +90,8 @@ impl<'s> Tally<'s> {
         let Some((name, is_prefix)) = self.name_of_row(key) else { return true };
         let Some(row) = self.row(name, is_prefix) else { return false };
         let bytes = (key.len() + value_bytes) as u64;
-        (row.count, row.bytes) = (row.count + 1, row.bytes + bytes);
+        row.count = row.count + 1;
+        row.bytes = row.bytes + bytes;
         let is_among_largest = self.largest.get(LARGEST_KEYS_MAX - 1).is_none_or(|last| last.bytes < bytes);
         if is_among_largest && !matches!(self.query.measure, Measure::History { .. }) {
             let rank = self.largest.partition_point(|other| other.bytes >= bytes);
@@ -140,7 +143,8 @@ struct Search {
 
 impl Search {
     fn new(text: &[u8]) -> Self {
-        let (mut search, mut matched) = (Self { text: text.to_ascii_lowercase(), borders: Vec::from([0]) }, 0);
+        let mut search = Self { text: text.to_ascii_lowercase(), borders: Vec::from([0]) };
+        let mut matched = 0;
         for byte in text.iter().skip(1) {
             matched = search.advance(matched, *byte);
             search.borders.push(matched);
@@ -158,7 +162,8 @@ impl Search {
     }
 
     fn is_in(&self, key: &[u8]) -> bool {
-        let (mut matched, mut bytes) = (0, key.iter());
+        let mut matched = 0;
+        let mut bytes = key.iter();
         while matched < self.text.len() {
             let Some(byte) = bytes.next() else { return false };
             matched = self.advance(matched, *byte);

@@ -158,9 +158,12 @@ impl Store {
         let read_counter = |part: &mut Cursor<'_>| part.u64().filter(|counter| *counter <= SNAPSHOT_COUNTER_MAX);
         match part.u8()? {
             HEAD => {
-                let (revision, log_time) = (Revision(read_counter(&mut part)?), Time(read_counter(&mut part)?));
-                let (compacted, first) = (Revision(read_counter(&mut part)?), Position(read_counter(&mut part)?));
-                (self.revision, self.log_time) = (revision, log_time);
+                let revision = Revision(read_counter(&mut part)?);
+                let log_time = Time(read_counter(&mut part)?);
+                let compacted = Revision(read_counter(&mut part)?);
+                let first = Position(read_counter(&mut part)?);
+                self.revision = revision;
+                self.log_time = log_time;
                 self.history = History::new(first, compacted);
                 self.leases.id_counter = read_counter(&mut part)?;
                 while !part.is_empty() {
@@ -169,7 +172,9 @@ impl Store {
                 Some(())
             }
             LEASE => {
-                let (lease, ttl, end) = (LeaseId(part.u64()?), Nanos(part.u64()?), Time(read_counter(&mut part)?));
+                let lease = LeaseId(part.u64()?);
+                let ttl = Nanos(part.u64()?);
+                let end = Time(read_counter(&mut part)?);
                 if ttl > TTL_MAX || !self.leases.is_valid_next_id(lease) {
                     return None;
                 }
@@ -178,13 +183,16 @@ impl Store {
             }
             ENTRY => {
                 let key = part.bytes()?;
-                let (key_hash, key) = (xxh3_64(key), Key::new(key));
+                let key_hash = xxh3_64(key);
+                let key = Key::new(key);
                 let entry = decode_entry(key_hash, &mut part, &self.timestamps)?;
                 self.restore_entry(key, key_hash, entry)
             }
             CHANGE => {
-                let (revision, is_deletion) = (Revision(read_counter(&mut part)?), part.flag()?);
-                let (timestamp, key) = (self.timestamps.decode(&mut part)?, part.bytes()?);
+                let revision = Revision(read_counter(&mut part)?);
+                let is_deletion = part.flag()?;
+                let timestamp = self.timestamps.decode(&mut part)?;
+                let key = part.bytes()?;
                 let before =
                     if part.flag()? { Some(decode_entry(xxh3_64(key), &mut part, &self.timestamps)?) } else { None };
                 for timestamp in before.iter().map(|entry| entry.timestamp).chain([timestamp]) {
@@ -235,6 +243,7 @@ fn encode_change(part: &mut Vec<u8>, change: &Change) {
 /// Decodes what [`encode_entry`] wrote.
 fn decode_entry(key_hash: u64, part: &mut Cursor<'_>, timestamps: &Timestamps) -> Option<Entry> {
     let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= SNAPSHOT_COUNTER_MAX)?;
-    let (change, timestamp) = (Position(part.u64()?), timestamps.decode(part)?);
+    let change = Position(part.u64()?);
+    let timestamp = timestamps.decode(part)?;
     Some(Entry::new(key_hash, part.rest().into(), metadata, change, timestamp))
 }

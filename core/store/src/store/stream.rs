@@ -168,7 +168,8 @@ impl Store {
         if self.stream.state.first.is_none() {
             return;
         }
-        let (Point { position, time, revision: revision_before, .. }, mut bytes) = (self.stream_end(), Vec::new());
+        let Point { position, time, revision: revision_before, .. } = self.stream_end();
+        let mut bytes = Vec::new();
         self.timestamps.unpack(self.timestamps.current()).author.encode(&mut bytes);
         change.encode(&mut bytes);
         let bytes_max = ROW_BYTES_MAX.min(self.history_bytes / 4).min(self.table_bytes_max());
@@ -188,7 +189,8 @@ impl Store {
         request: BackupRequest,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
-        let (end, state) = (self.stream_end(), &mut self.stream.state);
+        let end = self.stream_end();
+        let state = &mut self.stream.state;
         match request {
             // `Read` must not be executed as a write: its result depends on which compacted changes are still in
             // memory, and that differs between members.
@@ -240,14 +242,18 @@ impl Store {
         if let Some(earliest) = self.earliest_time_at(first).filter(|earliest| time < *earliest) {
             return Err(ExecutionError::TimeTooOld(earliest));
         }
-        let (state, compacted) = (&self.stream.state, || ExecutionError::Compacted(self.history.compacted()));
-        let (mut end, mut rows) = (self.stream_end(), self.stream.rows.range(first..).peekable());
+        let state = &self.stream.state;
+        let compacted = || ExecutionError::Compacted(self.history.compacted());
+        let mut end = self.stream_end();
+        let mut rows = self.stream.rows.range(first..).peekable();
         let oldest =
             state.first.filter(|_| first <= end.position).ok_or(ExecutionError::FutureRevision(self.revision))?;
         let rows_before = rows.peek().map_or(state.next_row, |(_, row)| row.number);
         let changes_before = first.checked_sub(rows_before).filter(|_| first >= oldest).ok_or_else(compacted)?;
         let mut changes = self.history.range(Position(changes_before)..self.history.end());
-        let (mut records, mut authors, watch_all) = (RecordWriter::default(), BTreeMap::new(), Watch::new(Keys::ALL));
+        let mut records = RecordWriter::default();
+        let mut authors = BTreeMap::new();
+        let watch_all = Watch::new(Keys::ALL);
         for (count, position) in (first..end.position).enumerate() {
             let is_full =
                 count >= self.work_limits.scanned_changes || records.bytes.len() >= self.work_limits.reply_bytes;
@@ -261,7 +267,8 @@ impl Store {
                 continue;
             }
             let (at, change) = changes.next().ok_or_else(compacted)?;
-            let (revision, time) = (change.revision, change.timestamp.time());
+            let revision = change.revision;
+            let time = change.timestamp.time();
             if is_full {
                 end = self.point(position, time, Revision(revision.0.saturating_sub(1)));
                 break;
@@ -306,13 +313,15 @@ impl Store {
         let shift = if let StreamChange::Step { shift } = record.change { shift } else { self.calendar().shift() };
         self.timestamps.calendar.advance(record.timestamp.time, shift);
         self.timestamps.begin_as(record.timestamp);
-        let (start, timestamp) = (self.history.end(), self.timestamps.current());
+        let start = self.history.end();
+        let timestamp = self.timestamps.current();
         match record.change {
             StreamChange::Put { lease, .. } if lease != LeaseId::NONE && !self.leases.exists(lease) => return None,
             StreamChange::Put { key, value, lease } => {
                 let (created, version) = self.get(key).map_or((revision, 0), |(_, it)| (it.created, it.version));
                 let metadata = Metadata { created, modified: revision, version: version + 1, lease };
-                let (entry, key) = (Entry::new(xxh3_64(key), value.into(), metadata, start, timestamp), Key::new(key));
+                let entry = Entry::new(xxh3_64(key), value.into(), metadata, start, timestamp);
+                let key = Key::new(key);
                 let before = self.replace(&key, entry);
                 self.history.push(revision, key, before, false, timestamp);
             }

@@ -48,12 +48,14 @@ where
             capture.keep(&key, || before.clone());
         }
         if let Some((hash, bytes)) = before.as_ref().map(|value| Self::measure(&key, value)) {
-            (self.hash, self.bytes) = (self.hash.wrapping_sub(hash), self.bytes - bytes);
+            self.hash = self.hash.wrapping_sub(hash);
+            self.bytes = self.bytes - bytes;
             self.check.replace(&key, hash, 0);
         }
         if let Some(value) = value {
             let (hash, bytes) = Self::measure(&key, &value);
-            (self.hash, self.bytes) = (self.hash.wrapping_add(hash), self.bytes + bytes);
+            self.hash = self.hash.wrapping_add(hash);
+            self.bytes = self.bytes + bytes;
             self.check.replace(&key, 0, hash);
             self.rows.insert(key, value);
         }

@@ -151,7 +151,8 @@ impl Timestamps {
     }
 
     pub fn hash_with(&self, state: u64) -> u64 {
-        let ([now, time, revision], tables) = (self.clock(), self.authors.names.hash ^ self.grants.hash);
+        let [now, time, revision] = self.clock();
+        let tables = self.authors.names.hash ^ self.grants.hash;
         let state = self.calendar.step_words().fold(state, |hash, step| hash_words([hash, hash_words(step)]));
         hash_words([state, now, time, revision, tables])
     }
@@ -181,7 +182,8 @@ impl Timestamps {
     pub fn restore(&mut self, tag: u8, part: &mut Cursor<'_>) -> Option<()> {
         match tag {
             CLOCK if !self.now().is_known() => {
-                let (now, since) = (UnixTime(part.u64()?), UnixTime(part.u64()?));
+                let now = UnixTime(part.u64()?);
+                let since = UnixTime(part.u64()?);
                 self.first_revision = Revision(part.u64()?);
                 Calendar::decode(now, since, part).map(|calendar| self.calendar = calendar)
             }
@@ -212,7 +214,8 @@ impl Store {
         }
         let before = calendar.shift();
         calendar.set(time, stepped_after);
-        let (time, shift) = (calendar.now(), calendar.shift());
+        let time = calendar.now();
+        let shift = calendar.shift();
         if shift != before {
             self.timestamps.current = PackedTimestamp::new(time, authors::UNKNOWN);
             self.record(StreamChange::Step { shift }, self.revision);

@@ -30,7 +30,8 @@ impl Store {
         if scope.last == Revision(0) {
             scope.last = self.revision;
         }
-        let (mut steps, mut next) = (Vec::new(), None);
+        let mut steps = Vec::new();
+        let mut next = None;
         let scope_start = self.history.first_at(scope.first);
         for (visited, known @ (key, _, latest)) in self.known_keys(keys).enumerate() {
             writer.meter.charge(visit_work(key.as_slice()) + work::SEARCH);
@@ -56,7 +57,8 @@ impl Store {
 
     /// What an undo of `scope` would restore for a key. `None` if the scope contains no change of that key.
     fn candidate<'s>(&'s self, (key, current, latest): KnownKey<'s>, scope: Scope) -> Option<Candidate<'s>> {
-        let (history, key) = (&self.history, key.as_slice());
+        let history = &self.history;
+        let key = key.as_slice();
         let changed = history.get(latest)?.revision;
         let mut first = scope.first;
         if scope.deletions_only {

@@ -126,7 +126,8 @@ impl Options {
             lease: PutLease::To(LeaseId::NONE),
             is_sequential: false,
         };
-        let (mut words, mut arguments) = (words.iter(), Vec::new());
+        let mut words = words.iter();
+        let mut arguments = Vec::new();
         while let Some(word) = words.next() {
             if word.is_quoted || !is_option(command, &word.bytes) {
                 arguments.push(&*word.bytes);

@@ -161,7 +161,9 @@ impl<'l> Parser<'l> {
         if self.depth == DEPTH_MAX {
             return Err(error_at(at, BadRequest::TooDeep.to_string()));
         }
-        let (mut compares, mut then, mut otherwise) = (Vec::new(), Vec::new(), Vec::new());
+        let mut compares = Vec::new();
+        let mut then = Vec::new();
+        let mut otherwise = Vec::new();
         loop {
             self.condition(&mut compares)?;
             if self.take("then") {
@@ -309,7 +311,9 @@ fn bracketed_len(text: &str) -> Option<usize> {
     if !text.starts_with(['{', '[']) {
         return Some(0);
     }
-    let (mut depth, mut is_in_string, mut bytes) = (0_usize, false, text.bytes().enumerate());
+    let mut depth = 0_usize;
+    let mut is_in_string = false;
+    let mut bytes = text.bytes().enumerate();
     while let Some((at, byte)) = bytes.next() {
         match (is_in_string, byte) {
             (_, b'"') => is_in_string = !is_in_string,

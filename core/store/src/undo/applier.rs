@@ -36,7 +36,8 @@ pub struct Applier {
 impl Applier {
     /// `page` must be a valid list of steps.
     pub fn new(page: &Bytes) -> Self {
-        let (mut steps, mut rest) = (Vec::new(), page.clone());
+        let mut steps = Vec::new();
+        let mut rest = page.clone();
         while !rest.is_empty() {
             let mut cursor = Cursor::new(&rest);
             let action = Step::decode(&mut cursor).expect("the list is valid").action;

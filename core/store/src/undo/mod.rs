@@ -78,7 +78,8 @@ impl<'a> Candidate<'a> {
     /// The step for this key, or `None` if the key already has the wanted state.
     pub fn step(&self, with_leases: bool, is_alive: impl Fn(LeaseId) -> bool) -> Option<Step<'a>> {
         let content = |pair: Pair<'a>| Content { value: pair.value, lease: pair.metadata.lease };
-        let (wanted, current) = (self.wanted.map(content), self.current.map(content));
+        let wanted = self.wanted.map(content);
+        let current = self.current.map(content);
         let lease_of = |content: Option<Content<'_>>| content.map(|it| it.lease).filter(|it| *it != LeaseId::NONE);
         let leases = || lease_of(wanted).into_iter().chain(lease_of(current));
         let action = if wanted == current {

@@ -45,7 +45,8 @@ impl Cluster {
     }
 
     fn plan(&mut self, scope: Scope) -> Result<Bytes, ReplyError> {
-        let (mut planner, mut steps) = (Planner::new(Keys::ALL, scope), Vec::new());
+        let mut planner = Planner::new(Keys::ALL, scope);
+        let mut steps = Vec::new();
         while let Some(request) = planner.request() {
             let reply = self.send_request(Access::Read, &request);
             steps.extend(planner.on_reply(self.0.revision(), &reply)?);
@@ -116,7 +117,8 @@ fn writes_of_the_undo_itself_are_no_conflicts_after_a_lost_or_brief_reply() {
         let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; delete b; put c 2"]);
         let mut applier = Applier::new(&cluster.plan(revisions(3, 3)).unwrap());
         cluster.run(&["put b 3"]);
-        let (reply, mut brief) = (cluster.send_request(Access::Write, &applier.request().unwrap().1), Vec::new());
+        let reply = cluster.send_request(Access::Write, &applier.request().unwrap().1);
+        let mut brief = Vec::new();
         if is_brief {
             cluster.0.write_reply_summary(&reply, &mut brief);
             applier.on_reply(Revision(5), &brief).unwrap();
@@ -160,7 +162,8 @@ fn a_plan_from_a_merge_with_another_store_equals_the_plan_from_the_history() {
     let mut cluster = source.clone();
     cluster.run(&["put a 2; put c 2; delete d; put e 2; put f 2; put g 2; delete m; put z 2", "lease revoke 8"]);
     let expected = cluster.plan(Scope { with_leases: true, ..revisions(3, 0) }).unwrap();
-    let (mut merge, mut steps) = (Merge::new(Keys::ALL, Revision(2), true), Vec::new());
+    let mut merge = Merge::new(Keys::ALL, Revision(2), true);
+    let mut steps = Vec::new();
     while let Some((side, request)) = merge.request() {
         let store = if side == Side::Source { &mut source } else { &mut cluster };
         let reply = store.send_request(Access::Read, &request);

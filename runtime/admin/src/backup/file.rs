@@ -61,7 +61,8 @@ pub struct Restored<S> {
 /// Whether the last bytes are the checksum of all others, as they are in a backup of any format.
 pub fn ends_with_checksum(mut input: impl Read) -> io::Result<bool> {
     const SHA256_BYTES: usize = 32;
-    let (mut checksum, mut tail) = (Checksum::default(), Vec::new());
+    let mut checksum = Checksum::default();
+    let mut tail = Vec::new();
     while input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut tail)? > 0 {
         checksum.add(tail.drain(..tail.len().saturating_sub(SHA256_BYTES)).as_slice());
     }
@@ -97,7 +98,8 @@ pub fn read<S: Service>(
         Some(source) if source.application != *ours => Ok(()),
         _ => restorer.feed(bytes).map_err(|_| ReadError::Corrupted),
     };
-    let (mut bytes, mut chunk) = (0, vec![0; CHUNK_BYTES]);
+    let mut bytes = 0;
+    let mut chunk = vec![0; CHUNK_BYTES];
     // Each block begins with its length. A length of 0 follows the last block.
     loop {
         let mut length = [0; 4];
@@ -117,7 +119,8 @@ pub fn read<S: Service>(
             unread_bytes -= chunk.len();
         }
     }
-    let (expected, mut trailer) = (checksum.end(), Vec::new());
+    let expected = checksum.end();
+    let mut trailer = Vec::new();
     input.take(expected.len() as u64 + 1).read_to_end(&mut trailer)?;
     if trailer.len() < expected.len() {
         return Err(ReadError::Io(ErrorKind::UnexpectedEof.into()));

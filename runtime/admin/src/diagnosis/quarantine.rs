@@ -62,7 +62,8 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
 
 /// Makes the member a member of the cluster of `other`, with a new disk.
 fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
-    let (member, id) = (subject.member, subject.status.node);
+    let member = subject.member;
+    let id = subject.status.node;
     let peer = subject.report.addresses.peer.as_deref().unwrap_or("HOST:PORT");
     let Some(start) = member.start.as_ref() else { return "let it join with an empty directory".into() };
     if start.has_etcd_flags() {
@@ -109,7 +110,8 @@ fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Handshake, 
     let etcdctl =
         format!("etcdctl --endpoints={}", quoted(other.addresses.client_urls.first().map_or("URL", String::as_str)));
     let remove = old_id(other).map(|id| format!("{etcdctl} member remove {:x}", iosdb_server::member_id(id)));
-    let (name, urls) = (quoted(own.name.as_deref().unwrap_or("NAME")), quoted(&own.peer_urls.join(",")));
+    let name = quoted(own.name.as_deref().unwrap_or("NAME"));
+    let urls = quoted(&own.peer_urls.join(","));
     let add = format!("{etcdctl} member add {name} --peer-urls={urls}");
     let empty = match member.quarantine() {
         Some(Quarantine::ClusterConflict(_)) => String::new(),

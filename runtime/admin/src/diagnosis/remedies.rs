@@ -120,7 +120,8 @@ pub(super) fn learner(subject: &Subject<'_>) -> Hint {
     // Only a leader can make the member a voter.
     if subject.status.leader.is_none() {
         // With TLS, a cluster gives no link to a host that it does not expect.
-        let (id, leader) = (subject.status.node, crate::members::leader(subject.members));
+        let id = subject.status.node;
+        let leader = crate::members::leader(subject.members);
         let leader = leader.filter(|leader| leader.status().is_some_and(|status| !status.members.contains(&id)));
         let Some((leader, peer)) = leader.zip(subject.report.addresses.peer.as_ref()) else {
             return no_leader(subject);
@@ -193,8 +194,8 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Hint {
     // Indexing cannot fail: this condition is raised only if the report has both the configured and the recorded
     // address.
     let node = subject.status.node;
-    let (configured, recorded) =
-        (&subject.report.member_startup_options[&node].client, &subject.report.client_addresses[&node]);
+    let configured = &subject.report.member_startup_options[&node].client;
+    let recorded = &subject.report.client_addresses[&node];
     let text = format!(
         "if that is a mistake, write {recorded} into {}, and restart the member; if it has moved, tell the cluster \
          (with --peer, if that address has changed too)",
@@ -264,7 +265,8 @@ pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Hint {
 }
 
 pub(super) fn file_limit_low(subject: &Subject<'_>) -> Hint {
-    let (needed, file) = (subject.report.host.files.used, subject.config_file());
+    let needed = subject.report.host.files.used;
+    let file = subject.config_file();
     let how = subject.service().map_or("`ulimit -Hn`".to_owned(), |(_, unit)| format!("LimitNOFILE of {unit}"));
     restart_changed(subject, &format!("raise the hard limit to {needed} ({how}), or lower `clients_max` in {file}"))
 }

@@ -56,7 +56,8 @@ fn a_member_that_catches_up_does_not_report_an_overdue_backup() {
     let with_lag = |lag| {
         move |report: &mut Report| {
             report.usage.backup = Some(LastBackup { time: UnixTime(1), overdue_at: Some(UnixTime(2)) });
-            (report.lag, report.status.time_of_day) = (Some(lag), UnixTime(3));
+            report.lag = Some(lag);
+            report.status.time_of_day = UnixTime(3);
         }
     };
     check(false, "a backup is overdue", with_lag(0));
@@ -79,8 +80,9 @@ fn every_diagnostic_with_a_command_has_a_case_on_packaged_hosts() {
     let list = script.split_once("without_command=(").unwrap().1.split_once(')').unwrap().0;
     let mut members = [member(0, |_| ()), member(1, |_| ())];
     let startup_options = &mut members[1].start.as_mut().unwrap().startup_options;
-    (startup_options.start, startup_options.config, startup_options.data) =
-        (package::RESTART.into(), package::CONFIG.into(), package::DATA.into());
+    startup_options.start = package::RESTART.into();
+    startup_options.config = package::CONFIG.into();
+    startup_options.data = package::DATA.into();
     let report = members[1].response.as_ref().unwrap();
     let subject = Subject { position: 1, member: &members[1], report, status: &report.status, members: &members };
     let has_case = |check: &&Check| script.contains(&format!("\ncase_{}() {{", check.name()));
@@ -217,7 +219,9 @@ fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_hint_for_ios_serve() {
         ("", StartupOptions::ETCD_FLAGS, "`etcdctl member add`"),
     ] {
         let mut members = [member(0, |report| report.status.reachable = vec![NodeId(0)]), silent(1)];
-        let (start, config, client) = (start.into(), config.into(), "ios-1.ios-members.db.svc:8080".into());
+        let start = start.into();
+        let config = config.into();
+        let client = "ios-1.ios-members.db.svc:8080".into();
         let startup_options = StartupOptions { start, config, client, ..StartupOptions::default() };
         members[1].start = Some(StartInfo { startup_options, is_local: false, is_blank: false });
         let advice = diagnostics_for(&members).remove(0).1;
@@ -236,22 +240,26 @@ fn a_full_quota_is_one_diagnostic() {
 fn every_current_problem_comes_with_hint() {
     check(true, "another cluster than n0", |report| report.status.cluster = Some(ClusterId(8)));
     check(true, "waiting until all 2 members have been up once; missing: n0", |report| {
-        (report.status.cluster, report.status.reachable) = (None, vec![NodeId(1)]);
+        report.status.cluster = None;
+        report.status.reachable = vec![NodeId(1)];
     });
     check(true, "it knows no leader, although", |report| report.status.leader = None);
     check(true, "no link to n0: start the stopped members", |report| {
-        (report.status.leader, report.status.reachable) = (None, vec![NodeId(1)]);
+        report.status.leader = None;
+        report.status.reachable = vec![NodeId(1)];
     });
     check(true, "ios member replace 1 --timeout 10m --endpoints", |report| report.status.role = ReportedRole::Learner);
     check(true, "lost records", |report| {
-        (report.status.log_incomplete, report.scrub.unrepaired) = (true, Some("log".into()));
+        report.status.log_incomplete = true;
+        report.scrub.unrepaired = Some("log".into());
     });
     check(true, "lost records", |report| report.status.log_incomplete = true);
     check(true, "until the repair is complete", |report| report.status.unknown = 1);
     check(true, "it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
     check(false, "900 of at most 1000 requests", |report| report.queued = Utilization { used: 900, limit: 1000 });
     check(true, "it is in view 0.n1, while n0 leads view 1.n0", |report| {
-        (report.status.view, report.status.leader) = (View { round: 0, node: NodeId(1) }, Some(NodeId(1)));
+        report.status.view = View { round: 0, node: NodeId(1) };
+        report.status.leader = Some(NodeId(1));
     });
 }
 
@@ -259,7 +267,9 @@ fn every_current_problem_comes_with_hint() {
 fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked() {
     for (lost_records, is_linked) in [(true, true), (true, false), (false, true), (false, false)] {
         let diagnostics = diagnostics_after_change(|report| {
-            (report.status.log_incomplete, report.lag, report.status.leader) = (lost_records, None, None);
+            report.status.log_incomplete = lost_records;
+            report.lag = None;
+            report.status.leader = None;
             report.status.reachable.retain(|node| is_linked || *node == NodeId(1));
         });
         let mentions = |command| diagnostics.iter().any(|(_, text)| text.contains(command));
@@ -269,17 +279,29 @@ fn lost_data_without_a_leader_points_to_recovery_only_if_all_members_are_linked(
 
 #[test]
 fn a_new_disk_without_a_leader_points_to_recovery_and_not_to_the_network() {
-    let voter = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![NodeId(0)]));
-    let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, ReportedRole::Learner));
+    let voter = member(0, |report| {
+        report.status.leader = None;
+        report.status.reachable = vec![NodeId(0)];
+    });
+    let new_disk = member(1, |report| {
+        report.status.leader = None;
+        report.status.role = ReportedRole::Learner;
+    });
     let advice: Vec<_> = diagnose(&[voter, new_disk]).iter().map(all_steps).collect();
     assert!(advice.len() == 2 && advice.iter().all(|advice| advice.contains("ios recover")), "{advice:?}");
 }
 
 #[test]
 fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned() {
-    let partitioned = member(0, |report| (report.status.leader, report.status.reachable) = (None, vec![]));
+    let partitioned = member(0, |report| {
+        report.status.leader = None;
+        report.status.reachable = vec![];
+    });
     for voter in [silent(0), partitioned] {
-        let new_disk = member(1, |report| (report.status.leader, report.status.role) = (None, ReportedRole::Learner));
+        let new_disk = member(1, |report| {
+            report.status.leader = None;
+            report.status.role = ReportedRole::Learner;
+        });
         let diagnostics = diagnose(&[voter, new_disk]);
         assert!(diagnostics.iter().all(|diagnostic| !all_steps(diagnostic).contains("ios recover")), "{diagnostics:?}");
     }
@@ -288,7 +310,9 @@ fn no_recovery_is_advised_for_a_new_disk_while_a_voter_hangs_or_is_partitioned()
 #[test]
 fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_completed_it() {
     let waiting = |Report { status, .. }: &mut Report| {
-        (status.role, status.view, status.leader) = (ReportedRole::Bootstrapping, View::ZERO, None);
+        status.role = ReportedRole::Bootstrapping;
+        status.view = View::ZERO;
+        status.leader = None;
     };
     for (other, is_stuck) in [(silent(0), true), (member(0, |_| ()), false)] {
         let diagnostics = diagnose(&[other, member(1, waiting)]);
@@ -300,8 +324,14 @@ fn a_bootstrap_that_lacks_a_disk_points_to_recovery_unless_another_member_has_co
 
 #[test]
 fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
-    let read_only = member(0, |report| (report.host.storage, report.status.leader) = (Storage::ReadOnly, None));
-    let corrupted = member(1, |report| (report.lag, report.status.leader) = (None, None));
+    let read_only = member(0, |report| {
+        report.host.storage = Storage::ReadOnly;
+        report.status.leader = None;
+    });
+    let corrupted = member(1, |report| {
+        report.lag = None;
+        report.status.leader = None;
+    });
     let advice: Vec<_> = diagnose(&[read_only, corrupted]).iter().map(all_steps).collect();
     let mentions = |text| advice.iter().any(|advice| advice.contains(text));
     assert!(mentions("problems of the disks first") && !mentions("ios recover"), "{advice:?}");
@@ -398,7 +428,8 @@ fn hint_for_a_stopped_member_has_its_original_start_command() {
     assert!(blank.ends_with(&format!("{command} --join 127.0.0.1:8080 --replace")), "{blank}");
     let service = hint_after(|member| {
         let start = member.start.as_mut().unwrap();
-        (start.is_blank, start.startup_options.start) = (true, "systemctl restart ios".to_owned());
+        start.is_blank = true;
+        start.startup_options.start = "systemctl restart ios".to_owned();
     });
     assert!(
         service.contains(": systemctl restart ios; ios member replace 1 --timeout 10m --endpoints 127.0.0.1:8081"),
@@ -411,7 +442,10 @@ fn hint_for_a_stopped_member_has_its_original_start_command() {
 
 #[test]
 fn hint_for_a_member_missing_during_bootstrap_is_to_run_init() {
-    let bootstrap = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
+    let bootstrap = |report: &mut Report| {
+        report.status.reachable = vec![NodeId(0)];
+        report.status.cluster = None;
+    };
     let mut members = [member(0, bootstrap), silent(1)];
     members[1].start = None;
     let advice = all_steps(diagnose(&members).iter().find(|diagnostic| diagnostic.member == Some(1)).unwrap());
@@ -486,7 +520,8 @@ fn a_loopback_address_is_reported_as_the_cause_of_missing_links() {
     check(false, "listen_peer = \"0.0.0.0:8090\"", loopback);
     check(true, "on 127.0.1.1:8090, a loopback address", |report| {
         loopback(report);
-        (report.status.cluster, report.status.reachable) = (None, vec![NodeId(1)]);
+        report.status.cluster = None;
+        report.status.reachable = vec![NodeId(1)];
     });
 }
 

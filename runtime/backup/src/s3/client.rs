@@ -89,8 +89,11 @@ impl Client {
     /// region. Fails unless the HTTP status means success.
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
     pub fn send<'b>(&self, sign: impl Fn(&Bucket, Option<&Credentials>) -> Signed<'b>) -> io::Result<Response<Body>> {
-        let (network, lock) = (&self.settings.network, || self.server.lock().unwrap_or_else(PoisonError::into_inner));
-        let (mut delays, mut may_move, mut may_renew) = (RETRY_DELAYS.into_iter(), true, true);
+        let network = &self.settings.network;
+        let lock = || self.server.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delays = RETRY_DELAYS.into_iter();
+        let mut may_move = true;
+        let mut may_renew = true;
         loop {
             let key = credentials::current(network).map_err(io::Error::other)?;
             let (bucket, agent) = lock().clone();
@@ -150,9 +153,11 @@ impl Rejection {
     }
 
     fn explain(&self, bucket: &Bucket, key: &Key) -> io::Error {
-        let (Self { status, code, message, .. }, url) = (self, bucket.base_url());
+        let Self { status, code, message, .. } = self;
+        let url = bucket.base_url();
         let is_about_time = code == "RequestTimeTooSkewed" || message.starts_with("Request has expired");
-        let (mut kind, mut advice) = (io::ErrorKind::Other, String::new());
+        let mut kind = io::ErrorKind::Other;
+        let mut advice = String::new();
         if code == "NoSuchBucket" {
             advice = format!(". There is no bucket {} at {url}. Create it, or correct its name", bucket.name());
         } else if is_about_time || message.starts_with("Request is not") {

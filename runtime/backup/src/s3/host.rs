@@ -116,7 +116,8 @@ impl CommandExecute for Programs {
 /// The program's own errors go to our standard error. Our standard input may carry a key, so it does not get that.
 fn execute(command: &mut Command) -> io::Result<CommandOutput> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-    let (pipe, (sender, receiver)) = (child.stdout.take().expect("the output is piped"), mpsc::channel());
+    let pipe = child.stdout.take().expect("the output is piped");
+    let (sender, receiver) = mpsc::channel();
     let id = Pid::from_child(&child);
     thread::Builder::new().name("credentials".to_owned()).spawn(move || {
         let mut output = Vec::new();

@@ -61,7 +61,10 @@ impl S3Path {
 
     /// The names of the objects in this directory.
     pub fn list(&self) -> io::Result<Vec<String>> {
-        let (client, prefix, mut names, mut token) = (&self.client, self.join("").key, Vec::new(), None::<String>);
+        let client = &self.client;
+        let prefix = self.join("").key;
+        let mut names = Vec::new();
+        let mut token = None::<String>;
         loop {
             let response = client.send(|bucket, credentials| {
                 let mut action = bucket.list_objects_v2(credentials);

@@ -44,7 +44,8 @@ impl Election {
     /// under the election's name.
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
         let name = &self.0.target.name[..];
-        let (prefix, mut end) = ([name, b"/"].concat(), Vec::new());
+        let prefix = [name, b"/"].concat();
+        let mut end = Vec::new();
         let order = Order { by: SortBy::Created, descending: false };
         let oldest = Range { order, limit: 1, ..Range::new(Keys::with_prefix(&prefix, b"", &mut end)) };
         let leader = self.0.store.call(Operation::Range(oldest), |_, outcome| match outcome {

@@ -251,7 +251,10 @@ impl Reporter {
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.0.update(|progress| (progress.holding, progress.proclamation) = (None, None));
+        self.0.update(|progress| {
+            progress.holding = None;
+            progress.proclamation = None;
+        });
     }
 }
 
@@ -289,21 +292,32 @@ impl Progress {
                 self.blocked_by = Some(WhyNotObtained::Busy { predecessor: predecessor.to_vec() })
             }
             Report::Retrying { why } => self.blocked_by = Some(WhyNotObtained::RequestsFailed(why)),
-            Report::Held(holding) => (self.holding, self.is_at_risk) = (Some(holding), false),
-            Report::Unconfirmed(holding) => (self.holding, self.is_at_risk) = (Some(holding), true),
+            Report::Held(holding) => {
+                self.holding = Some(holding);
+                self.is_at_risk = false;
+            }
+            Report::Unconfirmed(holding) => {
+                self.holding = Some(holding);
+                self.is_at_risk = true;
+            }
             Report::Proclaimed { revision } => self.finish_proclamation(Ok(revision)),
             Report::NotProclaimed { why } => {
                 self.finish_proclamation(Err(StoreError::NotDone(WhyNotDone::Refused(why))))
             }
             Report::Leader(leader) => self.leader = Some(leader),
-            Report::Ended(end) => (self.holding, self.proclamation, self.end) = (None, None, Some(end)),
+            Report::Ended(end) => {
+                self.holding = None;
+                self.proclamation = None;
+                self.end = Some(end);
+            }
         }
     }
 
     fn finish_proclamation(&mut self, outcome: Result<Revision, StoreError>) {
         let Some(Proclamation { value, result }) = self.proclamation.take() else { return };
         if let Ok(revision) = outcome {
-            (self.value, self.proclaimed_revision) = (value, Some(revision));
+            self.value = value;
+            self.proclaimed_revision = Some(revision);
         }
         result.update(|result| *result = Some(outcome));
     }

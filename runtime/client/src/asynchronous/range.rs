@@ -83,7 +83,8 @@ impl Range {
     }
 
     pub(super) async fn keys_of(self, lease: iosdb_core::LeaseId) -> Result<Vec<Vec<u8>>, StoreError> {
-        let (mut keys, key_of) = (Vec::new(), |(key, value): Entry| (value.metadata().lease == lease).then_some(key));
+        let mut keys = Vec::new();
+        let key_of = |(key, value): Entry| (value.metadata().lease == lease).then_some(key);
         self.read_pages(Part::Keys, |page| keys.extend(page.entries.into_iter().filter_map(key_of))).await?;
         Ok(keys)
     }
@@ -93,7 +94,8 @@ impl Range {
     pub async fn history(self) -> Result<Vec<PastChange>, StoreError> {
         let last = if self.at == Revision(0) { Revision(u64::MAX) } else { self.at };
         let query = ChangeQuery { last, limit: self.limit, newest_first: true, ..ChangeQuery::new(self.bounds()) };
-        let (mut pages, mut changes) = (self.store.changes(query), Vec::new());
+        let mut pages = self.store.changes(query);
+        let mut changes = Vec::new();
         while let Some(page) = pages.next().await {
             changes.extend(page?.changes);
         }
@@ -208,8 +210,10 @@ impl HistoryPages<'_> {
         let query = self.next.take()?;
         Some(answer.and_then(|answer| {
             let OperationReply::Changes(page) = answer.outcome()? else { return Err(StoreError::UnexpectedReply) };
-            let (changes, cursor): (Vec<_>, _) = (page.changes.items().map(PastChange::of).collect(), page.cursor);
-            let (last, limit) = (query.last.min(answer.revision), query.limit.saturating_sub(changes.len() as u32));
+            let changes: Vec<_> = page.changes.items().map(PastChange::of).collect();
+            let cursor = page.cursor;
+            let last = query.last.min(answer.revision);
+            let limit = query.limit.saturating_sub(changes.len() as u32);
             self.next = (cursor.is_some() && limit > 0).then_some(ChangeQuery { last, limit, cursor, ..query });
             Ok(HistoryPage { changes, last, oldest: page.oldest, more: cursor.is_some() })
         }))
@@ -231,7 +235,8 @@ mod tests {
             deleted_in(&EncodedReply { revision: Revision(0), reply: reply.to_vec().into() }, 1000).unwrap()
         };
         let mut execute = |operation: Operation<'_>| {
-            let (mut reply, mut brief) = (Vec::new(), Vec::new());
+            let mut reply = Vec::new();
+            let mut brief = Vec::new();
             let context =
                 ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
             store.apply(&context, &encode_list(&[operation]), &mut reply);

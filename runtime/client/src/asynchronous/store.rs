@@ -299,7 +299,8 @@ impl Store {
 
     /// The ids of all leases, in ascending order.
     pub async fn leases(&self) -> Result<Vec<LeaseId>, StoreError> {
-        let (mut ids, mut next) = (Vec::new(), Some(LeaseId::NONE));
+        let mut ids = Vec::new();
+        let mut next = Some(LeaseId::NONE);
         while let Some(from) = next {
             let answer = self.send(encode_list(&[Operation::Leases { from }])).await?;
             let OperationReply::Leases { leases, more } = answer.outcome()? else {

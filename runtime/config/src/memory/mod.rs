@@ -77,11 +77,14 @@ impl ClusterFile {
     }
 
     fn claims(&self) -> Uses<Demand> {
-        let (options, default, limits) = (&self.options, Options::default(), Limits::DEFAULT);
+        let options = &self.options;
+        let default = Options::default();
+        let limits = Limits::DEFAULT;
         let claim = |share, min: u64, max: usize, unit_bytes| Demand::new(share, min..=max as u64, unit_bytes);
         let exactly = |units, unit_bytes| Demand::new(Table(0), units..=units, unit_bytes);
         let changed = |value: usize, default: usize| (value != default).then_some(value as u64);
-        let (message, usual_message) = (self.limits.message_bytes(), ClientLimits::default().message_bytes());
+        let message = self.limits.message_bytes();
+        let usual_message = ClientLimits::default().message_bytes();
         let batch = message.max(options.max_batch_bytes) as u64;
         // A single member may get peers later.
         let peers = self.members.len().max(3) as u64 - 1;
@@ -191,7 +194,8 @@ mod tests {
                 let Reservations { options, clients, store } =
                     reservations(&format!("memory = \"{mebibytes}MiB\"\n{setting}")).unwrap();
                 options.check().unwrap();
-                let (limits, capacity) = (options.limits, options.capacity.unwrap());
+                let limits = options.limits;
+                let capacity = options.capacity.unwrap();
                 assert!(Capacity::service_bytes_for(capacity.quota_bytes) <= capacity.service_bytes);
                 let queues = limits.queue_bytes + 2 * limits.ready_read_bytes + 2560 * options.reads_max;
                 let log = 2 * limits.log_memory_bytes + limits.disk_backlog_bytes + 3 * options.link_bytes;
@@ -210,9 +214,11 @@ mod tests {
         let row = |container: u64| {
             let Reservations { options, clients, store } =
                 reservations(&format!("memory = {}", container * MIB / 8 * 7)).unwrap();
-            let (quota, sessions) = (store.quota_bytes / MIB, options.capacity.unwrap().sessions);
-            let (connections, buffers, watches) =
-                (clients.connections, clients.memory >> 20, options.watch_memory >> 20);
+            let quota = store.quota_bytes / MIB;
+            let sessions = options.capacity.unwrap().sessions;
+            let connections = clients.connections;
+            let buffers = clients.memory >> 20;
+            let watches = options.watch_memory >> 20;
             format!("| {container} MiB | {quota} MiB | {connections} | {buffers} MiB | {sessions} | {watches} MiB |\n")
         };
         let rows = [256, 2048, 8192, 32_768].map(row).concat();

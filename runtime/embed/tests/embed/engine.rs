@@ -45,7 +45,8 @@ fn health_and_metrics_follow_the_quorum() {
 fn http_gets_an_explanation() {
     let site = Site::new(1, "");
     let _member = site.start::<Bank>(0, Start::Bootstrap).unwrap();
-    let (mut socket, mut response) = (TcpStream::connect(&site.config.file.members[0].client).unwrap(), String::new());
+    let mut socket = TcpStream::connect(&site.config.file.members[0].client).unwrap();
+    let mut response = String::new();
     socket.write_all(b"GET /health HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
     socket.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 501 ") && response.contains("only the native protocol"), "{response}");
@@ -83,7 +84,8 @@ fn a_backup_replaces_only_a_backup_and_corruption_is_found() {
         member.backup(site.path("backup")).unwrap();
     }
     assert_eq!(fs::read_dir(site.path("")).unwrap().count(), 3, "no temporary file remains");
-    let (copy, bytes) = (Site::new(1, ""), fs::read(site.path("backup")).unwrap());
+    let copy = Site::new(1, "");
+    let bytes = fs::read(site.path("backup")).unwrap();
     fs::write(site.path("short"), &bytes[..bytes.len() - 20]).unwrap();
     assert_fails(copy.start::<Bank>(0, Start::Restore(site.path("short"))), "cannot be read to its end");
     assert_fails(copy.start::<Bank>(0, Start::Restore(site.path("ios.toml"))), "is not a backup");

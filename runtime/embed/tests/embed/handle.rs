@@ -25,7 +25,8 @@ fn issue_certificates(site: &Site) {
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         write(".ca".into(), authority.pem());
         for member in &site.config.file.members {
-            let (host, key) = (member.peer.split(':').next().unwrap(), KeyPair::generate().unwrap());
+            let host = member.peer.split(':').next().unwrap();
+            let key = KeyPair::generate().unwrap();
             let mut params = CertificateParams::new([host.to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, host);
             write(format!("{}.crt", member.id.0), params.signed_by(&key, &authority).unwrap().pem());
@@ -49,7 +50,8 @@ fn a_follower_with_tls_proposes_reads_backs_up_and_removes_the_leader() {
     members[2] = site.start(2, Start::Join).unwrap();
 
     let leader = members[2].leaders().flatten().next().unwrap();
-    let (old, follower) = (&members[usize::from(leader.0)], &members[usize::from(leader.0 + 1) % 3]);
+    let old = &members[usize::from(leader.0)];
+    let follower = &members[usize::from(leader.0 + 1) % 3];
     thread::scope(|scope| (0..20).for_each(|_| _ = scope.spawn(|| follower.propose(transfer(1, 2, 1)).unwrap())));
     assert_eq!(follower.query(2).unwrap(), 130);
     fs::write(site.path("backup.7.part"), "of a killed process").unwrap();

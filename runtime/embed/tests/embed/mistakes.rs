@@ -56,7 +56,8 @@ fn a_changed_type_stops_the_member_and_harms_no_data() {
     assert_fails(site.start::<Bank>(0, Start::Restart), "another `NAME` than \"bank\"");
     assert_eq!(site.start::<Extended>(0, Start::Restart).unwrap().propose("b".into()).unwrap(), "ab");
 
-    let (copy, restore) = (Site::new(1, ""), Start::Restore(site.path("backup")));
+    let copy = Site::new(1, "");
+    let restore = Start::Restore(site.path("backup"));
     assert_fails(copy.start::<Renamed>(0, restore.clone()), "unknown field `text`");
     assert_fails(copy.start::<Bank>(0, restore.clone()), "runs the service notes; this program runs bank");
     assert_eq!(copy.start::<Extended>(0, restore).unwrap().propose("c".into()).unwrap(), "ac");
@@ -168,7 +169,8 @@ fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
     }
     type Values = (BTreeMap<(u8, char), u128>, i128, f64, Option<()>, Result<(), String>, HashMap<String, u32>, Tagged);
     machine!(Empty {}, |_, _: ()| "");
-    let (map, hashed) = ([((1, 'ü'), u128::MAX)].into(), (0..300).map(|it| ("k".repeat(it), 0x6161_6161)).collect());
+    let map = [((1, 'ü'), u128::MAX)].into();
+    let hashed = (0..300).map(|it| ("k".repeat(it), 0x6161_6161)).collect();
     let values: Values = (map, i128::MIN, 0.1, Some(()), Ok(()), hashed, Tagged::One { number: -1 });
     let mut bytes = Vec::new();
     encode(&(&values, Notes { text: "a".into() }), &mut bytes).unwrap();
@@ -215,10 +217,12 @@ fn a_state_that_holds_the_deepest_command_loads() {
 #[test]
 fn malformed_requests_are_rejected() {
     machine!(Forest {}, |_, _: Tree| "");
-    let (service, valid) = (Typed::new(Forest {}), iosdb_typed::Request::<Forest>::Command(Tree(vec![])));
+    let service = Typed::new(Forest {});
+    let valid = iosdb_typed::Request::<Forest>::Command(Tree(vec![]));
     let valid = valid.encode().unwrap();
     assert!(service.check(Access::Write, &valid).is_ok() && service.check(Access::Read, &valid).is_err());
-    let (too_deep, too_long) = ([0x81; 100_000], [0x9b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]);
+    let too_deep = [0x81; 100_000];
+    let too_long = [0x9b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
     for value in [&[][..], &[0x80, 0], &too_deep, &too_long] {
         assert!(service.check(Access::Write, &[&valid[..5], value].concat()).is_err());
     }

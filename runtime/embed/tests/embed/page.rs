@@ -27,7 +27,8 @@ fn block(text: &str) -> &'static str {
 
 #[test]
 fn the_page_shows_the_bank_and_it_is_short() {
-    let (bank, simulation) = (block("fn main"), block("#[test]"));
+    let bank = block("fn main");
+    let simulation = block("#[test]");
     assert_eq!(bank, include_str!("../../../../examples/bank/src/main.rs"));
     assert_eq!(simulation, include_str!("../../../../examples/bank/src/simulation.rs"));
     assert_eq!(block("[[member]]"), include_str!("../../../../examples/bank/ios.toml"));
@@ -89,7 +90,8 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
 
     let leader = usize::from(eventually(|| client.members().ok()?.leader).0);
     let disk = || client.members().unwrap().voters[&NodeId(leader as u8)].nonce;
-    let (old_disk, other) = (disk(), (leader + 1) % 3);
+    let old_disk = disk();
+    let other = (leader + 1) % 3;
     members[leader] = None;
     assert_eq!(send_request(&mut members[other], "1 2 5"), "balance 65");
 
@@ -183,7 +185,8 @@ fn the_simulator_shrinks_the_bug_to_one_typed_command() {
 
 #[test]
 fn scenarios_have_typed_commands_and_replies() {
-    let (simulation, text) = (simulation(4), block("expect \"Ok"));
+    let simulation = simulation(4);
+    let text = block("expect \"Ok");
     assert_eq!(simulation.run(&text.parse().unwrap()).violation, None);
     for (right, wrong, error) in [
         ("Ok 70", "Ok 71", "the answer is \"Ok 70\""),

@@ -142,7 +142,8 @@ fn operate(site: &Site, members: &mut [Option<Process>; 3], await_progress: impl
 fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_raised() {
     match env::var(MEMBER_VARIABLE).as_deref() {
         Ok("second") => {
-            let (id, config) = (env::args().nth(1).unwrap().parse().unwrap(), Config::load("ios.toml").unwrap());
+            let id = env::args().nth(1).unwrap().parse().unwrap();
+            let config = Config::load("ios.toml").unwrap();
             return Member::<Second>::start(&config, id, format!("n{id}"), Start::Restart).unwrap().wait().unwrap();
         }
         Ok(_) => return queue::run().unwrap(),
@@ -150,10 +151,12 @@ fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_
     }
     let site = Site::new(3, "");
     let mut members = [0, 1, 2].map(|id| Some(Process::start(&site, id, "bootstrap")));
-    let (client, is_running, done) =
-        (Client::<Queue>::new(&site.config).unwrap(), AtomicBool::new(true), AtomicUsize::new(0));
+    let client = Client::<Queue>::new(&site.config).unwrap();
+    let is_running = AtomicBool::new(true);
+    let done = AtomicUsize::new(0);
     let rounds = || {
-        let (mut pushed, mut acknowledged) = (Vec::new(), Vec::new());
+        let mut pushed = Vec::new();
+        let mut acknowledged = Vec::new();
         while is_running.load(Relaxed) {
             let Reply::Pushed(id) = client.propose(queue::Command::Push(" job".into())).unwrap() else { panic!() };
             pushed.push(id);
@@ -163,7 +166,8 @@ fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_
         (pushed, acknowledged)
     };
     let (pushed, acknowledged): (Vec<_>, Vec<_>) = thread::scope(|scope| {
-        let (load, threads) = (Load(&is_running), [(); 4].map(|()| scope.spawn(rounds)));
+        let load = Load(&is_running);
+        let threads = [(); 4].map(|()| scope.spawn(rounds));
         operate(&site, &mut members, || {
             let goal = done.load(Relaxed) + 30;
             eventually(|| (done.load(Relaxed) >= goal).then_some(()));
@@ -171,7 +175,8 @@ fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_
         drop(load);
         threads.into_iter().map(|thread| thread.join().unwrap()).unzip()
     });
-    let (mut pushed, mut acknowledged) = (pushed.concat(), acknowledged.concat());
+    let mut pushed = pushed.concat();
+    let mut acknowledged = acknowledged.concat();
     eventually(|| {
         acknowledged.extend(std::iter::from_fn(|| work(&client)));
         (acknowledged.len() >= pushed.len()).then_some(())
@@ -206,7 +211,8 @@ fn restarts_backups_and_takeovers_keep_the_version() {
     assert_fails(site.start::<Queue>(0, Start::Takeover), "The data is intact");
     assert_eq!(version(&site.start(0, Start::Takeover).unwrap()), 2);
 
-    let (copy, restore) = (Site::new(1, ""), Start::Restore(site.path("after")));
+    let copy = Site::new(1, "");
+    let restore = Start::Restore(site.path("after"));
     assert_fails(copy.start::<Queue>(0, restore.clone()), "has only version 1");
     assert_eq!(version(&copy.start(0, restore).unwrap()), 2);
     let back = Site::new(1, "");
@@ -307,7 +313,8 @@ fn the_leader_admits_what_the_old_version_can_read_without_a_loss() {
         Blue,
     }
     let leader = Typed::<Sink<New>>::default();
-    let (old, new) = (Typed::<Sink<Old>>::default().program(), leader.program());
+    let old = Typed::<Sink<Old>>::default().program();
+    let new = leader.program();
     let binaries = BTreeMap::from([(NodeId(0), new.as_ref()), (NodeId(1), old.as_ref())]);
     for (command, missing) in [
         (New::Clear, Some("`Clear`")),
@@ -405,7 +412,8 @@ fn a_scenario_upgrades_members_and_an_old_one_is_rejected() {
     let text = "upgrade n0\nupgrade n1\ncrash all for=10ms\nwait 2s\nc0 propose raise_version 2 expect not-done
         upgrade n2\nstop n2 for=10ms\nwait 2s\ncrash n2\nc0 propose raise_version 2 expect raised
         downgrade n2\nrestart n2\nwait 2s\ncrash n0\nc0 propose Pause true expect Done";
-    let (simulation, scenario) = (upgrade::<NONE>(), text.parse().unwrap());
+    let simulation = upgrade::<NONE>();
+    let scenario = text.parse().unwrap();
     assert_eq!(simulation.run(&scenario).violation, None);
     let story = simulation.explain(&scenario);
     assert!(story.contains("which this program lacks"), "{story}");

@@ -96,14 +96,16 @@ impl StateMachine for Metronome {
     }
 
     fn expire(&mut self, context: &Context) {
-        (self.beats, self.next) = (self.beats + 1, self.next.map(|(_, period)| (context.time + period, period)));
+        self.beats = self.beats + 1;
+        self.next = self.next.map(|(_, period)| (context.time + period, period));
     }
 }
 
 #[test]
 fn the_simulator_accepts_a_deadline_that_never_ends_and_names_one_that_does_not_advance() {
     let simulation = |period| {
-        let (mut beats, mut time) = (0, Time::ZERO);
+        let mut beats = 0;
+        let mut time = Time::ZERO;
         let client = move |random: &mut Random, news: News<Metronome>| {
             beats = news.answers.iter().fold(beats, |most, (_, answer)| most.max(*answer));
             assert!(std::mem::replace(&mut time, news.time) <= time && time > Time::ZERO);
@@ -144,7 +146,8 @@ fn waits_and_claims_outlast_a_failover_and_a_restore() {
     let outsider = Client::<Queue>::new(&site.config).unwrap();
     assert_eq!(outsider.query_until((), Duration::from_millis(50), |ready| *ready > 0).unwrap(), None);
     let leader = usize::from(members[0].leaders().flatten().next().unwrap().0);
-    let (old, other) = (&members[leader], &members[(leader + 1) % 3]);
+    let old = &members[leader];
+    let other = &members[(leader + 1) % 3];
     let [at_old, rest @ ..] = [old, other, &outsider].map(|client: &Client<Queue>| await_job(client.clone()));
     old.stop().unwrap();
     assert_fails(at_old.join().unwrap(), "this member has stopped");
@@ -175,9 +178,11 @@ fn a_change_just_after_a_response_wakes_its_waiter_and_many_others() {
     let push = || member.propose(Command::Push("job".into())).is_err();
     assert_eq!(member.query_until((), LONG, |ready| *ready > 0 || push()).unwrap(), Some(1));
 
-    let (tokio, (asked, has_requested)) = (tokio::runtime::Runtime::new().unwrap(), mpsc::channel());
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    let (asked, has_requested) = mpsc::channel();
     let wait = |_| {
-        let (client, asked) = (member.clone(), asked.clone());
+        let client = member.clone();
+        let asked = asked.clone();
         tokio.spawn(async move { client.query_until_async((), |ready| *ready > 1 || asked.send(()).is_err()).await })
     };
     let waiters: Vec<_> = (0..500).map(wait).collect();

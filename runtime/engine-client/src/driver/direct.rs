@@ -122,7 +122,8 @@ pub fn query_member(
 /// a bootstrap until the timeout. The error says which address belongs to which cluster, or why no node answers.
 pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Nanos) -> Result<ClusterId, Unreachable> {
     let mut clock = Clock::default();
-    let (deadline, mut attempt) = (clock.now() + timeout, timeout.min(FIRST_TIMEOUT));
+    let deadline = clock.now() + timeout;
+    let mut attempt = timeout.min(FIRST_TIMEOUT);
     loop {
         let NotFound { why, awaits_bootstrap } = match find_cluster_once(addresses, tls.cloned(), attempt) {
             Ok(cluster) => return Ok(cluster),
@@ -149,8 +150,9 @@ struct NotFound {
 }
 
 fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Nanos) -> Result<ClusterId, NotFound> {
-    let (mut choice, mut errors, mut awaits_bootstrap) =
-        (ClusterChoice::new(addresses), MemberErrors::default(), false);
+    let mut choice = ClusterChoice::new(addresses);
+    let mut errors = MemberErrors::default();
+    let mut awaits_bootstrap = false;
     let identify = move |address: &str| {
         send_request(
             Target { address: address.into(), tls: tls.clone() },
@@ -275,8 +277,10 @@ impl DirectConnection {
     }
 
     fn read_response(&mut self) -> Result<ClientResponse, MemberError> {
-        let (mut reader, mut payloads) = (FrameReader::<ClientResponse>::default(), SmallPayloads::default());
-        let (mut scratch, mut decrypted) = ([0; 1 << 16], Vec::new());
+        let mut reader = FrameReader::<ClientResponse>::default();
+        let mut payloads = SmallPayloads::default();
+        let mut scratch = [0; 1 << 16];
+        let mut decrypted = Vec::new();
         loop {
             let read = self.read(&mut scratch)?;
             let mut bytes = &scratch[..read];

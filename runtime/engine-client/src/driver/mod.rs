@@ -482,7 +482,8 @@ impl Driver {
 
     /// Passes the collected inputs to the lanes and performs their outputs, until there are no more inputs.
     fn step(&mut self) {
-        let (mut inputs, mut out) = (std::mem::take(&mut self.slot_inputs), std::mem::take(&mut self.out));
+        let mut inputs = std::mem::take(&mut self.slot_inputs);
+        let mut out = std::mem::take(&mut self.out);
         while let Some(lane) = self.inputs.take(&mut inputs) {
             let client = &mut self.slots[lane].client;
             if let Some(cluster) = self.cluster {
@@ -499,7 +500,8 @@ impl Driver {
                 self.perform(now, lane, output);
             }
         }
-        (self.slot_inputs, self.out) = (inputs, out);
+        self.slot_inputs = inputs;
+        self.out = out;
     }
 
     fn perform(&mut self, now: Time, lane: usize, output: ClientOutput) {
@@ -580,7 +582,8 @@ impl Driver {
 
     /// Attaches a lane to an existing connection that accepts it. Returns false if there is none.
     fn try_attach_existing(&mut self, lane: usize, endpoint: EndpointId) -> bool {
-        let (group, address) = (lane % self.group_count, &self.slots[lane].addresses[endpoint.0]);
+        let group = lane % self.group_count;
+        let address = &self.slots[lane].addresses[endpoint.0];
         let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_slot(lane, group, address);
         let Some((key, connection)) = self.connections.iter_mut().find(fits) else { return false };
         connection.slots.insert(lane, endpoint);
@@ -592,14 +595,16 @@ impl Driver {
     }
 
     fn open_connection(&mut self, lane: usize, endpoint: EndpointId, addresses: Vec<SocketAddr>) {
-        let (mut untried, key) = (addresses.into_iter(), self.connections.next_key());
+        let mut untried = addresses.into_iter();
+        let key = self.connections.next_key();
         let stream = match self.connect(key, &self.slots[lane].addresses[endpoint.0], &mut untried) {
             Ok(stream) => stream,
             Err(error) => return self.fail_to_attach(lane, endpoint, error.into()),
         };
         let SessionSlot { addresses, connection_keys, .. } = &mut self.slots[lane];
         connection_keys[endpoint.0] = Some(key);
-        let (address, group) = (addresses[endpoint.0].clone(), lane % self.group_count);
+        let address = addresses[endpoint.0].clone();
+        let group = lane % self.group_count;
         self.connections.insert(SharedConnection::new(stream, address, untried, group, (lane, endpoint)));
     }
 
@@ -680,7 +685,9 @@ impl Driver {
             }
         }
         let SharedConnection { stream, slots, is_ready, has_unsent, last_notified_at, .. } = connection;
-        let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
+        let inputs = &mut self.inputs;
+        let routes = &self.routes;
+        let was_readable = stream.is_readable();
         let mut is_login_rejected = false;
         let read = stream.read(&mut self.read_buffer, |mut response| {
             self.has_response = true;
@@ -726,11 +733,13 @@ impl Driver {
     /// After a failed attempt, connects to the next address that the host name resolved to.
     fn try_next_address(&mut self, key: u64, error: impl Into<MemberError>) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let (mut untried, name) = (std::mem::take(&mut connection.untried_addresses), connection.address.clone());
+        let mut untried = std::mem::take(&mut connection.untried_addresses);
+        let name = connection.address.clone();
         match self.connect(key, &name, &mut untried) {
             Ok(stream) => {
                 let connection = self.connections.get_mut(key).expect("the connection was just looked up");
-                (connection.stream, connection.untried_addresses) = (stream, untried);
+                connection.stream = stream;
+                connection.untried_addresses = untried;
             }
             Err(_) => self.on_disconnect(key, error.into()),
         }

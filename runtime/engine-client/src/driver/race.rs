@@ -27,7 +27,8 @@ pub struct Race<T> {
 
 impl<T: Send + 'static> Race<T> {
     pub fn new(addresses: impl IntoIterator<Item = String>, ask: impl Fn(&str) -> T + Send + Sync + 'static) -> Self {
-        let (unasked, (sender, results)) = (addresses.into_iter().collect(), channel());
+        let unasked = addresses.into_iter().collect();
+        let (sender, results) = channel();
         let delay = ClientOptions::default().race_after;
         Self {
             delay,

@@ -93,12 +93,16 @@ mod tests {
     }
 
     fn write(index: u64) -> ClientRequest {
-        let (session, sequence, acked) = (session(index), Sequence(1), Sequence(0));
+        let session = session(index);
+        let sequence = Sequence(1);
+        let acked = Sequence(0);
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload: Bytes::new() })
     }
 
     fn written(index: u64) -> ClientResponse {
-        let (session, sequence, revision) = (session(index), Sequence(1), Revision(1));
+        let session = session(index);
+        let sequence = Sequence(1);
+        let revision = Revision(1);
         ClientResponse::Written { session, sequence, revision, payload: Bytes::new() }
     }
 

@@ -39,7 +39,8 @@ impl SharedConnection {
         group: usize,
         lane: (usize, EndpointId),
     ) -> Self {
-        let (slots, detached_slots) = (BTreeMap::from([lane]), BTreeSet::new());
+        let slots = BTreeMap::from([lane]);
+        let detached_slots = BTreeSet::new();
         Self {
             stream,
             address,

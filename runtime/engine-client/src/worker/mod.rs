@@ -127,7 +127,8 @@ impl<T: Tasks> Worker<T> {
     /// Starts a watch. The watch pauses after [`ClientOptions::watch_credit`] bytes of events, until
     /// [`Worker::return_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision) -> Result<(TaskId, Monitor<VecDeque<WatchEvent>>), CallError> {
-        let (id, (events, monitor)) = (self.next_id(), monitor(VecDeque::new()));
+        let id = self.next_id();
+        let (events, monitor) = monitor(VecDeque::new());
         self.start_task(|queue| queue.commands.push(Command::Watch { id, payload, from, events }))?;
         Ok((id, monitor))
     }

@@ -157,7 +157,8 @@ impl<T: Tasks> Drop for EventLoop<T> {
     fn drop(&mut self) {
         let mut queue = self.shared.queue();
         queue.has_stopped = true;
-        let (calls, _commands) = (std::mem::take(&mut queue.calls), std::mem::take(&mut queue.commands));
+        let calls = std::mem::take(&mut queue.calls);
+        let _commands = std::mem::take(&mut queue.commands);
         drop(queue);
         for call in calls.into_values() {
             call.result.update(|result| *result = Some(Err(CallError::CLOSED)));

@@ -103,7 +103,8 @@ impl RevocationList {
         let numbers = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
         let serials = numbers.map(|number| Serial { number, issuer: list.issuer().as_raw().to_vec() }).collect();
         let name = shown_name(list.issuer().iter_common_name().last().and_then(|name| name.as_str().ok()));
-        let (not_before, not_after) = (seconds(list.last_update()), list.next_update().map_or(NO_END, seconds));
+        let not_before = seconds(list.last_update());
+        let not_after = list.next_update().map_or(NO_END, seconds);
         Some(Self { serials, expiry: Expiry { holder: Holder::RevocationList, name, not_before, not_after } })
     }
 }
@@ -137,11 +138,13 @@ impl Certificate {
     /// Parses a certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let ([], parsed) = x509_parser::parse_x509_certificate(der).ok()? else { return None };
-        let (is_version_1, key_info) = (parsed.version() == X509Version::V1, parsed.public_key());
+        let is_version_1 = parsed.version() == X509Version::V1;
+        let key_info = parsed.public_key();
         if is_version_1 && !parsed.extensions().is_empty() {
             return None;
         }
-        let (issuer, common_name) = (parsed.issuer().as_raw(), parsed.subject().iter_common_name().last());
+        let issuer = parsed.issuer().as_raw();
+        let common_name = parsed.subject().iter_common_name().last();
         let mut certificate = Self {
             der: der.to_vec(),
             is_version_1,

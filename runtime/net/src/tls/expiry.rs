@@ -40,7 +40,8 @@ impl Description {
     pub fn parse(pem: &[u8]) -> Vec<Self> {
         let certificates = CertificateDer::pem_slice_iter(pem).map_while(Result::ok).filter_map(|der| {
             let certificate = Certificate::parse(&der)?;
-            let (expiry, hosts) = (certificate.expiry(), certificate.names.iter().filter_map(host_text).collect());
+            let expiry = certificate.expiry();
+            let hosts = certificate.names.iter().filter_map(host_text).collect();
             Some(Self { expiry, hosts, serial: Some(certificate.serial), revoked: Vec::new() })
         });
         let lists = CertificateRevocationListDer::pem_slice_iter(pem).map_while(Result::ok).filter_map(|der| {
@@ -95,7 +96,8 @@ pub(super) struct RecentClients(Vec<(Arc<ClientCertificate>, u64)>);
 
 impl RecentClients {
     pub fn record(&mut self, chain: &[Certificate], now: u64) -> Option<Arc<ClientCertificate>> {
-        let (leaf, authority) = (chain.first()?, chain.last()?.issuer.clone());
+        let leaf = chain.first()?;
+        let authority = chain.last()?.issuer.clone();
         let &Certificate { not_before, not_after, .. } =
             chain.iter().filter(|it| it.validity_error(now).is_none()).min_by_key(|it| it.not_after)?;
         let expiry = Expiry { holder: Holder::Client, not_before, not_after, ..leaf.expiry() };

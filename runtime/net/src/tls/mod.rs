@@ -205,7 +205,8 @@ impl TlsSettings {
             None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()],
         };
         // Disable resumption, which would accept a certificate that has expired since the first handshake.
-        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
         let authorities = verifier.as_ref().map(|verifier| verifier.trusted.certificates.clone()).unwrap_or_default();
         let member_names = self.member_names.clone();
         Ok(LoadedFiles {
@@ -231,7 +232,8 @@ impl TlsSettings {
         self.check_unrelated(&trusted.certificates, contents)?;
         let subjects = trusted.certificates.iter().map(|certificate| certificate.subject.clone().into()).collect();
         let revoked = self.revoked.as_ref().map(|path| parse_revoked(path, &contents[path])).transpose()?;
-        let (peers, allowed_hosts) = (self.peers.clone(), self.allowed_hosts.clone());
+        let peers = self.peers.clone();
+        let allowed_hosts = self.allowed_hosts.clone();
         let lists = revoked.iter().flatten().map(|list| list.expiry.clone()).collect();
         let revoked = revoked.into_iter().flatten().flat_map(|list| list.serials).collect();
         Ok(Arc::new(ClientVerifier {

@@ -37,7 +37,8 @@ pub(super) fn added_to(mut provider: CryptoProvider) -> CryptoProvider {
         _ => (*scheme, *known),
     });
     let mapping = mapping.chain([(SignatureScheme::ECDSA_NISTP521_SHA512, extend(&[], &[&SHA512]))]);
-    let (all, mapping) = (extend(all, &[&SHA256, &SHA384, &SHA512]), mapping.collect::<Vec<_>>().leak());
+    let all = extend(all, &[&SHA256, &SHA384, &SHA512]);
+    let mapping = mapping.collect::<Vec<_>>().leak();
     provider.signature_verification_algorithms = WebPkiSupportedAlgorithms { all, mapping };
     provider
 }
@@ -62,7 +63,8 @@ struct P521 {
 impl SignatureVerificationAlgorithm for P521 {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         // The `p521` crate refuses a short hash. Padding it with leading zeros does not change its numeric value.
-        let (hash, mut padded) = ((self.hash)(message), FieldBytes::default());
+        let hash = (self.hash)(message);
+        let mut padded = FieldBytes::default();
         let zeros = padded.len() - hash.len();
         padded[zeros..].copy_from_slice(&hash);
         let verify = || VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&padded, &Signature::from_der(signature)?);

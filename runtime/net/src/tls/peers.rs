@@ -128,7 +128,8 @@ pub(super) fn dialer(
     let config = config.with_safe_default_protocol_versions().expect("the listener has the same provider");
     let config = config.dangerous().with_custom_certificate_verifier(Arc::new(listener));
     let mut config = config.with_client_cert_resolver(identity);
-    (config.alpn_protocols, config.resumption) = (vec![PEER_ALPN.to_vec()], Resumption::disabled());
+    config.alpn_protocols = vec![PEER_ALPN.to_vec()];
+    config.resumption = Resumption::disabled();
     Arc::new(config)
 }
 

@@ -82,7 +82,8 @@ impl Certificates {
     pub fn watch(files: TlsSettings, address: Option<&str>) -> Result<Self, TlsFileError> {
         let settings = Arc::new(files.clone());
         let mut reloader = Reloader::new(files, address, unix_seconds())?;
-        let (shared, (_stop, stop_signal)) = (reloader.shared.clone(), channel());
+        let shared = reloader.shared.clone();
+        let (_stop, stop_signal) = channel();
         let watch = move || {
             let mut clock = Clock::default();
             while stop_signal.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -231,7 +232,8 @@ impl Reloader {
         }
         let new = self.files.load(&contents)?;
         self.check_renewal(&new, unix_seconds)?;
-        let (certificate, expires) = (self.files.certificate.display(), new.first_to_expire().not_after);
+        let certificate = self.files.certificate.display();
+        let expires = new.first_to_expire().not_after;
         tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
         // The operator may have dropped a name or changed the issuer on purpose, so each causes only a warning.
         if self.loaded.chain[0].names.iter().any(|name| !new.chain[0].names.contains(name)) {
@@ -244,7 +246,8 @@ impl Reloader {
                  trust the new issuer, and that the issuer of the clients' certificates is in client_ca"
             );
         }
-        (self.contents_in_use, self.loaded) = (contents, Arc::new(new));
+        self.contents_in_use = contents;
+        self.loaded = Arc::new(new);
         self.publish(unix_seconds);
         self.warn_of_defects(unix_seconds);
         Ok(())
@@ -252,12 +255,14 @@ impl Reloader {
 
     /// Shares the TLS configuration and the status of the files in use with the event loop.
     fn publish(&self, unix_seconds: u64) {
-        let (defects, first_to_expire) = (self.defects(&self.loaded, unix_seconds), self.loaded.first_to_expire());
+        let defects = self.defects(&self.loaded, unix_seconds);
+        let first_to_expire = self.loaded.first_to_expire();
         let defect =
             [Defect::Name, Defect::NoAuthority, Defect::Rejected].iter().find_map(|defect| defects.get(defect));
         let Shared { loaded, status } = &mut *lock(&self.shared);
         *loaded = self.loaded.clone();
-        (status.valid_from, status.expires) = (first_to_expire.not_before, first_to_expire.not_after);
+        status.valid_from = first_to_expire.not_before;
+        status.expires = first_to_expire.not_after;
         status.is_for_servers = !defects.contains_key(&Defect::Usage);
         status.defect = defect.map(TlsFileError::to_string);
     }
@@ -271,7 +276,8 @@ impl Reloader {
             return Err(file_error);
         }
         let reject = |why: &str| Err(file_error(&self.files.certificate, why.to_owned()));
-        let (old_names, new_names) = (&self.loaded.chain[0].names, &new.chain[0].names);
+        let old_names = &self.loaded.chain[0].names;
+        let new_names = &new.chain[0].names;
         if !self.covers_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
         {
             return reject("has none of the names of the certificate in use. If that is intended, restart the member");
@@ -289,7 +295,8 @@ impl Reloader {
     }
 
     fn defects(&self, loaded: &LoadedFiles, unix_seconds: u64) -> BTreeMap<Defect, TlsFileError> {
-        let (leaf, cert_path) = (&loaded.chain[0], loaded.certification_path());
+        let leaf = &loaded.chain[0];
+        let cert_path = loaded.certification_path();
         let date_error = cert_path[1..].iter().find_map(|intermediate| intermediate.validity_error(unix_seconds));
         let uncovered_host = self.host.as_ref().filter(|_| !self.covers_host(leaf));
         let certificate_defects = [

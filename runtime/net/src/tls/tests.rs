@@ -65,7 +65,8 @@ impl Fixture {
     /// Connects to a member whose certificates are `server`. `has_certificate` says whether the client presents a
     /// certificate. Returns the client, and the plaintext that the member received.
     fn handshake(&self, server: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
-        let (mut client, mut session) = (self.client(has_certificate), server.session().unwrap());
+        let mut client = self.client(has_certificate);
+        let mut session = server.session().unwrap();
         client.writer().write_all(b"hello").unwrap();
         let mut arrived = Vec::new();
         while client.wants_write() {
@@ -96,7 +97,9 @@ fn pipes_speak_tls_as_client_and_as_server() {
     let session = tls.session("localhost:1").unwrap();
     let client = Pipe::new(mio::net::TcpStream::from_std(socket)).with_tls(session);
     let mut pipes = [client, listener.accept(Time(1)).remove(0).0];
-    let (mut poll, mut events, text) = (Poll::new().unwrap(), Events::with_capacity(8), vec![7; 100_000]);
+    let mut poll = Poll::new().unwrap();
+    let mut events = Events::with_capacity(8);
+    let text = vec![7; 100_000];
     for (index, pipe) in pipes.iter_mut().enumerate() {
         pipe.register(poll.registry(), Token(index)).unwrap();
         pipe.push(Encoded::Contiguous(&text));
@@ -205,8 +208,10 @@ fn bad_files_do_not_replace_good_ones() {
 fn a_certificate_is_used_as_soon_as_it_is_valid() {
     let fixture = Fixture::new();
     let mut reloader = reloader(&fixture);
-    fixture
-        .renew(|params| (params.not_before, params.not_after) = (date_time_ymd(2039, 1, 1), date_time_ymd(2040, 1, 1)));
+    fixture.renew(|params| {
+        params.not_before = date_time_ymd(2039, 1, 1);
+        params.not_after = date_time_ymd(2040, 1, 1);
+    });
     assert_ne!(settle(&mut reloader, NOW).expires, LATER);
     assert_eq!(settle(&mut reloader, LATER - 1).expires, LATER);
 }
@@ -223,7 +228,8 @@ fn renewed_certificate_must_keep_one_of_its_names() {
 
 #[test]
 fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
-    let (fixture, mut params) = (Fixture::new(), ca_params("intermediate"));
+    let fixture = Fixture::new();
+    let mut params = ca_params("intermediate");
     params.not_after = date_time_ymd(2040, 1, 1);
     let intermediate = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &fixture.authority).unwrap();
     let key = KeyPair::generate().unwrap();
@@ -241,7 +247,8 @@ fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
 
 #[test]
 fn revocation_lists_are_read_as_pem_and_as_der_and_corruption_is_rejected() {
-    let (fixture, day) = (Fixture::new(), date_time_ymd(2020, 1, 1));
+    let fixture = Fixture::new();
+    let day = date_time_ymd(2020, 1, 1);
     fixture.renew(|params| params.serial_number = Some(0x8001.into()));
     let list = |serials: &[u64]| {
         let revoked = |serial: &u64| RevokedCertParams {
@@ -267,7 +274,8 @@ fn revocation_lists_are_read_as_pem_and_as_der_and_corruption_is_rejected() {
             Certificates::watch(TlsSettings { revoked: Some(path.clone()), ..fixture.files.clone() }, None);
         fixture.handshake(&certificates.map_err(|error| error.to_string())?, true).map(drop)
     };
-    let (revokes_others, revokes_client) = (list(&[1, 0x80]), list(&[7, 0x8001]));
+    let revokes_others = list(&[1, 0x80]);
+    let revokes_client = list(&[7, 0x8001]);
     assert_eq!((handshake(list(&[]).der()), handshake(revokes_others.pem().unwrap().as_bytes())), (Ok(()), Ok(())));
     assert!(handshake(revokes_client.der()).unwrap_err().contains("is revoked"));
     assert!(
@@ -286,7 +294,8 @@ fn revocation_lists_are_read_as_pem_and_as_der_and_corruption_is_rejected() {
 
 #[test]
 fn authorities_of_clients_and_members_must_be_unrelated() {
-    let (fixture, outsider) = (Fixture::new(), Fixture::new());
+    let fixture = Fixture::new();
+    let outsider = Fixture::new();
     let child =
         CertifiedIssuer::signed_by(ca_params("child"), KeyPair::generate().unwrap(), &fixture.authority).unwrap();
     let [own, other] = ["ca", "other"].map(|name| fixture.files.key.with_file_name(name));
@@ -295,7 +304,8 @@ fn authorities_of_clients_and_members_must_be_unrelated() {
         let files = TlsSettings { unrelated_ca: Some(other.clone()), ..fixture.files.clone() };
         Certificates::watch(files, None).is_err_and(|error| error.why.contains("peer_names"))
     };
-    let (root, outsider) = (|| fixture.authority.pem(), || outsider.authority.pem());
+    let root = || fixture.authority.pem();
+    let outsider = || outsider.authority.pem();
     assert!(!is_rejected(root(), outsider()), "authorities with the same name but different keys are unrelated");
     assert!(is_rejected(root(), outsider() + &root()));
     assert!(is_rejected(root(), child.pem()) && is_rejected(child.pem(), root()));
@@ -324,7 +334,8 @@ fn the_parser_does_not_panic_on_corrupted_certificates() {
 
 #[test]
 fn errors_name_the_bad_file() {
-    let (fixture, other) = (Fixture::new(), Fixture::new());
+    let fixture = Fixture::new();
+    let other = Fixture::new();
     let error = |files: TlsSettings| Certificates::watch(files, None).err().unwrap().to_string();
     let missing = PathBuf::from("/nowhere/key");
     let files = TlsSettings { key: missing, ..fixture.files.clone() };

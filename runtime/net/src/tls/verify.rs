@@ -168,7 +168,8 @@ impl ClientCertVerifier for ClientVerifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (key, algorithms) = (parse(der)?.key_info.into(), provider().signature_verification_algorithms);
+        let key = parse(der)?.key_info.into();
+        let algorithms = provider().signature_verification_algorithms;
         verify_tls13_signature_with_raw_key(message, &key, signed, &algorithms)
     }
 

@@ -35,7 +35,8 @@ impl Clients {
         if self.certificate_checks.deadline().is_none_or(|at| at > now) {
             return;
         }
-        let (checks, unix_seconds) = (&mut self.certificate_checks, unix_seconds());
+        let checks = &mut self.certificate_checks;
+        let unix_seconds = unix_seconds();
         if checks.to_recheck.is_empty() {
             checks.next_scan = None;
             for (id, connection) in self.table.iter_mut() {

@@ -79,7 +79,8 @@ pub fn is_closed(socket: &mut TcpStream) -> bool {
 /// The native responses that have arrived on a socket.
 pub fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
     socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-    let (mut reader, mut responses) = (FrameReader::default(), Vec::new());
+    let mut reader = FrameReader::default();
+    let mut responses = Vec::new();
     let mut scratch = [0; 1024];
     while let Ok(read @ 1..) = socket.read(&mut scratch) {
         let mut bytes = &scratch[..read];

@@ -299,7 +299,8 @@ impl Clients {
     /// Called when the node has stopped. Ends all HTTP and gRPC requests, and spends at most [`SHUTDOWN_TIMEOUT`] on
     /// sending the last responses.
     pub(crate) fn stop(&mut self, poll: &mut Poll, clock: &mut Clock) {
-        let (deadline, mut events) = (clock.now() + SHUTDOWN_TIMEOUT, Events::with_capacity(EVENTS_PER_POLL));
+        let deadline = clock.now() + SHUTDOWN_TIMEOUT;
+        let mut events = Events::with_capacity(EVENTS_PER_POLL);
         self.gateway.stop(clock.now());
         loop {
             let now = clock.now();

@@ -71,8 +71,10 @@ impl Native {
                 && !self.is_known_to_node
                 && matches!(admission, Admission::All | Admission::StatusOnly)
             {
-                (self.credentials, self.handshakes) = (Some(credentials.clone()), Some(Vec::new()));
-                (self.is_known_to_node, self.is_identified) = (true, admission == Admission::All);
+                self.credentials = Some(credentials.clone());
+                self.handshakes = Some(Vec::new());
+                self.is_known_to_node = true;
+                self.is_identified = admission == Admission::All;
                 continue;
             }
             if let Some(tags) = &mut self.handshakes

@@ -30,7 +30,8 @@ impl Pressure {
     }
 
     fn allowance_at(&mut self, resident: u64, held: usize, limits: &ClientLimits) -> usize {
-        let (budget, scarce) = (limits.resident_memory, (limits.memory / 8).max(2 * limits.message_bytes()));
+        let budget = limits.resident_memory;
+        let scarce = (limits.memory / 8).max(2 * limits.message_bytes());
         self.halved_at = self.halved_at.min(resident);
         if resident > (budget - HEADROOM_BYTES.min(budget / 8)).max(self.halved_at + budget / 64) {
             self.halved_at = resident;

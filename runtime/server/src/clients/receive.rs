@@ -193,7 +193,8 @@ impl Clients {
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
-        let (mut unread, known_inputs) = (READ_BYTES, inputs.len());
+        let mut unread = READ_BYTES;
+        let known_inputs = inputs.len();
         let result = self.read_socket(now, id, (&mut unread, READ_BYTES), inputs);
         let is_http = self.table.get(id).is_some_and(|it| matches!(it.protocol, Protocol::Http { .. }));
         let bytes = (READ_BYTES - unread) * if is_http { HTTP_WEIGHT } else { 1 };
@@ -214,7 +215,8 @@ impl Clients {
         let result = self.read_socket(now, id, (&mut unread, unauthenticated::READ_BYTES), inputs);
         let least = if was_handshaking { unauthenticated::READ_BYTES } else { unauthenticated::READ_BYTES_MIN };
         // One byte can complete a TLS record, so the plaintext counts.
-        let (received, plaintext) = (unauthenticated::READ_BYTES - unread, *result.as_ref().unwrap_or(&0));
+        let received = unauthenticated::READ_BYTES - unread;
+        let plaintext = *result.as_ref().unwrap_or(&0);
         *budget = budget.saturating_sub(least.max(received).max(plaintext));
         result?;
         let connection = self.table.get_mut(id).expect("reading closes no connection");
@@ -264,7 +266,8 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let (mut length, piece) = (0, chunk_max.min(scratch.len()));
+        let mut length = 0;
+        let piece = chunk_max.min(scratch.len());
         let result = pipe.read_with_budget(budget, &mut scratch[..piece], |bytes| {
             length += bytes.len();
             *active_at = if is_progress { now } else { *active_at };

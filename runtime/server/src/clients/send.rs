@@ -92,7 +92,8 @@ impl Clients {
                 break;
             }
         }
-        let (has_backpressure, is_drained) = (connection.has_backpressure(), connection.pipe.queued() == 0);
+        let has_backpressure = connection.has_backpressure();
+        let is_drained = connection.pipe.queued() == 0;
         match &mut connection.protocol {
             Protocol::Native(native) => native.report_backpressure(id, has_backpressure, inputs),
             Protocol::Http { is_paused } => {

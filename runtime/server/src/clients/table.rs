@@ -327,7 +327,8 @@ impl Table {
         if is_full {
             self.rejections.connections += 1;
             if let Some(suppressed) = self.rejection_log.record(now) {
-                let (address, limit) = (connection.address, self.limits.connections);
+                let address = connection.address;
+                let limit = self.limits.connections;
                 tracing::warn!(%address, limit, suppressed, "too many client connections; refused one");
             }
         }
@@ -401,7 +402,8 @@ impl Table {
 
     /// When a connection times out if nothing happens, and the reason to log then.
     pub(super) fn timeout(&self, id: ConnectionId, gateway: &dyn Gateway) -> Option<(Time, Reason)> {
-        let (connection, idle_limit) = (self.get(id)?, self.limits.idle);
+        let connection = self.get(id)?;
+        let idle_limit = self.limits.idle;
         let after = |timeout, reason| Some((connection.active_at + timeout, reason));
         match connection.protocol {
             _ if !connection.is_identified() => {

@@ -134,16 +134,20 @@ impl Workers {
         let mut workers = Self { handles: Vec::new(), status: Arc::new(Mutex::new(status)) };
         for number in 1..=count {
             let poll = Poll::new()?;
-            let (orders, inputs, usage) = (Vec::new(), VecDeque::new(), ClientUsage::default());
+            let orders = Vec::new();
+            let inputs = VecDeque::new();
+            let usage = ClientUsage::default();
             let mailbox =
                 Mailbox { orders, response_bytes: 0, inputs, input_bytes: 0, needs_diagnostics: false, usage };
-            let (mailbox, own_waker) = (Mutex::new(mailbox), Waker::new(poll.registry(), Source::Waker.token())?);
+            let mailbox = Mutex::new(mailbox);
+            let own_waker = Waker::new(poll.registry(), Source::Waker.token())?;
             let link = Arc::new(Link { mailbox, changed: Condvar::new(), waker: Arc::new(own_waker) });
             let captured = (link.clone(), workers.status.clone(), waker.clone(), new_clients.clone());
             let thread = thread::Builder::new().name(format!("worker-{number}")).spawn(move || {
                 let (link, status, event_loop, new_clients) = captured;
-                let (clients, inputs, clock) =
-                    (new_clients(number, link.waker.clone()), VecDeque::new(), Clock::default());
+                let clients = new_clients(number, link.waker.clone());
+                let inputs = VecDeque::new();
+                let clock = Clock::default();
                 let tag = (number as u64) << WORKER_SHIFT;
                 Worker { tag, clients, poll, clock, link, status, event_loop, inputs, awaits_diagnostics: false }.run();
             })?;
@@ -239,8 +243,8 @@ impl Workers {
     fn post_orders(&mut self) {
         for handle in self.handles.iter_mut().filter(|handle| !handle.orders.is_empty()) {
             let mut mailbox = lock(&handle.link.mailbox);
-            let (was_already_woken, waits_for_room) =
-                (!mailbox.orders.is_empty(), mailbox.input_bytes >= MAILBOX_BYTES_MAX);
+            let was_already_woken = !mailbox.orders.is_empty();
+            let waits_for_room = mailbox.input_bytes >= MAILBOX_BYTES_MAX;
             mailbox.orders.append(&mut handle.orders);
             mailbox.response_bytes += mem::take(&mut handle.response_bytes);
             mailbox.usage.connections.used = mailbox.usage.connections.used.max(handle.connections);
@@ -293,7 +297,8 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) {
-        let (mut events, mut metrics_due) = (Events::with_capacity(super::EVENTS_PER_POLL), None::<Time>);
+        let mut events = Events::with_capacity(super::EVENTS_PER_POLL);
+        let mut metrics_due = None::<Time>;
         self.clients.open();
         loop {
             let (orders, response_bytes, may_read) = self.take_orders();
@@ -342,7 +347,10 @@ impl Worker {
                 Order::Adopt(accepted) => self.clients.adopt(now, *accepted, self.poll.registry(), &mut self.inputs),
                 Order::Reply(id, response) => self.clients.reply(now, id, response, &mut self.inputs),
                 Order::Close(id) => self.clients.close_for_node(now, id),
-                Order::Diagnostics(received) => (diagnostics, self.awaits_diagnostics) = (Some(received), false),
+                Order::Diagnostics(received) => {
+                    diagnostics = Some(received);
+                    self.awaits_diagnostics = false;
+                }
                 Order::ListConnections(sender) => {
                     // The receiver is gone only if the member stops.
                     let _ = sender.send(self.clients.list_connections(now));

@@ -196,7 +196,8 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
 }
 
 fn backup_overdue(report: &Report) -> Option<String> {
-    let (backup, now) = (report.usage.backup?, report.status.time_of_day);
+    let backup = report.usage.backup?;
+    let now = report.status.time_of_day;
     // A member that catches up has not yet seen the reports of later backups.
     (report.lag? <= LAG_MAX && now > backup.overdue_at?).then(|| match backup.time.is_known() {
         true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
@@ -250,7 +251,8 @@ fn foreign_member(report: &Report) -> Option<String> {
 
 fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
     (status.cluster.is_none() || status.role == ReportedRole::Bootstrapping).then(|| {
-        let (count, missing) = (status.members.len(), names(&unreachable_peers(status)));
+        let count = status.members.len();
+        let missing = names(&unreachable_peers(status));
         if missing.is_empty() {
             return "first start: the members are up, and are forming the cluster".to_owned();
         }
@@ -305,7 +307,8 @@ fn commits_stalled(report: &Report) -> Option<String> {
 }
 
 fn many_elections(report: &Report) -> Option<String> {
-    let (elections, minutes) = (report.host.recent_elections, Host::ELECTIONS_PERIOD.0 / 60_000_000_000);
+    let elections = report.host.recent_elections;
+    let minutes = Host::ELECTIONS_PERIOD.0 / 60_000_000_000;
     (elections >= MANY_ELECTIONS_MIN)
         .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
 }
@@ -367,7 +370,8 @@ fn quota_nearly_full(report: &Report) -> Option<String> {
 
 /// The voters whose memory sets the quota of the cluster. Empty if all have the same.
 pub fn smallest_voters(report: &Report) -> Vec<String> {
-    let (lowest, highest) = (report.quotas.values().min(), report.quotas.values().max());
+    let lowest = report.quotas.values().min();
+    let highest = report.quotas.values().max();
     let smallest = report.quotas.iter().filter(|(_, quota)| Some(*quota) == lowest && lowest != highest);
     smallest.map(|(id, _)| id.to_string()).collect()
 }
@@ -379,8 +383,11 @@ fn quota_origin(report: &Report) -> String {
 
 /// Machines of one type differ a little in their memory, so only a clear difference is reported.
 fn smallest_member(report: &Report) -> Option<String> {
-    let (id, quotas) = (report.status.node, &report.quotas);
-    let (own, lowest, highest) = (*quotas.get(&id)?, *quotas.values().min()?, *quotas.values().max()?);
+    let id = report.status.node;
+    let quotas = &report.quotas;
+    let own = *quotas.get(&id)?;
+    let lowest = *quotas.values().min()?;
+    let highest = *quotas.values().max()?;
     (own == lowest && own < highest / 100 * WARN_PERCENT).then(|| {
         format!("the memory or disk of {id} limits the quota to {own} bytes; another member could hold {highest}")
     })

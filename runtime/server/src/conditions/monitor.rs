@@ -57,7 +57,8 @@ impl Monitor {
     pub(crate) fn log_promptly(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {
-            (state.consecutive_checks, self.next_check) = (1, Time::ZERO);
+            state.consecutive_checks = 1;
+            self.next_check = Time::ZERO;
         }
     }
 
@@ -104,7 +105,8 @@ impl Monitor {
                 if state.is_logged {
                     tracing::info!(condition = condition.name, "a problem of this member has ended");
                 }
-                (state.consecutive_checks, state.is_logged) = (0, false);
+                state.consecutive_checks = 0;
+                state.is_logged = false;
                 continue;
             };
             state.consecutive_checks += 1;

@@ -83,7 +83,8 @@ impl GuardedPath {
         if !geteuid().is_root() {
             return Ok(Self::plain(Some(top), name));
         }
-        let (mut owner, mut is_shared) = (None, false);
+        let mut owner = None;
+        let mut is_shared = false;
         for directory in chain {
             owner = owner.or(owner_of(directory)?);
             is_shared |= is_controlled_by_others(&directory.metadata()?);
@@ -136,7 +137,8 @@ impl GuardedPath {
         let harmless = flags.difference(OFlags::CREATE | OFlags::EXCL | OFlags::TRUNC);
         let file = self.open_unchecked(harmless | OFlags::NONBLOCK | OFlags::NOCTTY)?;
         // A hard link that was removed after the open would not be counted, so the name must still lead to the file.
-        let (opened, found) = (fstat(&file)?, self.stat()?);
+        let opened = fstat(&file)?;
+        let found = self.stat()?;
         if (opened.st_dev, opened.st_ino) != (found.st_dev, found.st_ino) {
             return Err(self.rejection("was replaced while it was being opened"));
         }

@@ -211,7 +211,8 @@ impl Directory {
     /// list the current members and settings instead of the initial ones. Only the field `application` must be the
     /// same in both. If that field differs, `configured` is returned.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
-        let (identity, metadata) = (identity_in(self), self.metadata());
+        let identity = identity_in(self);
+        let metadata = self.metadata();
         let is_successor = !metadata.ancestry.ancestors.is_empty();
         let is_usable = |recorded: &Configuration| {
             let hash_matches = match &identity {
@@ -304,7 +305,8 @@ impl Directory {
 }
 
 fn with_disk(data: &Path) -> Result<MemberDirectory, DirectoryError> {
-    let (path, member) = (data.to_owned(), MemberDirectory::find(data)?);
+    let path = data.to_owned();
+    let member = MemberDirectory::find(data)?;
     match (member.as_ref().map(MemberDirectory::contents).transpose()?, member) {
         (Some(Found::Disk), Some(member)) => Ok(member),
         (Some(Found::Backup | Found::Etcd), _) => Err(DirectoryError::OfEtcd(path)),

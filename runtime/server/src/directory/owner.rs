@@ -93,8 +93,10 @@ fn nearest_accessible(path: &Path) -> Option<(PathBuf, Metadata)> {
 /// Describes the owner and the permissions that deny this process access to `path`.
 pub(super) fn explain_denial(path: &Path) -> Option<String> {
     let (path, metadata) = nearest_accessible(path)?;
-    let (owner, process) = (Owner::of(&metadata), Owner { user: geteuid().as_raw(), group: getegid().as_raw() });
-    let (path, mode) = (path.display(), metadata.mode() & 0o777);
+    let owner = Owner::of(&metadata);
+    let process = Owner { user: geteuid().as_raw(), group: getegid().as_raw() };
+    let path = path.display();
+    let mode = metadata.mode() & 0o777;
     Some(if owner.user == process.user {
         format!("{path} has the permissions {mode:03o}")
     } else {

@@ -47,8 +47,10 @@ pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes>
 
 fn read_blocks(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
     let skipped = (offset % BLOCK_BYTES as u64) as usize;
-    let (start, end) = (offset - skipped as u64, skipped + length);
-    let (mut buffer, mut filled) = (AlignedBuffer::new(end.next_multiple_of(BLOCK_BYTES)), 0);
+    let start = offset - skipped as u64;
+    let end = skipped + length;
+    let mut buffer = AlignedBuffer::new(end.next_multiple_of(BLOCK_BYTES));
+    let mut filled = 0;
     while filled < end {
         match file.read_at(&mut buffer.bytes()[filled..], start + filled as u64) {
             Ok(0) => break,

@@ -49,7 +49,8 @@ impl SyncTimes {
         if std::mem::take(&mut self.was_slow) {
             self.last_slow_at = now;
         } else if now.since(self.last_slow_at) >= SLOW_EXPIRY && self.p99() > SLOW_SYNC {
-            (self.window_start_counts, self.longest_us) = ([self.counts; 2], [0; 2]);
+            self.window_start_counts = [self.counts; 2];
+            self.longest_us = [0; 2];
         }
     }
 

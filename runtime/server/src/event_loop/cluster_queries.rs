@@ -96,9 +96,10 @@ impl<S: Service> EventLoop<S> {
     /// client gets its real answer when the survey ends.
     #[cold]
     fn admit_cluster_query(&mut self, now: Time, cluster_query: ClusterQueryRequest) {
-        let (ClusterQueryRequest { connection, tag, topic, caller }, out) =
-            (cluster_query.clone(), &mut self.state.out);
-        let (request, first_new) = (ClientRequest::new(tag, Admin::ClusterQuery(topic)).by(caller), out.len());
+        let ClusterQueryRequest { connection, tag, topic, caller } = cluster_query.clone();
+        let out = &mut self.state.out;
+        let request = ClientRequest::new(tag, Admin::ClusterQuery(topic)).by(caller);
+        let first_new = out.len();
         self.node.step(now, Input::Client { connection, request }, out);
         let is_admission =
             |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::ClusterQuery { .. }, .. });
@@ -119,7 +120,8 @@ impl<S: Service> EventLoop<S> {
             self.overview.start(now, self.node.latencies(), self.host_info.usage_sampler.resident_bytes());
             self.cluster_queries.push_overview();
         }
-        let (me, members) = (self.node.id(), self.node.configuration().members().to_vec());
+        let me = self.node.id();
+        let members = self.node.configuration().members().to_vec();
         if let Some((number, ClusterQueryRequest { topic, caller, .. })) =
             self.cluster_queries.start(now, &members, self.node.status().timeout)
         {
@@ -179,7 +181,8 @@ impl<S: Service> EventLoop<S> {
             | ClusterQueryMessage::Membership(_)
             | ClusterQueryMessage::Hints(_) => {}
             ClusterQueryMessage::Query { number, topic, caller } => {
-                let ((sender, lists), mut connections) = (channel(), Vec::new());
+                let (sender, lists) = channel();
+                let mut connections = Vec::new();
                 if topic == Topic::Clients {
                     connections = self.clients.list_connections(self.clock.now());
                     self.workers.list_connections(&sender);
@@ -204,7 +207,8 @@ impl<S: Service> EventLoop<S> {
 
     /// This member's answer to a survey.
     fn respond_to_cluster_query(&mut self, now: Time, question: PendingQuery) -> Vec<u8> {
-        let (service, caller) = (self.node.service(), question.caller.borrowed());
+        let service = self.node.service();
+        let caller = question.caller.borrowed();
         // With thousands of adjacent permissions, a check takes milliseconds. Keys beyond this work stay hidden.
         let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;
         let may = |action: Action<'_>| service.work() < work_end && service.authorize(caller, action).is_ok();

@@ -424,13 +424,15 @@ impl<S: Service> EventLoop<S> {
         // The node compares the two clocks, so they are read together.
         self.state.inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.meter.advance(self.state.step_started_at);
-        let (mut counted_outputs, mut response_bytes) = (self.state.out.len(), 0);
+        let mut counted_outputs = self.state.out.len();
+        let mut response_bytes = 0;
         let mut is_over_budget = |out: &[Output]| {
             response_bytes += out[counted_outputs..].iter().map(response_length).sum::<usize>();
             counted_outputs = out.len();
             response_bytes >= RESPONSE_BYTES_PER_ITERATION
         };
-        let (deadline, mut has_capacity) = (self.state.step_started_at + REQUEST_TIME_PER_ITERATION, true);
+        let deadline = self.state.step_started_at + REQUEST_TIME_PER_ITERATION;
+        let mut has_capacity = true;
         for number in 1..=self.state.inputs.len() {
             let input = self.state.inputs.pop_front().expect("the inputs were counted");
             if !has_capacity && matches!(input, Input::Client { .. } | Input::ClientClosed { .. }) {

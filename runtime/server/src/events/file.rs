@@ -45,7 +45,8 @@ pub(super) struct EventFile {
 
 impl EventFile {
     pub(super) fn open(directory_handle: DirectoryHandle) -> io::Result<Self> {
-        let (mut image, mut was_corrupted) = (Vec::new(), false);
+        let mut image = Vec::new();
+        let mut was_corrupted = false;
         let file = directory_handle.named_file(EVENTS, OFlags::RDONLY);
         if let Err(error) = file.and_then(|file| file.take((SLOTS * SLOT_BYTES) as u64).read_to_end(&mut image))
             && error.kind() != io::ErrorKind::NotFound
@@ -56,7 +57,8 @@ impl EventFile {
         was_corrupted |= (1..SLOTS * SLOT_BYTES).contains(&image.len());
         let stored = image.clone();
         image.resize(SLOTS * SLOT_BYTES, 0);
-        let (mut events, mut free_slots) = (BTreeMap::new(), Vec::new());
+        let mut events = BTreeMap::new();
+        let mut free_slots = Vec::new();
         for (slot, bytes) in image.chunks_mut(SLOT_BYTES).enumerate().rev() {
             match decode(bytes) {
                 Some((sequence, event)) => _ = events.insert(sequence, (slot, event)),
@@ -68,7 +70,9 @@ impl EventFile {
             }
         }
         let image = Arc::new(Mutex::new(image));
-        let ((wake_writer, wakes), (ended, writer_ended), shared) = (sync_channel(1), sync_channel(1), image.clone());
+        let (wake_writer, wakes) = sync_channel(1);
+        let (ended, writer_ended) = sync_channel(1);
+        let shared = image.clone();
         thread::Builder::new().name("events".to_owned()).spawn(move || {
             write_changes(directory_handle, stored, &shared, wakes);
             _ = ended.send(());
@@ -116,7 +120,8 @@ impl Drop for EventFile {
 /// At each wake, writes the blocks in which `image` differs from `stored`. So a failed write is repeated with the next.
 fn write_changes(directory_handle: DirectoryHandle, mut stored: Vec<u8>, image: &Mutex<Vec<u8>>, wakes: Receiver<()>) {
     const BLOCK_BYTES: usize = 16 << 10;
-    let (mut file, mut has_warned) = (Err(io::ErrorKind::NotFound.into()), false);
+    let mut file = Err(io::ErrorKind::NotFound.into());
+    let mut has_warned = false;
     for () in wakes {
         let wanted = image.lock().unwrap_or_else(PoisonError::into_inner).clone();
         file =

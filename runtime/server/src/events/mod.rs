@@ -73,7 +73,9 @@ impl EventLog {
                 (WARNING, format!(" after a crash, kill or power loss; its last write was {silence} earlier"))
             }
         };
-        let (vacancy, links, conditions) = (Vacancy { since: now, ..Vacancy::default() }, [].into(), [].into());
+        let vacancy = Vacancy { since: now, ..Vacancy::default() };
+        let links = [].into();
+        let conditions = [].into();
         let mut log = Self {
             file,
             leader: None,
@@ -208,7 +210,8 @@ impl EventLog {
     #[inline]
     pub(crate) fn observe_node<S: Service>(&mut self, now: Time, node: &Node<S>) {
         if std::mem::take(&mut self.is_outdated) || node.leader() != self.leader {
-            let (status, quorums) = (node.status(), node.configuration().quorums());
+            let status = node.status();
+            let quorums = node.configuration().quorums();
             let reachable = status.reachable.iter().copied().collect();
             let can_have_leader = status.leader.is_some() || quorums.has_phase1_quorum(reachable);
             self.observe_membership(node.membership(), node.is_catching_up());
@@ -252,7 +255,8 @@ impl EventLog {
 
     fn observe_leader(&mut self, now: Time, status: &Status) {
         if let Some(old) = self.leader.take() {
-            (self.vacancy.since, self.vacancy.previous) = (now, Some(old));
+            self.vacancy.since = now;
+            self.vacancy.previous = Some(old);
         }
         let wait = now.since(self.vacancy.since);
         if self.vacancy.previous.is_some() && wait >= NOTICEABLE && !self.vacancy.is_recorded {

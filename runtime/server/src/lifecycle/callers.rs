@@ -70,7 +70,8 @@ impl Callers {
         let certificates =
             config.peer_tls.clone().map(|tls| Certificates::watch(tls, None)).transpose().map_err(ServerError::Tls)?;
         let mut listener = listen(sockets, certificates.as_ref())?.expect("there is a port for peers");
-        let ((mut poll, waker), start) = (new_poll()?, Clock::default().now());
+        let (mut poll, waker) = new_poll()?;
+        let start = Clock::default().now();
         listener
             .register(poll.registry(), Source::PeerListener.token())
             .map_err(system_error("poll a listening socket"))?;

@@ -77,12 +77,14 @@ pub(super) fn join(
 ) -> Result<(), ServerError> {
     let refused = |why: String| system_error("join the cluster")(io::Error::other(why));
     let genesis = Configuration::new(membership.genesis.clone()).map_err(|error| refused(error.to_string()))?;
-    let (theirs, ours) = (&genesis.spec().application, &config.configuration.spec().application);
+    let theirs = &genesis.spec().application;
+    let ours = &config.configuration.spec().application;
     if theirs != ours {
         return Err(refused(format!("it runs the application {theirs}, and not {ours}")));
     }
     let bootstrapped = membership.bootstrapped.clone().expect("only a running cluster has a place");
-    let (hash, actions) = (bootstrapped.genesis, journal::format_to_join(node, random()?, &genesis, bootstrapped));
+    let hash = bootstrapped.genesis;
+    let actions = journal::format_to_join(node, random()?, &genesis, bootstrapped);
     let actions =
         actions.ok_or_else(|| refused("its first configuration does not match its genesis hash".to_owned()))?;
     let voters = membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone()));

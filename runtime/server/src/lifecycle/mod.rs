@@ -66,7 +66,8 @@ pub fn prepare<P: ServerBinary>(program: &mut P, data: &Path, intent: Intent) ->
     if next.1 == Step::Start {
         return Ok(next.0);
     }
-    let (config, lacks_data) = (driver.program.config(&next.0)?, next.0 == Contents::Empty);
+    let config = driver.program.config(&next.0)?;
+    let lacks_data = next.0 == Contents::Empty;
     let finish = || {
         while next.1 != Step::Start {
             next = driver.perform(next)?;

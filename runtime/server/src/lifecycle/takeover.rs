@@ -38,7 +38,8 @@ impl<S: Service + Default + Send> Takeover<S> {
     pub fn begin(config: &ServerConfig, sockets: Vec<BoundSocket>) -> Result<Self, TakeoverError> {
         let data = config.data.clone();
         let mut directory = Directory::open(&data).map_err(ServerError::Directory)?;
-        let (genesis, mut metadata) = (directory.genesis(&config.configuration), directory.metadata());
+        let genesis = directory.genesis(&config.configuration);
+        let mut metadata = directory.metadata();
         let disk = SurvivingDisk::read(&genesis, &config.options, S::default(), &mut directory);
         let disk = disk.map_err(|error| ServerError::Open { data: data.clone(), error })?;
         let members = disk.identity.entered.as_ref().map_or(genesis.members(), |epoch| &epoch.draft.members);

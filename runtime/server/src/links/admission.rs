@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn former_host_is_rejected_after_the_grace_period() {
         for new_members in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
-            let (mut admission, completed_at) = (voter(), Time(1) + Nanos::secs(999));
+            let mut admission = voter();
+            let completed_at = Time(1) + Nanos::secs(999);
             admission.set_changing(Time(1), false);
             admission.set_members(&new_members);
             for (now, is_changing, expected) in

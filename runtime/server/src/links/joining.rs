@@ -21,7 +21,8 @@ pub fn request_memberships(
     tls: Option<&TlsSettings>,
 ) -> Result<(Vec<Membership>, Vec<String>), TlsFileError> {
     let certificates = tls.map(|tls| Certificates::watch(tls.clone(), None)).transpose()?;
-    let (mut memberships, mut failures) = (Vec::new(), Vec::new());
+    let mut memberships = Vec::new();
+    let mut failures = Vec::new();
     for (peer, is_https) in members.iter().filter_map(|it| Some((it.peer.as_ref()?, it.is_https()))) {
         match send_request(peer, certificates.as_ref().filter(|it| it.dials_with_tls(peer, is_https))) {
             Ok(Some(membership)) => memberships.push(*membership),
@@ -50,11 +51,15 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
     if let Some(certificates) = certificates {
         pipe = pipe.with_tls(certificates.session_to(peer)?);
     }
-    let (mut poller, mut events, mut clock) = (Poll::new()?, Events::with_capacity(1), Clock::default());
+    let mut poller = Poll::new()?;
+    let mut events = Events::with_capacity(1);
+    let mut clock = Clock::default();
     pipe.register(poller.registry(), Token(0))?;
     let mut stream = PeerStream::new(pipe, &Options::default());
-    let (mut buffer, mut question) = (ReadBuffer::default(), Some(ClusterQueryMessage::MembershipRequest));
-    let (deadline, mut is_connected) = (clock.now() + TIMEOUT, false);
+    let mut buffer = ReadBuffer::default();
+    let mut question = Some(ClusterQueryMessage::MembershipRequest);
+    let deadline = clock.now() + TIMEOUT;
+    let mut is_connected = false;
     while clock.now() < deadline {
         let wait = if is_connected && stream.pipe.is_readable() { Nanos::ZERO } else { deadline.since(clock.now()) };
         poll(&mut poller, &mut events, Some(Duration::from_nanos(wait.0)))?;

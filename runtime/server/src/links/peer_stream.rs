@@ -91,12 +91,14 @@ impl PeerStream {
     fn release_bulk(&mut self, now: Time) {
         while let Some(piece) = self.outbox.next(now) {
             self.pipe.push(Encoded::Contiguous(&piece.head()));
-            let (mut to_skip, mut remaining) = (piece.range.start, piece.range.len());
+            let mut to_skip = piece.range.start;
+            let mut remaining = piece.range.len();
             for chunk in piece.frame.as_deref().unwrap_or_default() {
                 let start = to_skip.min(chunk.len());
                 let length = remaining.min(chunk.len() - start);
                 self.pipe.push_chunks(&[chunk.slice(start..start + length)]);
-                (to_skip, remaining) = (to_skip - start, remaining - length);
+                to_skip = to_skip - start;
+                remaining = remaining - length;
             }
         }
     }
@@ -114,7 +116,8 @@ impl PeerStream {
         events: &mut Vec<LinkEvent>,
     ) -> Result<(), StreamError> {
         let Self { pipe, reader, outbox, bytes_before_hello, .. } = self;
-        let (mut acks_owed, mut transfer_reported) = (0, false);
+        let mut acks_owed = 0;
+        let mut transfer_reported = false;
         let mut budget = usize::MAX;
         let scratch = if is_identified { &mut buffer.scratch[..] } else { &mut buffer.scratch[..HELLO_BYTES_MAX] };
         let read = pipe.read_with_budget(&mut budget, scratch, |mut bytes| {
@@ -139,7 +142,8 @@ impl PeerStream {
             }
             *bytes_before_hello += if is_identified { 0 } else { length };
             if *bytes_before_hello > HELLO_BYTES_MAX {
-                let (limit, actual) = (HELLO_BYTES_MAX as u64, *bytes_before_hello as u64);
+                let limit = HELLO_BYTES_MAX as u64;
+                let actual = *bytes_before_hello as u64;
                 return Err(StreamError::Frame(FrameError::TooLarge { limit, actual }));
             }
             Ok(())

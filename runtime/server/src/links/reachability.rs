@@ -97,7 +97,8 @@ impl Reachability {
             }
             outage.is_logged = true;
             logged.push(*id);
-            let (away_s, error) = (duration.0 / 1_000_000_000, &outage.why);
+            let away_s = duration.0 / 1_000_000_000;
+            let error = &outage.why;
             match &peer.address {
                 Some(address) => {
                     tracing::warn!(peer = %id, address, error, away_s, "a member cannot be reached; trying again");

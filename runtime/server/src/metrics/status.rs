@@ -121,7 +121,8 @@ fn addresses_checksum(Diagnostics { report, .. }: &Diagnostics) -> u64 {
 impl Diagnostics {
     /// The rows of [`TABLE`], plus the metrics that have labels or whose values are not unsigned integers.
     pub(super) fn metrics(&self) -> Registry {
-        let (registry, report) = (Registry::default(), &self.report);
+        let registry = Registry::default();
+        let report = &self.report;
         let Report { status, host, .. } = report;
         for (name, value, help) in TABLE {
             match name.ends_with("_total") && !GAUGES_NAMED_TOTAL.contains(name) {
@@ -155,7 +156,8 @@ impl Diagnostics {
         let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
         let help = "The earliest expiry in the certificate chain in use, as a Unix time; `+Inf` without TLS";
         registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
-        let (backup, now) = (report.usage.backup.filter(|it| it.time.is_known()), status.time_of_day);
+        let backup = report.usage.backup.filter(|it| it.time.is_known());
+        let now = status.time_of_day;
         let age = ConstGauge::new(backup.map_or(f64::INFINITY, |it| now.since(it.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);

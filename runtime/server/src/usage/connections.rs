@@ -23,7 +23,8 @@ pub(crate) fn part<'w>(
 ) -> Vec<u8> {
     connections.retain(|connection| viewer.may_see(connection.caller.borrowed()));
     let mut watches: Vec<_> = watches.filter(|watch| viewer.may_see(watch.caller.borrowed())).collect();
-    let (connection_count, watch_count) = (connections.len() as u64, watches.len() as u64);
+    let connection_count = connections.len() as u64;
+    let watch_count = watches.len() as u64;
     // The node sees an etcd watch on an internal connection of the gateway, not on the client's connection. So
     // watches are matched to clients by the caller's address.
     let mut watches_by_address = BTreeMap::new();

@@ -104,8 +104,8 @@ impl Meter {
     pub(crate) fn advance(&mut self, now: Time) {
         self.now = now;
         if now >= self.window_end {
-            let (ended_window, skipped_windows) =
-                (mem::take(&mut self.windows[0]), now.since(self.window_end).0 / WINDOW.0);
+            let ended_window = mem::take(&mut self.windows[0]);
+            let skipped_windows = now.since(self.window_end).0 / WINDOW.0;
             self.windows[1] = if skipped_windows == 0 { ended_window } else { Window::default() };
             self.window_end = self.window_end + WINDOW.times(skipped_windows + 1);
             self.followed.retain(|request| now.since(request.arrived_at) < FOLLOW_TIMEOUT);
@@ -136,7 +136,8 @@ impl Meter {
         let uses_sampling =
             counts.requests > if *requests > BUSY_REQUESTS { BUSY_UNSAMPLED_MAX } else { UNSAMPLED_MAX };
         if !uses_sampling || mix(mix(self.seed, *requests), self.window_end.0).is_multiple_of(SAMPLE_WEIGHT) {
-            let (id, weight) = (self.id_of(connection, request.key()), if uses_sampling { SAMPLE_WEIGHT } else { 1 });
+            let id = self.id_of(connection, request.key());
+            let weight = if uses_sampling { SAMPLE_WEIGHT } else { 1 };
             let followed = Followed {
                 id,
                 client,

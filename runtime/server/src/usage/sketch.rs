@@ -37,7 +37,8 @@ impl<V> Sketch<V> {
     pub(super) fn add(&mut self, hash: u64, weight: u64, new: impl FnOnce() -> V) -> &mut V {
         let slot = self.find(hash).unwrap_or_else(|| {
             let lightest = bucket(hash).min_by_key(|slot| self.weights[*slot]).expect("a bucket has slots");
-            (self.hashes[lightest], self.values[lightest]) = (hash, None);
+            self.hashes[lightest] = hash;
+            self.values[lightest] = None;
             lightest
         });
         self.weights[slot] += weight;

@@ -28,7 +28,8 @@ fn at(ms: u64) -> Time {
 fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>, rejection: Option<Rejection>) {
     let caller = Caller::from_address(([10, 0, 0, 7], port).into()).with_user(user).unwrap();
     let body = Body::Read { mode: ReadMode::Leader, payload: encode(&[operation]).unwrap() };
-    let (connection, request) = (ConnectionId(port.into()), ClientRequest::new(1, body).by(caller));
+    let connection = ConnectionId(port.into());
+    let request = ClientRequest::new(1, body).by(caller);
     meter.count_request(connection, &request);
     let response = match rejection {
         Some(rejection) => ClientResponse::Rejected { request: request.key(), rejection },
@@ -51,7 +52,9 @@ fn connections_and_members_add_up_and_old_requests_are_forgotten() {
     let rejections = [None, Some(Rejection::OVERLOADED), Some(Rejection::NotLeader { leader: Some(NodeId(1)) })];
     (1..).zip(rejections).for_each(|(port, it)| serve(meter, ("ada", port), Operation::get(b"/a/b/c"), it));
     let TopResponse { clients, prefixes, .. } = top_of(meter, at(6000), 2);
-    let (received_bytes, mean_latency_us, max_latency_us) = (60 * 13, 2000, 2000);
+    let received_bytes = 60 * 13;
+    let mean_latency_us = 2000;
+    let max_latency_us = 2000;
     let traffic = Traffic {
         requests: 60,
         writes: 0,
@@ -72,7 +75,8 @@ fn connections_and_members_add_up_and_old_requests_are_forgotten() {
 fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
     let meter = &mut Meter::new(at(0), 1, VOCABULARY);
     for number in 0..64_000 {
-        let (key, rejection) = (format!("jobs/{number}/state"), (number % 2 == 0).then_some(Rejection::OVERLOADED));
+        let key = format!("jobs/{number}/state");
+        let rejection = (number % 2 == 0).then_some(Rejection::OVERLOADED);
         serve(meter, ("flood", 1), Operation::get(key.as_bytes()), rejection);
     }
     serve(meter, ("quiet", 2), Operation::get(b"k"), Some(Rejection::NotReady));

@@ -29,13 +29,15 @@ pub(crate) fn part(Totals { span, clients, prefixes }: &Totals, viewer: &Viewer<
 
 /// Adds up the answers of all members, and returns the encoded result.
 pub(crate) fn merge(parts: Parts) -> Vec<u8> {
-    let (mut clients, mut prefixes) = (BTreeMap::new(), BTreeMap::<Bytes, Traffic>::new());
+    let mut clients = BTreeMap::new();
+    let mut prefixes = BTreeMap::<Bytes, Traffic>::new();
     let missing = decode_parts(parts, |member, part: TopResponse| {
         for client in part.clients {
             let name = (client.user.clone(), client.address.clone(), client.program.clone());
             let sum = clients.entry(name).or_insert_with(|| TopClient { traffic: None, ..client.clone() });
             if rank(client.traffic) < rank(sum.traffic) {
-                (sum.operation, sum.key) = (client.operation, client.key);
+                sum.operation = client.operation;
+                sum.key = client.key;
             }
             add(sum.traffic.get_or_insert_default(), client.traffic.unwrap_or_default());
             sum.members.push(member.clone());

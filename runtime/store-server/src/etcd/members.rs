@@ -39,7 +39,8 @@ impl FromStr for InitialCluster {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut members, mut addresses) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        let mut members = BTreeMap::<_, Vec<_>>::new();
+        let mut addresses = BTreeSet::new();
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
             let (name, url) = entry.split_once('=').ok_or_else(|| format!("{entry:?} is not of the form NAME=URL"))?;
             let port = parse_url(url)?;
@@ -82,7 +83,8 @@ impl Flags {
 
     /// The members of `--initial-cluster`, and which of them this one is.
     pub fn initial_cluster(&self) -> Result<(NodeId, InitialCluster), ConfigError> {
-        let (own, error) = (self.own_peer()?, |why: String| self.error("initial-cluster", why));
+        let own = self.own_peer()?;
+        let error = |why: String| self.error("initial-cluster", why);
         let Some(text) = self.given("initial-cluster") else {
             return Ok((NodeId(0), InitialCluster([(NodeId(0), own)].into())));
         };

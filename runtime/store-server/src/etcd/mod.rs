@@ -156,7 +156,8 @@ impl Flags {
 /// In etcd a high limit costs nothing, so many command lines have one. Here its buffers may take half of the quota.
 fn raise_request_limit(file: &mut ClusterFile, wanted: usize) {
     let quota = |file: &ClusterFile| file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
-    let (usual, usual_quota) = (file.limits.request_bytes, quota(file));
+    let usual = file.limits.request_bytes;
+    let usual_quota = quota(file);
     file.limits.request_bytes = wanted.min(REQUEST_BYTES_MAX);
     while file.limits.request_bytes > usual && quota(file) < usual_quota / 2 {
         file.limits.request_bytes = file.limits.request_bytes.saturating_sub(1 << 20).max(usual);

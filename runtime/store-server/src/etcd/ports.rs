@@ -47,8 +47,8 @@ pub(super) fn parse_url(url: &str) -> Result<Port, String> {
         }
         _ => false,
     };
-    let (is_unix, scheme) =
-        (scheme.starts_with("unix"), if scheme.ends_with('s') { Scheme::Tls } else { Scheme::Plaintext });
+    let is_unix = scheme.starts_with("unix");
+    let scheme = if scheme.ends_with('s') { Scheme::Tls } else { Scheme::Plaintext };
     let port = Port { address: address.into(), is_unix, scheme };
     is_valid.then_some(port).ok_or_else(invalid)
 }
@@ -106,7 +106,8 @@ impl Flags {
 
     /// The ports that serve everything, and those that serve only health checks and metrics.
     fn client_ports(&self) -> Result<(Vec<Port>, Vec<Port>), ConfigError> {
-        let (mut etcd, mut metrics) = (self.listen("listen-client-urls")?, self.listen("listen-metrics-urls")?);
+        let mut etcd = self.listen("listen-client-urls")?;
+        let mut metrics = self.listen("listen-metrics-urls")?;
         // Without the gateway, no key can be reached at these URLs of etcd, so they may lack TLS.
         let for_http = if self.is_on("enable-grpc-gateway") { &mut etcd } else { &mut metrics };
         for_http.extend(self.listen("listen-client-http-urls")?);
@@ -231,8 +232,8 @@ impl Flags {
         let [certificate, key, automatic] = ["cert-file", "key-file", "auto-tls"].map(|name| format!("{prefix}{name}"));
         let settings = TlsSettings { disabled_suites: self.disabled_suites()?, ..TlsSettings::default() };
         if self.is_on(&automatic) && self.first_set(&[&certificate, &key]).is_none() {
-            let (certificate, key) =
-                (format!("the certificate of --{automatic}").into(), format!("the key of --{automatic}").into());
+            let certificate = format!("the certificate of --{automatic}").into();
+            let key = format!("the key of --{automatic}").into();
             return Ok(TlsSettings { certificate, key, generated: Some(generate()?), ..settings });
         }
         Ok(TlsSettings { certificate: self.tls_file(&certificate)?, key: self.tls_file(&key)?, ..settings })

@@ -36,7 +36,8 @@ fn method_labels(path: &str) -> Labels {
 }
 
 pub(crate) fn declare_etcd_version(registry: &Registry, version: Version) {
-    let (server, one) = (version.to_string(), || ConstGauge::new(1_u64));
+    let server = version.to_string();
+    let one = || ConstGauge::new(1_u64);
     let (cluster, _) = server.rsplit_once('.').expect("a version has a patch number");
     let help = "The setting `etcd_version`, as a label";
     registry.labeled("etcd_server_version", help, "server_version", [(&server, one())]);
@@ -45,7 +46,8 @@ pub(crate) fn declare_etcd_version(registry: &Registry, version: Version) {
 }
 
 pub(super) fn metrics(calls: &CallCounts) -> Registry {
-    let (mut ended, mut durations) = (Vec::new(), Vec::new());
+    let mut ended = Vec::new();
+    let mut durations = Vec::new();
     for (path, counts) in calls.methods() {
         let labels = method_labels(path);
         // The series for `OK` exists even at zero, because dashboards subtract the ended calls from the started ones.

@@ -84,8 +84,10 @@ impl Extension for Protocols {
         let ports = config.clients.client.iter().chain(&config.clients.etcd).filter(|port| !port.is_unix);
         let names = config.peers.values().chain(announced).chain(ports.map(|port| &port.address));
         let this = Self { http_rules: self.http_rules.clone().with_addresses(names), ..self.clone() };
-        let (client_scheme, peer_scheme) = (scheme(&config.clients.tls), scheme(&config.peer_tls));
-        let (participant_read, metrics) = (config.options.participant_read, GatewayMetrics::new(metrics));
+        let client_scheme = scheme(&config.clients.tls);
+        let peer_scheme = scheme(&config.peer_tls);
+        let participant_read = config.options.participant_read;
+        let metrics = GatewayMetrics::new(metrics);
         let member = config.node;
         Arc::new(move |ClientThread { number, limits, seed, waker }| {
             let etcd = iosdb_gateway::Gateway::new(client_scheme, this.limits(&limits), seed)

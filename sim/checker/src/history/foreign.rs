@@ -160,7 +160,9 @@ fn parse_edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
             let why = || format!("expected a map with :process, :type and :f, found {:.60}", form.content());
             form.get(name).ok_or_else(|| HistoryError { line, why: why() })
         };
-        let (process, kind, function) = (field("process")?, field("type")?, field("f")?);
+        let process = field("process")?;
+        let kind = field("type")?;
+        let function = field("f")?;
         let value = form.get("value").unwrap_or(&Edn::Nil);
         if matches!(process, Edn::Number(_)) {
             builder.event(&Event { process, kind, function, key: form.get("key"), value, line })?;

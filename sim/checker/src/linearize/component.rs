@@ -236,8 +236,10 @@ impl<'h> Keys<'h> {
     }
 
     fn join(&mut self, one: u32, two: u32) {
-        let (one, two) = (self.root(one), self.root(two));
-        let (low, high) = (one.min(two), one.max(two));
+        let one = self.root(one);
+        let two = self.root(two);
+        let low = one.min(two);
+        let high = one.max(two);
         self.parents[high as usize] = low;
     }
 

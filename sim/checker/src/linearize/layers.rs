@@ -175,7 +175,8 @@ fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut 
 #[test]
 fn removing_unobservable_writes_keeps_the_verdict() {
     use super::{contradiction::Inclusion, unseen::leave_out_unseen};
-    let (mut reduced_count, mut illegal_count) = (0, 0);
+    let mut reduced_count = 0;
+    let mut illegal_count = 0;
     for seed in 0..12_000 {
         let (_, generator) = MODELS[seed as usize % MODELS.len()];
         let mut sample = Sample::of(seed, 4 + (seed / 6) as usize % 8, generator);

@@ -353,8 +353,8 @@ impl Mismatch {
         }
         involved.reverse();
         involved.push(self.id);
-        let (revision, answers) =
-            (self.revision, picture::full_label(&history.operations()[self.id].request, &self.answers));
+        let revision = self.revision;
+        let answers = picture::full_label(&history.operations()[self.id].request, &self.answers);
         Illegal {
             operations: involved,
             why: format!("the last of these operations should have returned `{answers}` at revision {revision}"),

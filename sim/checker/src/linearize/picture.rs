@@ -33,7 +33,8 @@ pub fn draw(history: &History, operations: &[usize]) -> String {
     }
     let mut lines: BTreeMap<(u64, usize), Vec<char>> = BTreeMap::new();
     for operation in operations.iter().map(by_id) {
-        let (from, to) = (columns[&operation.earliest()], columns[&operation.deadline()]);
+        let from = columns[&operation.earliest()];
+        let to = columns[&operation.deadline()];
         // A process with several pending operations needs several lines.
         let is_free = |row: &usize| lines.get(&(operation.process, *row)).is_none_or(|line| line.len() < from);
         let row = (0..).find(is_free).unwrap_or(0);

@@ -69,7 +69,8 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     let unknown_writes = operations.iter().filter(|operation| may_fill(operation)).count();
     let (last_revision, highest_id) = highest;
     if last_revision > (writers.len() + unknown_writes) as u64 {
-        let (writers, id) = (writers.len(), highest_id.expect("some operation has the highest revision"));
+        let writers = writers.len();
+        let id = highest_id.expect("some operation has the highest revision");
         let why = format!(
             "revision {last_revision} is shown; {writers} changes are known and {unknown_writes} more are possible"
         );

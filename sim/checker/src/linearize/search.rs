@@ -186,7 +186,8 @@ impl<'c, 'h> Search<'c, 'h> {
                 self.collect_candidates((end_event & !END_BIT) as usize, state);
                 self.candidates[first..].sort_unstable();
             }
-            let (undo_log_len, end) = (self.undo_log.len(), self.candidates.len());
+            let undo_log_len = self.undo_log.len();
+            let end = self.candidates.len();
             self.choice_points.push(ChoicePoint { event, state, undo_log_len, first, next: first, end });
             match self.next_choice() {
                 Some(position) => (event, state) = position,
@@ -202,7 +203,9 @@ impl<'c, 'h> Search<'c, 'h> {
     fn next_choice(&mut self) -> Option<(usize, u32)> {
         loop {
             let choice_point = self.choice_points.last_mut()?;
-            let (event, state, undo_log_len) = (choice_point.event, choice_point.state, choice_point.undo_log_len);
+            let event = choice_point.event;
+            let state = choice_point.state;
+            let undo_log_len = choice_point.undo_log_len;
             if choice_point.next == choice_point.end {
                 self.candidates.truncate(choice_point.first);
                 self.choice_points.pop();
@@ -581,7 +584,8 @@ fn events(component: &Component<'_>) -> Vec<u32> {
 /// number of slots.
 fn slots(component: &Component<'_>, events: &[u32]) -> (Vec<u32>, usize) {
     let mut slot = vec![0; component.ops.len()];
-    let (mut free, mut count) = (Vec::new(), 0);
+    let mut free = Vec::new();
+    let mut count = 0;
     for event in events {
         let op = (event & !END_BIT) as usize;
         if event & END_BIT != 0 {

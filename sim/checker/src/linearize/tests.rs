@@ -52,7 +52,9 @@ impl Sample {
     /// Generates a sample with a custom request generator, which receives the request number.
     pub(super) fn of(seed: u64, count: usize, draw_request: fn(&mut Random, usize) -> Vec<StoreCommand>) -> Sample {
         let mut draw = Random::new(seed);
-        let (delay_spread, unknown_percent, not_done_percent) = (1 + draw.below(40), draw.below(30), draw.below(15));
+        let delay_spread = 1 + draw.below(40);
+        let unknown_percent = draw.below(30);
+        let not_done_percent = draw.below(15);
         let mut planned: Vec<PlannedOperation> = Vec::new();
         let mut effect_times = Vec::new();
         for id in 0..count {
@@ -320,7 +322,9 @@ fn every_layer_accepts_the_histories_of_an_atomic_object() {
 #[ignore = "nightly"]
 fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
     for mutation in MUTATIONS {
-        let (mut caught, mut tried, mut caught_without_revisions) = (0, 0, 0);
+        let mut caught = 0;
+        let mut tried = 0;
+        let mut caught_without_revisions = 0;
         for seed in 0..1500 {
             let mut sample = Sample::draw(seed, 4 + seed as usize % 11);
             if mutation.apply(&mut sample, &mut Random::new(seed + 1_000_000)).is_none() {
@@ -481,7 +485,9 @@ fn model_matches_real_store() {
     use iosdb_store as store;
     let mut draw = Random::new(5);
     let mut real = store::Store::default();
-    let (mut model, mut answers, mut undo) = (Store::default(), Vec::new(), Vec::new());
+    let mut model = Store::default();
+    let mut answers = Vec::new();
+    let mut undo = Vec::new();
     let large = |text: &str| Data::from(&*text.repeat(700 << 10));
     for at in 0..3000 {
         let request = match at {

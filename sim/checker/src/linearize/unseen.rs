@@ -107,8 +107,8 @@ impl<'h> KeyAccesses<'h> {
     /// Leaves out unused writes. Returns whether there were any.
     fn leave_out_unused(&mut self, inclusions: &mut [Inclusion]) -> bool {
         let mismatches = || self.accesses.iter().filter(|access| access.observes_mismatch);
-        let (mismatch_count, last_mismatch_deadline) =
-            (mismatches().count(), mismatches().map(|access| access.deadline).max().unwrap_or(0));
+        let mismatch_count = mismatches().count();
+        let last_mismatch_deadline = mismatches().map(|access| access.deadline).max().unwrap_or(0);
         let last_uses = self.last_uses(last_mismatch_deadline);
         let mut use_counts: BTreeMap<Option<&Data>, usize> = BTreeMap::new();
         for access in self.accesses.iter().filter(|access| !access.observes_mismatch) {

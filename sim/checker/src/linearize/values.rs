@@ -221,7 +221,8 @@ impl<'a> Values<'a> {
             return Self::junk(key);
         }
         let match_count = strings[first..].partition_point(|string| string[length..].starts_with(suffix));
-        let (first, length) = ((from + first) as u32, (length + suffix.len()) as u32);
+        let first = (from + first) as u32;
+        let length = (length + suffix.len()) as u32;
         *self.numbers.entry((key, first, length)).or_insert_with(|| {
             self.nodes.push(Node { key, from: first, to: first + match_count as u32, length });
             2 * self.key_count + self.nodes.len() as u32 - 1

@@ -124,10 +124,12 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
         initial_was_read |= value == component.initial[0];
         cluster.was_read |= !is_write;
         if op.deadline < cluster.first_end {
-            (cluster.first_end, cluster.first) = (op.deadline, at);
+            cluster.first_end = op.deadline;
+            cluster.first = at;
         }
         if op.earliest >= cluster.last_begin {
-            (cluster.last_begin, cluster.last) = (op.earliest, at);
+            cluster.last_begin = op.earliest;
+            cluster.last = at;
         }
     }
     let initial = component.initial[0] as usize;

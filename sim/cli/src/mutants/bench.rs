@@ -40,7 +40,8 @@ impl<'a> Bench<'a> {
         search: impl Fn(&Simulator) -> Result<T, String> + Sync,
         mut record: impl FnMut(&Spec, T) -> Result<(), String>,
     ) -> Result<(), String> {
-        let (mut shared, mut single) = (Vec::new(), Vec::new());
+        let mut shared = Vec::new();
+        let mut single = Vec::new();
         for spec in specs {
             let group = if switches::is_switchable(self.root, spec)? { &mut shared } else { &mut single };
             group.push(spec);
@@ -93,7 +94,8 @@ impl<'a> Bench<'a> {
 /// Calls `work` with each number below `count`, on one thread for each processor core. The calling thread passes each
 /// number and its result to `finish`.
 fn in_parallel<T: Send>(count: usize, work: impl Fn(usize) -> T + Sync, mut finish: impl FnMut(usize, T)) {
-    let (next, work) = (&AtomicUsize::new(0), &work);
+    let next = &AtomicUsize::new(0);
+    let work = &work;
     let take = move || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < count);
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {

@@ -55,7 +55,8 @@ impl Simulator<'_> {
 
     /// Replaces `file` by a new regression scenario, and keeps its comment. Returns the oracle that fires, if a regression scenario is found.
     pub fn renew_regression(&self, file: &Path) -> Result<Option<String>, String> {
-        let (path, old_text) = (file.to_string_lossy(), read(file)?);
+        let path = file.to_string_lossy();
+        let old_text = read(file)?;
         let comment: String = old_text.split_inclusive('\n').filter(|line| line.starts_with('#')).collect();
         let generated = (["--profile", self.spec.profile.name()], self.spec.seeds.unwrap_or(GENERATED_SEEDS));
         for (source, seed_count) in [(["--scenario", &path], FILE_SEEDS), generated] {
@@ -64,7 +65,8 @@ impl Simulator<'_> {
                 // A shrunk line may wait for an event that only the bug causes. Then the next failure is tried.
                 let shrunk = crate::read(&self.shrink_and_replay(&failure)?.file)?;
                 let text = Scenario { expect: Expect::Ok, is_generated: false, ..shrunk }.to_string();
-                let (text, candidate) = (text.replacen('\n', &format!("\n{comment}"), 1), self.out_dir.join("new.ios"));
+                let text = text.replacen('\n', &format!("\n{comment}"), 1);
+                let candidate = self.out_dir.join("new.ios");
                 write(&candidate, &text)?;
                 if let Ok(oracle) = self.check_regression(&candidate)? {
                     return write(file, &text).map(|()| Some(oracle));

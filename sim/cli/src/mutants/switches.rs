@@ -71,7 +71,9 @@ fn merge(original: &str, versions: &[(usize, String)]) -> String {
 /// Two kinds of function are not split. A `const fn` cannot read a switch, and with `-> impl`, two bodies would return
 /// different types.
 fn split(source: &str) -> Vec<&str> {
-    let (mut parts, mut part_start, mut next) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut part_start = 0;
+    let mut next = 0;
     while let Some(line) = source[next..].split_inclusive('\n').next() {
         let function = &source[next..];
         next += line.len();

@@ -46,7 +46,8 @@ impl Row {
 
 /// A one-line result for the terminal.
 pub fn verdict(trial: &Trial) -> String {
-    let (seeds, seconds) = (trial.median_seeds(), trial.median_seconds());
+    let seeds = trial.median_seeds();
+    let seconds = trial.median_seconds();
     let shrunk = trial.shrunk.as_ref().map(|shrunk| format!("; {} lines in {:.2} s", shrunk.lines, shrunk.seconds));
     let shrunk = shrunk.unwrap_or_default();
     format!("{}: {} ({seeds} seeds, {seconds:.2} s{shrunk})", trial.spec.name, caught(trial))

@@ -61,7 +61,8 @@ impl Tree {
         let mut workspace_names = Vec::new();
         for entry in fs::read_dir(self.root.join(dir))? {
             let entry = entry?;
-            let (name, kind) = (entry.file_name(), entry.file_type()?);
+            let name = entry.file_name();
+            let kind = entry.file_type()?;
             // Every subdirectory of `src` is a module, so it is copied even if its name is in `SKIPPED_DIRECTORIES`.
             let holds_modules = dir.ends_with("src");
             if kind.is_dir() && (holds_modules || is_source_directory(&name.to_string_lossy())) {
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn only_changed_files_are_written_and_edits_are_undone() {
-        let (root, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let scratch = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| {
             let path = root.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -146,7 +146,8 @@ kinds! {
 
 /// Number of variants in the first `row_count` rows of the table.
 const fn variant_count(row_count: usize) -> usize {
-    let (mut sum, mut row) = (0, 0);
+    let mut sum = 0;
+    let mut row = 0;
     while row < row_count {
         sum += TABLE[row].1.len();
         row += 1;

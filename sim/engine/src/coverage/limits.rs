@@ -42,7 +42,8 @@ const NODES: [u8; 8] = [1, 2, 3, 4, 5, 6, 7, NODES_MAX];
 pub const COUNT: usize = NODES.len() + value_count(CLUSTER) + value_count(WORKLOAD);
 
 const fn value_count(limits: Limits) -> usize {
-    let (mut sum, mut row) = (0, 0);
+    let mut sum = 0;
+    let mut row = 0;
     while row < limits.len() {
         sum += limits[row].1.len();
         row += 1;

@@ -418,12 +418,14 @@ mod tests {
         assert_eq!(names.len(), GOAL_COUNT);
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "{names:?}");
-        let (mut one, mut all) = (Coverage::default(), Coverage::default());
+        let mut one = Coverage::default();
+        let mut all = Coverage::default();
         one.insert(CoveragePoint::TwoLeaders);
         one.insert(CoveragePoint::TwoLeaders);
         one.record_variant(&ReadMode::Stale);
         (0..GOAL_COUNT).for_each(|number| all.set(number));
-        let (mut covered, mut others) = (CoverageCounts::default(), CoverageCounts::default());
+        let mut covered = CoverageCounts::default();
+        let mut others = CoverageCounts::default();
         covered.add(&one);
         others.add(&all);
         covered.merge(&others);

@@ -107,7 +107,8 @@ impl Value {
     }
 
     fn take_keys(&mut self) -> String {
-        let (key, end) = (self.take("key").name, self.take("range_end"));
+        let key = self.take("key").name;
+        let end = self.take("range_end");
         match &*end.name {
             _ if end.is_default() => key,
             "\"\\0\"" => format!("{key}.."),

@@ -92,7 +92,8 @@ struct MemberState {
 impl Builder {
     /// Creates a builder for one run. `name` and `text` are the name and contents of the scenario file.
     pub fn new(name: &str, text: &str, scenario: &Scenario, window: Window) -> Self {
-        let (nodes, clients) = (scenario.cluster.nodes, scenario.cluster.clients);
+        let nodes = scenario.cluster.nodes;
+        let clients = scenario.cluster.clients;
         let lane = |name: String, client| Lane { name, client, healed: None };
         let members = (0..nodes).map(|node| lane(NodeId(node).to_string(), false));
         let not_started = || MemberState { down: Some((0, "not started yet".to_string())), ..MemberState::default() };
@@ -264,7 +265,8 @@ impl Builder {
     fn on_message_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::Sent { message_id, from, to, subject, text } => {
-                let (position, kinds) = (self.diagram.messages.len(), &mut self.diagram.kinds);
+                let position = self.diagram.messages.len();
+                let kinds = &mut self.diagram.kinds;
                 let kind = *self.kinds.entry(subject.kind).or_insert_with(|| {
                     kinds.push(Kind { name: subject.kind.to_string(), family: family(subject.kind) });
                     kinds.len() - 1
@@ -329,7 +331,8 @@ impl Builder {
                     _ => None,
                 });
                 self.writes.insert((*node, *incarnation, *op), self.diagram.writes.len());
-                let (lane, text) = (node.0, truncated(&with_short_indexes(&text)));
+                let lane = node.0;
+                let text = truncated(&with_short_indexes(&text));
                 self.diagram.writes.push(Write { lane, from: at, to: at, how: WriteStatus::Open, text, index });
                 return;
             }
@@ -339,7 +342,8 @@ impl Builder {
         };
         if let Some(position) = self.writes.remove(&key) {
             let write = &mut self.diagram.writes[position];
-            (write.to, write.how) = (at, how);
+            write.to = at;
+            write.how = how;
         }
     }
 
@@ -394,7 +398,8 @@ impl Builder {
         for (key, position) in std::mem::take(&mut self.writes) {
             if key.0 == node {
                 let write = &mut self.diagram.writes[position];
-                (write.to, write.how) = (at, WriteStatus::UnsyncedWrite);
+                write.to = at;
+                write.how = WriteStatus::UnsyncedWrite;
             } else {
                 self.writes.insert(key, position);
             }
@@ -520,7 +525,9 @@ impl Builder {
                 self.add_mark(at, Some(node.0), "cut short", 2, event.to_string())
             }
             TraceEvent::Chosen { view, index, .. } => {
-                let (text, index, view) = (format!("{index} is chosen in {view}"), Some(*index), Some(*view));
+                let text = format!("{index} is chosen in {view}");
+                let index = Some(*index);
+                let view = Some(*view);
                 self.add_label(at, None, Label { what: "chosen", rank: 2, text, index, view });
             }
             TraceEvent::ClientCrashed { client } => {
@@ -581,7 +588,8 @@ impl Builder {
         }
         let Label { what, rank, text, index, view } = label;
         let view = view.map(|view| self.view_position(view));
-        let (text, index) = (truncated(&with_short_indexes(text.trim())), index.map(|index| index.0));
+        let text = truncated(&with_short_indexes(text.trim()));
+        let index = index.map(|index| index.0);
         self.diagram.marks.push(Mark { lane, at, what, rank, text, index, view });
     }
 

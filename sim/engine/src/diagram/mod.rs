@@ -104,8 +104,10 @@ fn trim_to_shown(diagram: &mut Diagram, window: Window, total: usize) {
 
 /// Keeps the changes between two times, and those that make up the state at the first.
 fn trim_timeline(Timeline { changes, batches, .. }: &mut Timeline, from: u64, to: u64) {
-    let (mut roles, mut snapshots, mut entries, mut keys) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut roles = BTreeSet::new();
+    let mut snapshots = BTreeSet::new();
+    let mut entries = BTreeSet::new();
+    let mut keys = BTreeSet::new();
     changes.reverse();
     changes.retain(|change| match &change.part {
         _ if change.at >= from => change.at <= to,

@@ -51,7 +51,8 @@ pub struct Explanation {
 /// Runs a scenario and explains the run, or a `period` of it in nanoseconds. `name` is what the text calls the
 /// scenario.
 pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Option<Range<u64>>) -> Explanation {
-    let (is_whole, part) = (period.is_none(), period.unwrap_or(0..u64::MAX));
+    let is_whole = period.is_none();
+    let part = period.unwrap_or(0..u64::MAX);
     let listeners = (Narrator::new(scenario, part.clone()), Course::new(scenario));
     let ((narrator, course), outcome) = world.listen(scenario, listeners, |(narrator, course), time, event| {
         narrator.on_event(time, event);

@@ -87,7 +87,8 @@ impl Course {
         bounds.dedup();
         let mut periods: Vec<Period> = bounds.windows(2).map(|it| self.period(it[0]..it[1], &outages)).collect();
         fit_incidents(&mut periods);
-        let (step, mut ends) = (length(&part) / STEPS + 1, BTreeMap::<u64, [u64; 3]>::new());
+        let step = length(&part) / STEPS + 1;
+        let mut ends = BTreeMap::<u64, [u64; 3]>::new();
         self.ends_in(&part).for_each(|it| ends.entry(it.at / step * step).or_default()[it.ending as usize] += 1);
         let totals = self.totals(&part, &longest);
         Overview { totals, periods, outages, incidents: self.incidents, ends: ends.into_iter().collect() }
@@ -142,7 +143,8 @@ impl Course {
 
     fn period(&self, time: Range<u64>, outages: &[Range<u64>]) -> Period {
         let is_outage = outages.contains(&time);
-        let (mut ends, mut waited) = ([0; 3], 0);
+        let mut ends = [0; 3];
+        let mut waited = 0;
         for end in self.ends_in(&time) {
             ends[end.ending as usize] += 1;
             if end.ending == Ending::Replied {

@@ -80,7 +80,8 @@ fn timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
     });
     for _ in 0..rng.range(2, 12) {
         let kind = if rng.one_in(4) { Kind::Response } else { *rng.pick(RESPONSES) };
-        let (nth, effect) = (Some(rng.log_uniform(1, 32) as u32), Delivery::Delay(timeout(rng, scenario)));
+        let nth = Some(rng.log_uniform(1, 32) as u32);
+        let effect = Delivery::Delay(timeout(rng, scenario));
         add_override(scenario, kind, nth, effect);
     }
 }
@@ -123,7 +124,8 @@ fn at_moments(
 ) {
     for _ in 0..rng.range(count_max / 2, count_max) {
         let (event, occurrences) = *rng.pick(MOMENTS);
-        let (nth, delay) = (rng.range(1, occurrences), rng.log_uniform_nanos(1_000, scenario.network.delay.1.0));
+        let nth = rng.range(1, occurrences);
+        let delay = rng.log_uniform_nanos(1_000, scenario.network.delay.1.0);
         let condition = when(NodeSelector::Any, event, None, nth as u32, delay);
         scenario.plan.push(Line { condition, action: action(rng, scenario) });
     }

@@ -21,7 +21,8 @@ pub(super) fn changes(rng: &mut Sampler, scenario: &mut Scenario, calm: bool) {
     if !calm && rng.one_in(3) && may_stop_members {
         crash_on_new_epoch(rng, scenario);
     }
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let mut time = rng.uniform_nanos(run / 20, run * 8 / 10);
     for _ in 0..rng.range(1, 3) {
         let settings = settings(rng, scenario);
@@ -56,7 +57,8 @@ pub(super) fn size_timeouts_for_all_epochs(scenario: &mut Scenario) {
 /// A single change request often finds no leader, or is lost when the leader fails. So an operator retries until the
 /// cluster reaches epoch 1 or 2.
 fn retried_change(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let condition = Condition::At(Time(rng.uniform_nanos(run / 20, run / 3)));
     let until = Epoch(if rng.one_in(4) { 2 } else { 1 });
     let retry = Retry { until, every: Nanos(rng.log_uniform_nanos(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
@@ -75,7 +77,8 @@ fn resize_cluster(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
     let spares = all.difference(scenario.cluster.initial_members().into_iter().collect());
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let mut time = rng.uniform_nanos(run / 20, run / 3);
     for _ in 0..rng.range(1, 3) {
         let picked = NodeId(rng.range(0, u64::from(nodes) - 1) as u8);
@@ -109,8 +112,10 @@ fn replace_disk(rng: &mut Sampler, scenario: &mut Scenario) {
     if non_stable_members.is_empty() {
         return;
     }
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
-    let (node, at) = (*rng.pick(&non_stable_members), rng.uniform_nanos(run / 20, run / 2));
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout;
+    let node = *rng.pick(&non_stable_members);
+    let at = rng.uniform_nanos(run / 20, run / 2);
     let flap = Some(Flap { times: 20, gap: timeout });
     let action =
         Replace { node: Target::Node(node), fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } }
@@ -129,7 +134,8 @@ fn replies_to_old_disk(rng: &mut Sampler, scenario: &mut Scenario, node: NodeId,
     cluster.options.participant = Participant::Forward;
     workload.reads = Percent(50);
     let effect = Delivery::Duplicate(Nanos(lost_at + rng.log_uniform_nanos(timeout.0, timeout.0 * 8)));
-    let (to, kind) = (Some(Endpoint::Node(node)), Some(MessageKind::ReadIndex));
+    let to = Some(Endpoint::Node(node));
+    let kind = Some(MessageKind::ReadIndex);
     overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(Endpoint::Node);
     let sides = Sides::new(vec![vec![Endpoint::Node(node)], others.collect()], true);
@@ -170,12 +176,17 @@ fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
         return false;
     }
     let Scenario { cluster, workload, overrides, plan, .. } = scenario;
-    (cluster.quorum, cluster.window) = (QuorumSpec::AllIn, 1);
-    (cluster.options.participant_read, cluster.options.explicit_commit) = (true, false);
+    cluster.quorum = QuorumSpec::AllIn;
+    cluster.window = 1;
+    cluster.options.participant_read = true;
+    cluster.options.explicit_commit = false;
     cluster.clients = cluster.clients.max(cluster.nodes);
-    (workload.reads, workload.participant) = (Percent(50), Percent(100));
-    (workload.ops, workload.think) = (workload.ops.max(200), (Nanos::ZERO, Nanos::millis(4)));
-    let (timeout, members) = (cluster.options.election_timeout.0, cluster.members());
+    workload.reads = Percent(50);
+    workload.participant = Percent(100);
+    workload.ops = workload.ops.max(200);
+    workload.think = (Nanos::ZERO, Nanos::millis(4));
+    let timeout = cluster.options.election_timeout.0;
+    let members = cluster.members();
     let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], ..Settings::default() };
     let lagging_member = *rng.pick(&members);
     // The change comes while the clients are active, and before delayed heartbeats make the leader time out.
@@ -183,7 +194,8 @@ fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
     let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout / 4, timeout / 2)));
     let by_snapshot = rng.coin();
     if by_snapshot {
-        (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (rng.range(1, 4), 4096);
+        cluster.options.snapshot_interval = rng.range(1, 4);
+        cluster.options.snapshot_block = 4096;
     }
     for leader in members.into_iter().filter(|node| *node != lagging_member) {
         let condition = when(NodeSelector::Node(leader), EventKind::OpensWindow, 1, after);
@@ -195,12 +207,14 @@ fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
             (MessageKind::Prepare, next_view),
             (MessageKind::Accept, next_view),
         ];
-        let (from, to) = (Some(Endpoint::Node(leader)), Some(Endpoint::Node(lagging_member)));
+        let from = Some(Endpoint::Node(leader));
+        let to = Some(Endpoint::Node(lagging_member));
         let delay_override =
             |(kind, view)| Override::Message { from, to, kind: Some(kind), view, index: None, nth: None, effect };
         overrides.extend(delayed_messages.map(delay_override));
         if by_snapshot {
-            let (kind, view) = (Some(MessageKind::Heartbeat), Some(View { round: 1, node: leader }));
+            let kind = Some(MessageKind::Heartbeat);
+            let view = Some(View { round: 1, node: leader });
             let effect = Delivery::Delay(Nanos(timeout * 2));
             overrides.insert(0, Override::Message { from, to, kind, view, index: None, nth: None, effect });
         }

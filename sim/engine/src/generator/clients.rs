@@ -6,7 +6,8 @@ use crate::scenario::{EtcdWorkload, LockRequestKind, Scenario, Workload};
 /// A `calm` scenario is one that gets no faults.
 pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
     let substream = |stream| Sampler::substream(seed, stream);
-    let (workload, rng) = (&mut scenario.workload, &mut substream(Substream::Watches));
+    let workload = &mut scenario.workload;
+    let rng = &mut substream(Substream::Watches);
     workload.watches = workload.watches.max(if rng.coin() { rng.range(1, 4) as u8 } else { 0 });
     let rng = &mut substream(Substream::Locks);
     workload.lockers = workload.lockers.max(if rng.range(1, 9) <= 4 { rng.range(1, 4) as u8 } else { 0 });
@@ -47,7 +48,9 @@ fn etcd_clients(rng: &mut Sampler, Scenario { cluster, workload, .. }: &mut Scen
         return;
     }
     let mut count = || if rng.one_in(3) { 0 } else { rng.log_uniform(8, 80) as u32 };
-    let (calls, watch_requests, lease_calls) = (count(), count(), count());
+    let calls = count();
+    let watch_requests = count();
+    let lease_calls = count();
     workload.etcd = EtcdWorkload {
         clients: rng.range(1, u64::from(cluster.clients.clamp(1, 3))) as u8,
         calls,

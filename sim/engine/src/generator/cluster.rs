@@ -165,11 +165,13 @@ pub(super) fn workload(rng: &mut Sampler, cluster: &Cluster, run: Nanos, ops: u6
 pub(super) fn pipeline(rng: &mut Sampler, Scenario { cluster, workload, client_network, run, .. }: &mut Scenario) {
     let rounds = rng.range(12, 24).div_ceil(cluster.clients.into());
     let think = Nanos(round_to_two_digits(run.0 / rounds * 2 / 5));
-    (workload.in_flight, workload.think) = (rng.range(8, 20) as u8, (think, think));
+    workload.in_flight = rng.range(8, 20) as u8;
+    workload.think = (think, think);
     workload.ops = rounds as u32 * u32::from(cluster.clients) * u32::from(workload.in_flight);
     client_network.delay.1 = client_network.delay.0;
     let options = &mut cluster.options;
-    (options.max_batch, options.max_batch_bytes) = (options.max_batch.max(16), options.max_batch_bytes.max(4 << 10));
+    options.max_batch = options.max_batch.max(16);
+    options.max_batch_bytes = options.max_batch_bytes.max(4 << 10);
 }
 
 /// Draws the properties of links. Normal delays stay well below the election timeout, because a run without a leader

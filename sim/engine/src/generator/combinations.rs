@@ -13,7 +13,8 @@ use iosdb_core::{Nanos, NodeId, NodeSet, Time};
 
 /// Adds up to three groups of overlapping procedures.
 pub(super) fn combinations(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let round_trip = 2 * (scenario.network.delay.1.0 + scenario.disk.latency.1.0);
     for _ in 0..rng.range(1, 3) {
         // The first leader is usually elected within two election timeouts.
@@ -83,7 +84,8 @@ fn interruption(rng: &mut Sampler, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
     let duration = Some(Nanos(rng.log_uniform_nanos(timeout / 16, timeout * 4)));
     let node = if rng.coin() { Target::Leader } else { Target::Node(any_member(rng, scenario)) };
-    let (from, to) = (any_member(rng, scenario), any_member(rng, scenario));
+    let from = any_member(rng, scenario);
+    let to = any_member(rng, scenario);
     match rng.range(0, 3) {
         0 if from != to => {
             Cut { links: vec![(Endpoint::Node(from), Endpoint::Node(to))], fault_duration: duration.into() }.into()

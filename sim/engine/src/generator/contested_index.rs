@@ -51,7 +51,8 @@ pub(super) fn contested_index(registry: &Registry, rng: &mut Sampler, scenario: 
 /// late, or not at all.
 fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, moment: &TriggerPoint) {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let (view, index) = (moment.event.view, moment.event.index);
+    let view = moment.event.view;
+    let index = moment.event.index;
     let mut delay_messages = |kind: MessageKind, view: Option<View>| {
         let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout / 2, timeout * TAIL_TIMEOUTS)));
         scenario.overrides.push(Override::Message {

@@ -26,7 +26,10 @@ pub(super) fn shorten_durations(rng: &mut Sampler, Scenario { cluster, workload,
         shorten(&mut cluster.gateway_limits.stall_timeout, 200);
         shorten(&mut cluster.gateway_limits.wait_timeout, 20);
         match rng.range(0, 9) {
-            0 => (cluster.retention.time, cluster.retention.small_bytes) = (Nanos::millis(rng.range(500, 2000)), 1000),
+            0 => {
+                cluster.retention.time = Nanos::millis(rng.range(500, 2000));
+                cluster.retention.small_bytes = 1000;
+            }
             1 => cluster.retention.store_bytes = rng.log_uniform(16_000, 64_000),
             _ => {}
         }
@@ -35,7 +38,9 @@ pub(super) fn shorten_durations(rng: &mut Sampler, Scenario { cluster, workload,
 
 /// Makes a client with a small window stop reading its watch stream, until after a shortened `stall_timeout`.
 pub(super) fn stall_stream(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (etcd, timeout, run) = (scenario.workload.etcd, scenario.cluster.gateway_limits.stall_timeout, scenario.run.0);
+    let etcd = scenario.workload.etcd;
+    let timeout = scenario.cluster.gateway_limits.stall_timeout;
+    let run = scenario.run.0;
     if etcd.buffer_bytes > 0 && etcd.watch_requests > 0 && timeout.0 < run / 2 {
         let pause =
             PauseClient { client: ClientId(etcd.clients - 1), fault_duration: Some(Nanos(run / 4) + timeout).into() };

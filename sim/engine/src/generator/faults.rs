@@ -55,7 +55,8 @@ fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
     let splits_clients = cluster.clients > 1 || rng.coin();
     for leader in &nodes {
         let mut add_line = |delay: u64, action: Action| {
-            let (who, event) = (NodeSelector::Node(*leader), EventKind::Leads);
+            let who = NodeSelector::Node(*leader);
+            let event = EventKind::Leads;
             let delay = Nanos(delay);
             let trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
             plan.push(Line { condition: Condition::Event(trigger), action });
@@ -67,8 +68,8 @@ fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
             sides[0].push(Endpoint::Client(0));
             sides[1].extend((1..cluster.clients).map(Endpoint::Client));
         }
-        let (at, duration) =
-            (rng.log_uniform_nanos(timeout / 8, timeout * 2), Some(Nanos(rng.log_uniform_nanos(timeout, timeout * 4))));
+        let at = rng.log_uniform_nanos(timeout / 8, timeout * 2);
+        let duration = Some(Nanos(rng.log_uniform_nanos(timeout, timeout * 4)));
         if rng.coin() {
             let successor = others.swap_remove(rng.range(0, others.len() as u64 - 1) as usize);
             let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
@@ -283,10 +284,12 @@ pub(super) fn interrupted_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
 /// The `Accept` messages for one index are late, and the leader is cut off once a later index is chosen. The next
 /// leader must fill the gap, while the old one still has a batch there, and clients that wait for it.
 pub(super) fn gap(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (timeout, index) = (scenario.cluster.options.election_timeout.0, rng.range(4, 12));
+    let timeout = scenario.cluster.options.election_timeout.0;
+    let index = rng.range(4, 12);
     let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout * 2, timeout * 4)));
     for node in scenario.cluster.members() {
-        let (kind, view) = (Some(MessageKind::Accept), Some(View { round: 1, node }));
+        let kind = Some(MessageKind::Accept);
+        let view = Some(View { round: 1, node });
         scenario.overrides.push(Override::Message {
             from: None,
             to: None,
@@ -308,7 +311,8 @@ pub(super) fn wipe_non_stable_member(rng: &mut Sampler, scenario: &mut Scenario)
     let non_stable_members: Vec<NodeId> =
         scenario.cluster.members().into_iter().filter(|node| !stable.contains(node)).collect();
     if !non_stable_members.is_empty() && rng.one_in(4) {
-        let (node, at) = (*rng.pick(&non_stable_members), Time(rng.uniform_nanos(0, scenario.run.0 * 9 / 10)));
+        let node = *rng.pick(&non_stable_members);
+        let at = Time(rng.uniform_nanos(0, scenario.run.0 * 9 / 10));
         scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node: Target::Node(node) }.into() });
     }
 }
@@ -340,14 +344,15 @@ pub(super) fn lying_disk(rng: &mut Sampler, scenario: &mut Scenario) {
 /// - The copy is restored in a later incarnation. The other members have then seen the newer incarnations, and
 ///   reject the member. So this is done only to a non-stable member.
 pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (stable, configuration) =
-        (scenario.stable_members(), scenario.cluster.configuration().expect("the generator draws valid clusters"));
+    let stable = scenario.stable_members();
+    let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let undetectable = has_honest_intersection(&configuration, NodeSet::only(node)) && rng.coin();
     if rng.coin() || !undetectable && stable.contains(&node) {
         return;
     }
-    let (run, target) = (scenario.run.0, Target::Node(node));
+    let run = scenario.run.0;
+    let target = Target::Node(node);
     let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
@@ -366,7 +371,8 @@ pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
 /// then continues, to see whether a member serves wrong data.
 pub(super) fn exceed_fault_budget(rng: &mut Sampler, scenario: &mut Scenario) {
-    (scenario.disk.has_unlimited_damage, scenario.liveness) = (true, Liveness::Off);
+    scenario.disk.has_unlimited_damage = true;
+    scenario.liveness = Liveness::Off;
     for _ in 0..rng.range(2, 8) {
         if rng.one_in(5) {
             let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);

@@ -36,7 +36,8 @@ fn plan_at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
 /// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to that member while
 /// the member is being repaired. The repair takes long, because the replies of the other members are delayed.
 fn corrupted_successor(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let successor = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let node = Target::Node(successor);
     for kind in [MessageKind::Entries, MessageKind::SnapshotOffer] {
@@ -71,7 +72,8 @@ fn corrupted_successor(rng: &mut Sampler, scenario: &mut Scenario) {
 /// The disks of some members accept no writes, so that proposals cannot be chosen. These members still answer
 /// heartbeats, and the leader is asked to hand over.
 fn blocked_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let nodes = scenario.cluster.members();
     for _ in 0..rng.range(1, 3) {
         let begin = rng.uniform_nanos(run / 8, run * 7 / 8);
@@ -93,8 +95,10 @@ fn blocked_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
 /// other members. If there are several clients, one client stays on the old leader's side of the partition, and can
 /// still read from the old leader.
 fn unreachable_old_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let (nodes, clients) = (scenario.cluster.members(), scenario.cluster.clients);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
+    let nodes = scenario.cluster.members();
+    let clients = scenario.cluster.clients;
     for _ in 0..rng.range(2, 8) {
         let time = rng.uniform_nanos(run / 10, run * 9 / 10);
         let to = rng.coin().then(|| *rng.pick(&nodes));

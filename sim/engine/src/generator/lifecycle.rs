@@ -81,17 +81,20 @@ impl Author<'_> {
 
     fn usual_fault(&mut self, run: u64) {
         self.now = self.rng.range(LISTEN, run);
-        let (machine, time) = (self.any(), self.rng.log_uniform(20, 4000));
+        let machine = self.any();
+        let time = self.rng.log_uniform(20, 4000);
         let fault = self.word(&["crash @", "crash @ power", "isolate @", "crash all power"]).replace('@', &machine);
         if self.rng.coin() {
             return self.line(format!("{fault} for={time}ms"));
         }
-        let (event, nth) = (self.word(&["syncs", "writes", "sends Hello"]), self.rng.range(1, 40));
+        let event = self.word(&["syncs", "writes", "sends Hello"]);
+        let nth = self.rng.range(1, 40);
         self.text += &format!("when {machine} {event} nth={nth} {fault} for={time}ms\n");
     }
 
     fn wipe_during_bootstrap(&mut self) {
-        let (late, wiped) = (self.any(), self.any());
+        let late = self.any();
+        let wiped = self.any();
         if self.rng.coin() {
             let nth = self.rng.range(1, 8);
             return self.text += &format!("when {wiped} sends Hello nth={nth} wipe it\n");
@@ -138,7 +141,8 @@ impl Author<'_> {
         if self.members.len() < 3 {
             return self.roll_back();
         }
-        let (victim, minority) = (self.members[0].clone(), self.members[1..=self.members.len() / 2].join(" "));
+        let victim = self.members[0].clone();
+        let minority = self.members[1..=self.members.len() / 2].join(" ");
         self.line(format!("partition {minority} | rest"));
         self.line(format!("copy {victim}"));
         self.pause(1500, 2500);
@@ -167,8 +171,8 @@ impl Author<'_> {
             false => self.each(lost, "crash @ power", 0),
         }
         self.pause(0, 1500);
-        let (action, count) =
-            (self.word(&["takeover @", "start @ new force"]), if self.rng.one_in(4) { left.len() } else { 1 });
+        let action = self.word(&["takeover @", "start @ new force"]);
+        let count = if self.rng.one_in(4) { left.len() } else { 1 };
         self.each(&left[..count], action, 0);
         let crash_max = *self.rng.pick(&[80, 2000]);
         self.pause(LISTEN, LISTEN + crash_max);
@@ -207,7 +211,8 @@ impl Author<'_> {
 
     /// A machine joins. Later, a first member may lose its disk, and start as the founder that it once was.
     fn change_member(&mut self) {
-        let (machine, spare) = (self.any(), self.spare.clone());
+        let machine = self.any();
+        let spare = self.spare.clone();
         let action = self.word(&["add #;start # existing token=2", "start # existing;add #", "wipe @;start @ auto"]);
         self.each(&[machine], &action.replace('#', &spare), 0);
         self.pause(500, 3000);

@@ -119,7 +119,8 @@ mod tests {
     fn each_numeric_setting_is_listed_once() {
         let is_number =
             |value: String| value.starts_with(|first: char| first.is_ascii_digit()) && !value.ends_with('%');
-        let (cluster, workload) = (Cluster::minimal(), Workload::default());
+        let cluster = Cluster::minimal();
+        let workload = Workload::default();
         let numeric_keys = Cluster::KEYS.iter().filter(|key| cluster.get(key).is_some_and(is_number));
         let numeric_keys =
             numeric_keys.chain(Workload::KEYS.iter().filter(|key| workload.get(key).is_some_and(is_number)));

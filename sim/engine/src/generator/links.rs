@@ -53,7 +53,8 @@ fn fault_duration(rng: &mut Sampler, duration: Nanos) -> FaultDuration {
 /// All links except those of a ring, for the caller to cut. With probability 1/3 the ring is open (a chain).
 /// Independently, with probability 1/3, the ring works in one direction only.
 fn links_outside_ring(rng: &mut Sampler, endpoints: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
-    let (is_chain, oneway) = (rng.one_in(3), rng.one_in(3));
+    let is_chain = rng.one_in(3);
+    let oneway = rng.one_in(3);
     let last = endpoints.len() - 1;
     let is_next = |one: usize, other: usize| one + 1 == other || !is_chain && (one, other) == (last, 0);
     let in_ring = |one: usize, other: usize| is_next(one, other) || !oneway && is_next(other, one);

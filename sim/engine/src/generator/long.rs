@@ -27,7 +27,8 @@ const ETCD_CLIENTS: u8 = 2;
 pub(super) fn long(rng: &mut Sampler, seed: u64) -> Scenario {
     let mut cluster = Cluster { nodes: *rng.pick(&[3, 3, 3, 3, 5]), clients: CLIENTS, ..Cluster::default() };
     // Only sizes are lowered, so that the log and the history are compacted as those of a busy cluster are.
-    (cluster.options.snapshot_interval, cluster.retention.small_bytes) = (rng.range(100, 300), 1000);
+    cluster.options.snapshot_interval = rng.range(100, 300);
+    cluster.retention.small_bytes = 1000;
     cluster.history_bytes = 32 << 10;
     let mut scenario = Scenario {
         seed,
@@ -105,7 +106,8 @@ fn outlast_lifetimes(rng: &mut Sampler, scenario: &mut Scenario) {
     let fault_duration = Some(scenario.cluster.gateway_limits.stall_timeout + BURST.times(2)).into();
     add(scenario, in_a_burst(rng), PauseClient { client: ClientId(ETCD_CLIENTS - 1), fault_duration });
     // The snapshot for a backup, which a member with a full disk keeps in memory.
-    let (at, node) = (in_a_burst(rng), Target::Node(NodeId(0)));
+    let at = in_a_burst(rng);
+    let node = Target::Node(NodeId(0));
     add(scenario, at, FillDisk { node, blocked: Blocked(true), fault_duration: Some(Nanos::secs(2)).into() });
     add(scenario, at + Nanos::millis(1).0, Inspect { node });
     // The rights that members without a leader trust. The longer outage begins while requests are in progress.

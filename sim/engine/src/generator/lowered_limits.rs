@@ -96,7 +96,8 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
     if limits.disk_backlog_bytes < Limits::DEFAULT.disk_backlog_bytes {
         // With a low backlog limit, every fetch waits for the retry timer. Keep fetches large, or catching up takes too
         // long.
-        (limits.fetch_entries, limits.fetch_bytes) = (Limits::DEFAULT.fetch_entries, Limits::DEFAULT.fetch_bytes);
+        limits.fetch_entries = Limits::DEFAULT.fetch_entries;
+        limits.fetch_bytes = Limits::DEFAULT.fetch_bytes;
     }
     if store_limits.reply_bytes < WorkLimits::DEFAULT.reply_bytes {
         // A revision is fragmented only if its events exceed both `reply_bytes` and `watch_response_bytes`.
@@ -107,13 +108,16 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
         // Each session needs keep-alives, and a scenario's timeouts leave time to keep only a few sessions alive.
         gateway_limits.sessions_max = gateway_limits.sessions_max.min(3);
     } else if gateway_limits.sessions_max < default.sessions_max {
-        (gateway_limits.sessions_max, gateway_limits.session_requests_max) = (1, 2 * gateway_limits.sessions_max);
+        gateway_limits.session_requests_max = 2 * gateway_limits.sessions_max;
+        gateway_limits.sessions_max = 1;
     }
 }
 
 /// Some limits, however low, are reached only after a particular fault.
 fn add_faults_that_reach_limits(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (limits, default, run) = (scenario.cluster.options.limits, Limits::DEFAULT, scenario.run.0);
+    let limits = scenario.cluster.options.limits;
+    let default = Limits::DEFAULT;
+    let run = scenario.run.0;
     if has_fast_links(scenario) && scenario.cluster.initial_members().len() >= 3 && !rng.one_in(4) {
         lagging_minority(rng, scenario);
     }
@@ -141,13 +145,14 @@ fn add_faults_that_reach_limits(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// Clients crash until their old sessions take the room of other clients and of the gateways.
 fn abandon_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (first, count) = (rng.uniform_nanos(scenario.run.0 / 8, scenario.run.0 / 2), gateway_sessions(scenario));
+    let first = rng.uniform_nanos(scenario.run.0 / 8, scenario.run.0 / 2);
+    let count = gateway_sessions(scenario);
     add(scenario, first, CrashClient { client: ClientId(0) });
     if count > 0 {
         scenario.cluster.gateway_limits.sessions_max = 1;
     }
-    let (clients, period) =
-        (u64::from(scenario.cluster.clients), scenario.cluster.session_ttl.0.min(scenario.run.0 / 2));
+    let clients = u64::from(scenario.cluster.clients);
+    let period = scenario.cluster.session_ttl.0.min(scenario.run.0 / 2);
     for nth in 0..2 * count {
         add(
             scenario,
@@ -169,7 +174,8 @@ fn close_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
 /// - The partition heals in one direction first, so the minority hears of new entries before it can ask for old ones.
 /// - The partition heals while the leader is paused, so a member of the minority may become a candidate.
 fn lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let members = scenario.cluster.initial_members();
     let (minority, majority) = members.split_at((members.len() - 1) / 2);
     let groups = [minority, majority].map(|group| group.iter().copied().map(Endpoint::Node).collect()).to_vec();
@@ -177,7 +183,8 @@ fn lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
         sides: Sides::new(groups.clone(), oneway),
         fault_duration: Some(Nanos(duration)).into(),
     };
-    let (at, lag) = (rng.uniform_nanos(run / 20, run / 3), rng.uniform_nanos(run / 8, run / 3));
+    let at = rng.uniform_nanos(run / 20, run / 3);
+    let lag = rng.uniform_nanos(run / 8, run / 3);
     if rng.coin() {
         add(scenario, at, partition(false, lag));
         add(scenario, at, partition(true, lag + rng.log_uniform_nanos(timeout / 16, timeout)));
@@ -191,7 +198,8 @@ fn lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
 /// first backup only makes the leader take the snapshot, and the other two overlap. The leader is isolated meanwhile,
 /// so that no new entry makes the snapshot too old.
 fn concurrent_backups(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let at = rng.uniform_nanos(run / 2, run * 3 / 4);
     add(scenario, at, Isolate { node: Target::Leader, fault_duration: Some(Nanos(timeout / 2)).into() });
     for delay in [timeout / 16, timeout * 3 / 8, timeout * 3 / 8 + 1_000] {
@@ -203,7 +211,8 @@ fn concurrent_backups(rng: &mut Sampler, scenario: &mut Scenario) {
 fn lose_responses(rng: &mut Sampler, scenario: &mut Scenario) {
     let members = scenario.cluster.members().into_iter().map(Endpoint::Node).collect();
     let clients = (0..scenario.cluster.clients).map(Endpoint::Client).collect();
-    let (sides, run) = (Sides::new(vec![members, clients], true), scenario.run.0);
+    let sides = Sides::new(vec![members, clients], true);
+    let run = scenario.run.0;
     let fault_duration = Some(Nanos(run / 16)).into();
     add(scenario, rng.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
 }
@@ -218,8 +227,10 @@ fn remove_retries(rng: &mut Sampler, scenario: &mut Scenario) {
 /// Turns periodic snapshots off, so that a lagging member catches up by fetching entries.
 fn remove_snapshots(options: &mut Options) {
     let Options { length, length_bytes, .. } = Options::default();
-    (options.snapshot_interval, options.snapshot_growth) = (0, 0);
-    (options.length, options.length_bytes) = (length, length_bytes);
+    options.snapshot_interval = 0;
+    options.snapshot_growth = 0;
+    options.length = length;
+    options.length_bytes = length_bytes;
 }
 
 /// Changes the workload so that only random requests, random etcd calls and locks reach the limits of the store. Only
@@ -234,7 +245,9 @@ fn use_random_requests(scenario: &mut Scenario) {
         cluster.store_limits.range_keys = 1;
     }
     cluster.quota_bytes = u64::MAX;
-    (workload.reads, workload.multi, workload.value) = (Percent(0), Percent(0), workload.value.min(16));
+    workload.reads = Percent(0);
+    workload.multi = Percent(0);
+    workload.value = workload.value.min(16);
     workload.watches = workload.watches.max(3);
     super::limits::keep_snapshots_short(scenario);
 }

@@ -273,8 +273,10 @@ fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     }
     limits::set_boundary_values(&mut Sampler::substream(seed, Substream::Limits), &mut scenario);
     clients::add_clients(seed, calm, &mut scenario);
-    let (cluster, upgrade_draw) = (&mut scenario.cluster, &mut Sampler::substream(seed, Substream::Upgrades));
-    (cluster.upgrades, cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
+    let cluster = &mut scenario.cluster;
+    let upgrade_draw = &mut Sampler::substream(seed, Substream::Upgrades);
+    cluster.upgrades = upgrade_draw.one_in(8);
+    cluster.wall_clocks = !upgrade_draw.one_in(4);
     cluster.capacities = upgrade_draw.coin();
     if rng.coin() {
         cluster.client_backoff = SLOW_BACKOFF;
@@ -301,7 +303,8 @@ fn generate_machines(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scena
 
 /// Plans the faults and the changes of the configuration, and fits the timeouts to them.
 fn add_faults(registry: &Registry, rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
-    let (seed, calm) = (scenario.seed, kinds.calm);
+    let seed = scenario.seed;
+    let calm = kinds.calm;
     plan(rng, kinds, scenario);
     extend_timeouts(scenario, kinds.slow || kinds.order);
     if kinds.lease {
@@ -512,7 +515,8 @@ pub(super) mod tests {
         add_faults: fn(&mut Sampler, &mut Scenario),
         expected: &[(CoveragePoint, u64)],
     ) {
-        let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
+        let mut world = crate::world::World::default();
+        let mut reached = CoverageCounts::default();
         for seed in 0..seeds {
             let mut scenario = with_whole_replies(seed);
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {

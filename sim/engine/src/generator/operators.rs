@@ -18,7 +18,8 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
         lose_disk(rng, scenario);
     }
     if rng.one_in(4) {
-        let (at, node) = (time_after_start(rng, scenario), rng.fault_target(scenario.cluster.nodes));
+        let at = time_after_start(rng, scenario);
+        let node = rng.fault_target(scenario.cluster.nodes);
         add(scenario, at, CloneMember { node });
     }
     if rng.one_in(4) {
@@ -43,9 +44,10 @@ fn time_after_start(rng: &mut Sampler, scenario: &Scenario) -> u64 {
 }
 
 fn lose_disk(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (at, timeout) = (time_after_start(rng, scenario), scenario.cluster.options.election_timeout.0);
-    let (stable, configurations) =
-        (scenario.stable_members(), scenario.configurations().expect("the changes are valid"));
+    let at = time_after_start(rng, scenario);
+    let timeout = scenario.cluster.options.election_timeout.0;
+    let stable = scenario.stable_members();
+    let configurations = scenario.configurations().expect("the changes are valid");
     let mut expendable = scenario.cluster.initial_members();
     expendable.retain(|id| {
         let has_quorums_without = |it: &iosdb_core::QuorumSystem| {
@@ -68,7 +70,9 @@ fn lose_disk(rng: &mut Sampler, scenario: &mut Scenario) {
 /// Sets the time of day wrong on all machines, as a bad time server does, or on some.
 fn set_date(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.cluster.wall_clocks = true;
-    let (at, members, hits_all) = (time_after_start(rng, scenario), scenario.cluster.members(), rng.coin());
+    let at = time_after_start(rng, scenario);
+    let members = scenario.cluster.members();
+    let hits_all = rng.coin();
     let nodes =
         members.iter().copied().filter(|_| hits_all || rng.coin()).collect::<NodeSet>().with(*rng.pick(&members));
     let by = Shift { backward: rng.coin(), by: Nanos::secs(rng.log_uniform(1, 3600)) };
@@ -78,7 +82,8 @@ fn set_date(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// The log of a restored cluster begins at a high index, so the faults that name an index move with it.
 fn start_from_backup(rng: &mut Sampler, scenario: &mut Scenario) {
-    (scenario.cluster.restored, scenario.workload.backup_keys) = (true, !rng.one_in(4));
+    scenario.cluster.restored = true;
+    scenario.workload.backup_keys = !rng.one_in(4);
     for line in &mut scenario.plan {
         if let Condition::Event(Trigger { index: Some(index), .. }) = &mut line.condition {
             *index += RESTORE_GAP;

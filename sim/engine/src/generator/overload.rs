@@ -76,7 +76,8 @@ pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
     };
     add_clients(seed, true, &mut scenario);
     // A refused load would overload nothing. Alarms and quotas meet the bursts of `add_burst`.
-    (scenario.workload.alarms, scenario.cluster.quota_bytes) = (false, u64::MAX);
+    scenario.workload.alarms = false;
+    scenario.cluster.quota_bytes = u64::MAX;
     if scenario.workload.lockers > 0 {
         scenario.workload.lease = timeout.times(rng.range(8, 12));
     }
@@ -123,8 +124,11 @@ fn cluster_for_overload(rng: &mut Sampler, seed: u64) -> Cluster {
     }
     let options = &mut cluster.options;
     options.elect_at_bootstrap = drawn.options.elect_at_bootstrap;
-    (options.heartbeat, options.election_timeout) = (heartbeat, election_timeout);
-    (options.explicit_commit, options.thrifty, options.participant) = (explicit_commit, thrifty, participant);
+    options.heartbeat = heartbeat;
+    options.election_timeout = election_timeout;
+    options.explicit_commit = explicit_commit;
+    options.thrifty = thrifty;
+    options.participant = participant;
     options.delegate = if rng.coin() { delegate } else { options.delegate };
     options.max_batch_bytes = rng.log_uniform(4 << 10, 64 << 10) as usize;
     options.snapshot_block = rng.log_uniform(4 << 10, 8 << 10) as u32;
@@ -139,7 +143,8 @@ fn cluster_for_overload(rng: &mut Sampler, seed: u64) -> Cluster {
 fn resources(rng: &mut Sampler, scale: Scale, scenario: &mut Scenario) {
     let rate = scale.rate();
     let mut higher_rate = |factor| if rng.coin() { rate * rng.log_uniform(factor, 4 * factor) } else { 0 };
-    let (other_rate, processor_rate) = (higher_rate(2), higher_rate(16));
+    let other_rate = higher_rate(2);
+    let processor_rate = higher_rate(16);
     scenario.client_network.bandwidth = higher_rate(16);
     if processor_rate > 0 {
         scenario.processor = Processor { message: Nanos(scale.timeout.0 / 2000), throughput: processor_rate };
@@ -151,16 +156,18 @@ fn resources(rng: &mut Sampler, scale: Scale, scenario: &mut Scenario) {
 
 /// Sometimes adds one fault in the middle of the load.
 fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &mut Scenario) {
-    let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
-    let (power, duration) = (Power(rng.coin()), Nanos(rng.log_uniform_nanos(timeout.0, timeout.0 * 8)));
+    let timeout = scale.timeout;
+    let nodes = scenario.cluster.nodes;
+    let power = Power(rng.coin());
+    let duration = Nanos(rng.log_uniform_nanos(timeout.0, timeout.0 * 8));
     let action = match rng.range(0, 10) {
         0 => Crash { node: Target::Leader, power, restart_after: rng.coin().then_some(duration) }.into(),
         1 => Crash { node: rng.fault_target(nodes), power, restart_after: Some(duration) }.into(),
         2 => CrashAll { power, restart_after: Some(timeout) }.into(),
         3 => {
             // At the reduced rate, a value still gets through within an election timeout.
-            let (what, to) =
-                (*rng.pick(&[Component::Disk, Component::Links]), Rate(scale.rate() * rng.range(5, 8) / 10));
+            let what = *rng.pick(&[Component::Disk, Component::Links]);
+            let to = Rate(scale.rate() * rng.range(5, 8) / 10);
             Throttle { node: rng.fault_target(nodes), what, to, fault_duration: Some(duration).into() }.into()
         }
         4 if nodes > 3 && scenario.cluster.quorum == QuorumSpec::Majority => {
@@ -185,7 +192,8 @@ fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &m
 fn usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
     let mut kinds = fault_kinds(rng, super::Eighths::SERVICE, false);
     // These two last for the whole run, so the overload oracles could not judge it.
-    (kinds.links, kinds.order) = (rng.one_in(5), rng.one_in(8));
+    kinds.links = rng.one_in(5);
+    kinds.order = rng.one_in(8);
     let Links { bandwidth, buffer, delay, .. } = scenario.network;
     let faulty = links(rng, scenario.cluster.options.election_timeout, kinds.links);
     scenario.network = Links { bandwidth, buffer, delay, ..faulty };
@@ -195,14 +203,13 @@ fn usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// Adds a burst of large values to any scenario, and throttles the links or disks of some members during the burst.
 pub(super) fn add_burst(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout;
     let scale = Scale::draw(rng, timeout);
     let scale = Scale { value_bytes: scale.value_bytes.min(8000), ..scale };
     let begin = Nanos(rng.uniform_nanos(run / 10, run * 6 / 10));
-    let (what, duration) = (
-        *rng.pick(&[Component::Disk, Component::Links, Component::Links]),
-        Nanos(rng.uniform_nanos(run / 10, run / 2)),
-    );
+    let what = *rng.pick(&[Component::Disk, Component::Links, Component::Links]);
+    let duration = Nanos(rng.uniform_nanos(run / 10, run / 2));
     for node in scenario.cluster.members() {
         if !rng.one_in(3) {
             let throttle = Throttle {
@@ -214,7 +221,8 @@ pub(super) fn add_burst(rng: &mut Sampler, scenario: &mut Scenario) {
             scenario.plan.push(line_at(begin, throttle.into()));
         }
     }
-    let (timeouts, over) = (rng.range(1, 2), if rng.coin() { Nanos::ZERO } else { duration });
+    let timeouts = rng.range(1, 2);
+    let over = if rng.coin() { Nanos::ZERO } else { duration };
     scenario.plan.push(line_at(begin, scale.load(timeouts, over)));
     // The burst enlarges the state, and a snapshot of that state must still fit in a small number of blocks.
     let options = &mut scenario.cluster.options;

@@ -73,7 +73,8 @@ fn unidentified_losses(rng: &mut Sampler, scenario: &mut Scenario) {
             add_line(delay, Crash { node, power, restart_after: Some(Nanos(restart_after)) }.into())
         };
         crash(delay, Target::Node(node), restart_after);
-        let (soon, later) = (rng.log_uniform_nanos(1_000, timeout), rng.log_uniform_nanos(timeout, timeout * 4));
+        let soon = rng.log_uniform_nanos(1_000, timeout);
+        let later = rng.log_uniform_nanos(timeout, timeout * 4);
         match rng.range(0, 3) {
             0 => crash(delay + soon, Target::Leader, later),
             1 => crash(delay + restart_after + soon, Target::Node(node), restart_after),
@@ -177,8 +178,11 @@ fn returning_candidate(rng: &mut Sampler, scenario: &mut Scenario) {
     override_all(scenario, MessageKind::HeartbeatAck, None, Delivery::Delay(Nanos(timeout.0 / 10)));
     scenario.run = scenario.run.max(timeout.times(20));
     let Scenario { cluster, workload, .. } = scenario;
-    (workload.reads, workload.participant, workload.stale) = (Percent(90), Percent(0), Percent(0));
-    (workload.ops, workload.in_flight) = (100 * u32::from(cluster.clients), 1);
+    workload.reads = Percent(90);
+    workload.participant = Percent(0);
+    workload.stale = Percent(0);
+    workload.ops = 100 * u32::from(cluster.clients);
+    workload.in_flight = 1;
     workload.think = (Nanos::ZERO, Nanos(timeout.0 / 20));
 }
 
@@ -213,7 +217,8 @@ pub(super) fn long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
         plan.push(Line { condition, action: faults::PauseClient { client, fault_duration }.into() });
     }
     *liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) };
-    (cluster.client_retry, cluster.client_deadline) = (Cluster::NO_RETRY, Cluster::NO_RETRY.times(2));
+    cluster.client_retry = Cluster::NO_RETRY;
+    cluster.client_deadline = Cluster::NO_RETRY.times(2);
     cluster.session_ttl = Nanos::secs(240);
 }
 
@@ -242,7 +247,8 @@ mod tests {
 
     /// Runs a range of seeds, with the faults of `add_faults` added to each.
     fn run_seeds(add_faults: fn(&mut Sampler, &mut Scenario)) -> (Vec<Scenario>, Counters) {
-        let (mut world, mut sum) = (World::default(), Counters::default());
+        let mut world = World::default();
+        let mut sum = Counters::default();
         let mut scenarios: Vec<Scenario> = (0..60).map(with_whole_replies).collect();
         scenarios.retain(|scenario| scenario.cluster.nodes > 1);
         for scenario in &mut scenarios {
@@ -290,9 +296,11 @@ mod tests {
     #[test]
     #[ignore = "nightly"]
     fn returning_candidate_disrupts_leader_with_pending_reads() {
-        let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(long_timeouts));
+        let (_, with) = run_seeds(returning_candidate);
+        let (_, without) = run_seeds(long_timeouts);
         for (counter, margin) in [(Counter::LeaderReads, 1000), (Counter::StepDowns, 10)] {
-            let (with, without) = (with.get(counter), without.get(counter));
+            let with = with.get(counter);
+            let without = without.get(counter);
             assert!(with > without + margin, "{counter:?}: {with} versus {without}");
         }
     }

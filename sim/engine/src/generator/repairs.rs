@@ -23,7 +23,8 @@ pub(super) fn repairs(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// Members take turns losing records, two to eight times in total, while another member is cut off.
 fn moving_corruption(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let mut nodes = scenario.cluster.members();
     let mut add_line = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
@@ -61,7 +62,9 @@ fn corruption_after_acknowledgement(rng: &mut Sampler, scenario: &mut Scenario) 
     for _ in 0..rng.range(1, 6) {
         index += rng.log_uniform(1, 32);
         let mut add_line = |delay: u64, action: Action| {
-            let (who, event, delay) = (NodeSelector::Node(node), EventKind::Accepts, Nanos(delay));
+            let who = NodeSelector::Node(node);
+            let event = EventKind::Accepts;
+            let delay = Nanos(delay);
             let trigger =
                 Trigger { who, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });

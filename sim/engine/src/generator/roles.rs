@@ -16,7 +16,8 @@ pub(super) fn allows_roles(scenario: &Scenario) -> bool {
 }
 
 pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     if !super::has_default_settings(scenario.seed) && !rng.one_in(8) {
         let wait = rng.log_uniform_nanos(timeout / 8, timeout * 4).min(check::TIME_MAX.0);
         scenario.cluster.options.durations.handover_wait = Nanos(wait);
@@ -35,7 +36,8 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
         scenario.cluster.roles.insert(id, ConfiguredRole::Preferred);
     }
     for _ in 0..rng.range(0, 2) {
-        let (at, asks_once) = (rng.uniform_nanos(run / 10, run * 8 / 10), rng.one_in(3));
+        let at = rng.uniform_nanos(run / 10, run * 8 / 10);
+        let asks_once = rng.one_in(3);
         let retry = Retry { until: Epoch(rng.range(1, 3) as u32), every: Nanos(timeout / 4).max(Retry::EVERY_MIN) };
         change_if_valid(scenario, |scenario| {
             let settings = Settings { roles: Some(roles(rng, scenario, true)), ..Settings::default() };
@@ -63,7 +65,8 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// All votes move to the readers, which are cut off before they hear of it. Then each side knows itself as readers.
 fn interrupted_switch(rng: &mut Sampler, scenario: &mut Scenario) {
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout.0;
     let is_reader = |id: &NodeId| scenario.cluster.roles.get(id) == Some(&ConfiguredRole::Reader);
     let (readers, voters): (Vec<_>, Vec<_>) = scenario.cluster.members().into_iter().partition(is_reader);
     let roles = Some(voters.into_iter().map(|id| (id, ConfiguredRole::Reader)).collect());
@@ -114,7 +117,8 @@ fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
 
 fn fault(rng: &mut Sampler, node: Target, timeout: u64) -> Action {
     let time = Some(Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 4)));
-    let (by, fault_duration) = (Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 2)), time.into());
+    let by = Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 2));
+    let fault_duration = time.into();
     match rng.range(0, 4) {
         0 => Crash { node, power: Power(rng.coin()), restart_after: time }.into(),
         1 => Stop { node, restart_after: time }.into(),

@@ -121,7 +121,8 @@ fn clock_jumps(random: &mut RandomFaults<'_>) {
     if !random.kinds.clock_jumps {
         return;
     }
-    let (run, nodes) = (random.scenario.run.0, random.scenario.cluster.nodes);
+    let run = random.scenario.run.0;
+    let nodes = random.scenario.cluster.nodes;
     for _ in 0..random.rng.range(1, 3) {
         let rng = &mut *random.rng;
         let at = Time(rng.uniform_nanos(0, run * 9 / 10));

@@ -35,7 +35,8 @@ pub(super) fn slow_cluster(rng: &mut Sampler, seed: u64) -> Scenario {
     let step = Tolerance::slow(&scenario).step;
     scenario.run = Nanos(start) + step.times(16);
     let at = start + rng.uniform_nanos(step.0 * 3, step.0 * 6);
-    let (node, after) = (Target::Leader, rng.coin().then(|| Nanos(rng.uniform_nanos(timeout.0, step.0 * 2))));
+    let node = Target::Leader;
+    let after = rng.coin().then(|| Nanos(rng.uniform_nanos(timeout.0, step.0 * 2)));
     match rng.range(0, 4) {
         0 => add(&mut scenario, at, Transfer { node, to: None }),
         1 => add(&mut scenario, at, Stop { node, restart_after: after }),
@@ -43,7 +44,9 @@ pub(super) fn slow_cluster(rng: &mut Sampler, seed: u64) -> Scenario {
         _ => add(&mut scenario, at, Crash { node, power: Power(rng.coin()), restart_after: after }),
     }
     let cluster = &mut scenario.cluster;
-    (cluster.client_retry, cluster.client_deadline, cluster.session_ttl) = (step, step.times(8), step.times(16));
+    cluster.client_retry = step;
+    cluster.client_deadline = step.times(8);
+    cluster.session_ttl = step.times(16);
     let ops = rng.log_uniform(16, 300);
     scenario.workload = workload(rng, &scenario.cluster, scenario.run, ops);
     scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::secs(30) + step.times(8) };
@@ -54,7 +57,8 @@ pub(super) fn slow_cluster(rng: &mut Sampler, seed: u64) -> Scenario {
 /// Makes all members slow for a while, among the other faults and features of a scenario.
 pub(super) fn add_slow_period(rng: &mut Sampler, scenario: &mut Scenario) {
     let half = scenario.run.0 / 2;
-    let (start, duration) = (rng.uniform_nanos(half / 8, half), rng.uniform_nanos(half / 4, half * 3 / 4));
+    let start = rng.uniform_nanos(half / 8, half);
+    let duration = rng.uniform_nanos(half / 4, half * 3 / 4);
     slow_members(rng, scenario, start, Some(Nanos(duration)));
 }
 
@@ -76,7 +80,8 @@ fn slow_processors(rng: &mut Sampler, scenario: &mut Scenario, start: u64) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let pause = rng.log_uniform_nanos(timeout / 6, timeout * 3 / 2);
     let flap = Flap { times: 200, gap: Nanos(rng.uniform_nanos(pause / 8, pause)) };
-    let (fault_duration, spread) = (FaultDuration { time: Some(Nanos(pause)), flap: Some(flap) }, rng.range(0, 1));
+    let fault_duration = FaultDuration { time: Some(Nanos(pause)), flap: Some(flap) };
+    let spread = rng.range(0, 1);
     for node in scenario.cluster.members() {
         let at = start + rng.uniform_nanos(1, pause) * spread;
         add(scenario, at, Pause { node: Target::Node(node), fault_duration });

@@ -25,9 +25,11 @@ pub(super) fn spared_core(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     let timeout = scenario.cluster.options.election_timeout;
     scenario.run = scenario.run.max(timeout.times(RUN_TIMEOUTS_MIN));
-    let (run, healed_at) = (scenario.run.0, scenario.run.0 / 4 / 100_000 * 100_000);
+    let run = scenario.run.0;
+    let healed_at = scenario.run.0 / 4 / 100_000 * 100_000;
     scenario.network = Links { delay: scenario.network.delay, ..Links::default() };
-    (scenario.order, scenario.disk.slow) = (Order::Independent, 0);
+    scenario.order = Order::Independent;
+    scenario.disk.slow = 0;
     scenario.overrides.clear();
     // Clients spread their operations over the whole run.
     let in_flight_total = u64::from(scenario.cluster.clients) * u64::from(scenario.workload.in_flight);
@@ -56,7 +58,8 @@ pub(super) fn spared_core(rng: &mut Sampler, scenario: &mut Scenario) {
             .iter()
             .nth(rng.range(0, non_stable.len() as u64 - 1) as usize)
             .expect("the position is within the set");
-        let (at, node) = (rng.uniform_nanos(healed_at, run), Target::Node(node));
+        let at = rng.uniform_nanos(healed_at, run);
+        let node = Target::Node(node);
         let duration = Some(Nanos(rng.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4)));
         add_line(
             at,

@@ -24,7 +24,8 @@ pub(super) fn split_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// One follower accepts the batch. Then the leader moves to its next view, in which too few others accept it.
 fn at_the_leader(rng: &mut Sampler, scenario: &mut Scenario, quorum: usize) {
-    let (timeout, index) = (scenario.cluster.options.election_timeout.0, Some(rng.range(3, 6)));
+    let timeout = scenario.cluster.options.election_timeout.0;
+    let index = Some(rng.range(3, 6));
     scenario.overrides.push(delay(MessageKind::Accepted, None, FIRST_VIEW, index, timeout / 4));
     scenario.overrides.push(delay(MessageKind::Accept, Some(NodeId(1)), FIRST_VIEW, index, 100_000));
     for follower in 1..scenario.cluster.nodes {
@@ -41,7 +42,8 @@ fn at_the_leader(rng: &mut Sampler, scenario: &mut Scenario, quorum: usize) {
 fn at_a_delegate(Scenario { cluster, plan, overrides, .. }: &mut Scenario) {
     let timeout = cluster.options.election_timeout.0;
     // The capacities would take index 1.
-    (cluster.capacities, cluster.options.elect_at_bootstrap) = (false, true);
+    cluster.capacities = false;
+    cluster.options.elect_at_bootstrap = true;
     overrides.extend(
         [MessageKind::Accepted, MessageKind::Delegate].map(|kind| delay(kind, None, FIRST_VIEW, None, timeout * 2)),
     );
@@ -55,6 +57,8 @@ fn at_a_delegate(Scenario { cluster, plan, overrides, .. }: &mut Scenario) {
 }
 
 fn delay(kind: MessageKind, to: Option<NodeId>, view: Option<View>, index: Option<u64>, nanos: u64) -> Override {
-    let (to, kind, effect) = (to.map(Endpoint::Node), Some(kind), Delivery::Delay(Nanos(nanos)));
+    let to = to.map(Endpoint::Node);
+    let kind = Some(kind);
+    let effect = Delivery::Delay(Nanos(nanos));
     Override::Message { from: None, to, kind, view, index, nth: None, effect }
 }

@@ -27,7 +27,8 @@ pub(crate) fn with_operator(scenario: &Scenario, old_version: Option<u32>, versi
         };
         [at(percent, if is_new { Upgrade { node }.into() } else { Downgrade { node }.into() }), at(percent, restart)]
     };
-    let (mut whole, first_version) = (scenario.clone(), old_version.unwrap_or(version));
+    let mut whole = scenario.clone();
+    let first_version = old_version.unwrap_or(version);
     if first_version > 1 {
         whole.plan.extend(raises([10, 25, 40], first_version));
     }

@@ -36,8 +36,10 @@ mod tests {
     /// With a limit of six sessions for six clients, the last client never gets a session.
     #[test]
     fn a_lowered_session_limit_has_room_for_all_clients_of_one_user() {
-        let (mut scenario, mut rng) = (Scenario::default(), Sampler::new(0));
-        (scenario.cluster.clients, scenario.cluster.options.limits.sessions) = (6, 6);
+        let mut scenario = Scenario::default();
+        let mut rng = Sampler::new(0);
+        scenario.cluster.clients = 6;
+        scenario.cluster.options.limits.sessions = 6;
         while !scenario.workload.users {
             add_users(&mut rng, &mut scenario);
         }

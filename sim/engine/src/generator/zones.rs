@@ -18,19 +18,24 @@ pub(super) fn lose_zone(rng: &mut Sampler, scenario: &mut Scenario) {
     if has_long_timeouts(scenario) || !scenario.plan.iter().any(|line| matches!(line.action, Action::Crash(_))) {
         return;
     }
-    let (names, members) = (&ZONES[..rng.range(2, 3) as usize], scenario.cluster.members());
+    let names = &ZONES[..rng.range(2, 3) as usize];
+    let members = scenario.cluster.members();
     for id in &members {
         scenario.sites.zones.entry((*rng.pick(names)).to_owned()).or_default().push(Endpoint::Node(*id));
     }
     let zone = scenario.sites.zone_of(Endpoint::Node(*rng.pick(&members))).expect("each member has a zone");
-    let (lost, power) = (scenario.sites.members(zone), Power(rng.coin()));
-    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
+    let lost = scenario.sites.members(zone);
+    let power = Power(rng.coin());
+    let run = scenario.run.0;
+    let timeout = scenario.cluster.options.election_timeout;
     let mut at = rng.uniform_nanos(run / 10, run);
     let mut length = Nanos(rng.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4));
     let longer = scenario.run + timeout.times(LONG_LOSS_TIMEOUTS + 1);
     if rng.coin() && longer <= RUN_MAX {
         // It comes after the other faults, so that its own outcome shows. The clients go on at their pace.
-        (at, length, scenario.run) = (run, timeout.times(LONG_LOSS_TIMEOUTS), longer);
+        at = run;
+        length = timeout.times(LONG_LOSS_TIMEOUTS);
+        scenario.run = longer;
         scenario.workload.ops = (u64::from(scenario.workload.ops) * longer.0 / run) as u32;
     }
     for id in lost.iter() {

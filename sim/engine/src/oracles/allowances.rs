@@ -89,7 +89,8 @@ impl Allowances {
     }
 
     fn on_step(&mut self, event: &Event<'_>, id: NodeId, now: Time, outputs: &[Output]) -> Verdict {
-        let (request, member) = (self.request.take(), event.member(id));
+        let request = self.request.take();
+        let member = event.member(id);
         let is_healthy = !member.has_flipped_bit && !member.is_stopping;
         let Some(node) = member.node.filter(|_| is_healthy) else { return Ok(()) };
         let is_cut_off = node.service().auth_status().is_enabled && node.status().leader.is_none();

@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn detects_lost_caller() {
-        let (session, sequence) = (SessionId { index: Index(1), position: 0 }, Sequence(1));
+        let session = SessionId { index: Index(1), position: 0 };
+        let sequence = Sequence(1);
         let check = |caller: &Caller| {
             let mut batch = BatchBuilder::default();
             batch.push_with_caller(

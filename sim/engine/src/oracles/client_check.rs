@@ -165,7 +165,8 @@ impl ClientCheck {
             ClientInput::Connected { endpoint } => _ = self.identified_endpoints.remove(endpoint),
             ClientInput::Disconnected { endpoint } => return InputSummary::Disconnected(*endpoint),
             ClientInput::Received { .. } | ClientInput::Receiving { .. } => {
-                (self.failures, self.connect_not_before) = (0, now);
+                self.failures = 0;
+                self.connect_not_before = now;
             }
             _ => {}
         }
@@ -201,7 +202,8 @@ impl ClientCheck {
                 self.connect_not_before = now + self.backoff_min(self.failures);
             }
             InputSummary::Registered { ttl } => {
-                (self.session_active_at, self.session_ttl) = (sent_at, ttl);
+                self.session_active_at = sent_at;
+                self.session_ttl = ttl;
                 // After a loss of data, a new session may have the id of an earlier one.
                 self.retry_not_before.clear();
             }
@@ -221,7 +223,8 @@ impl ClientCheck {
             ClientOutput::Connect { endpoint } if self.current_endpoint.is_some_and(|current| current != endpoint) => {
                 let is_due = self.raced_at == Some(now) || now.since(self.waiting_since) >= self.options.race_after;
                 require(is_due, "connects to an endpoint other than its current one too early")?;
-                (self.waiting_since, self.raced_at) = (now, Some(now));
+                self.waiting_since = now;
+                self.raced_at = Some(now);
             }
             ClientOutput::Connect { .. } => {
                 require(now >= self.connect_not_before, "connects again without a backoff")?
@@ -238,7 +241,8 @@ impl ClientCheck {
             ClientOutput::Event(ClientEvent::Registered { session })
                 if session.is_offered() && !matches!(summary, InputSummary::Registered { .. }) =>
             {
-                (self.session_active_at, self.session_ttl) = (now, self.offered_ttl);
+                self.session_active_at = now;
+                self.session_ttl = self.offered_ttl;
             }
             ClientOutput::Event(ClientEvent::GaveUpSession { expired: true, .. }) => {
                 require(matches!(summary, InputSummary::Expired), "reports an expiry that no member has reported")?;

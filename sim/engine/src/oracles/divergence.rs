@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn an_earlier_agreement_does_not_count() {
-        let (fixture, [from, to, other]) = (Fixture::new(""), [0, 1, 2].map(NodeId));
+        let fixture = Fixture::new("");
+        let [from, to, other] = [0, 1, 2].map(NodeId);
         let message = &PeerMessage::Diverged { index: Index(128), state_hash: 0 };
         let check = |agreed| {
             let wrong = Reports { agreed: Index::ZERO, differed_among: Some([from, to, other].into_iter().collect()) };

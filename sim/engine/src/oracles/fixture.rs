@@ -39,7 +39,8 @@ impl Fixture {
     /// `lines` are those of a scenario.
     pub fn new(lines: &str) -> Self {
         let scenario: Scenario = format!("ios-scenario 1\n{lines}\n").parse().unwrap();
-        let (cluster, configuration) = (&scenario.cluster, scenario.cluster.configuration().unwrap());
+        let cluster = &scenario.cluster;
+        let configuration = scenario.cluster.configuration().unwrap();
         let open = |&node: &NodeId| {
             let mut disk = RamDisk::default();
             journal::format(node, DataDirectoryId(1), &configuration)

@@ -131,7 +131,9 @@ fn executed_writes(event: &Event<'_>) -> Vec<(Index, usize)> {
 }
 
 fn steps(event: &Event<'_>) -> Vec<Step> {
-    let (mut steps, mut writes, mut before) = (Vec::new(), executed_writes(event).into_iter().peekable(), Time::ZERO);
+    let mut steps = Vec::new();
+    let mut writes = executed_writes(event).into_iter().peekable();
+    let mut before = Time::ZERO;
     for (index, log_time) in event.ghost.log_times() {
         if std::mem::replace(&mut before, log_time) < log_time {
             steps.push(Step { index, write: None, log_time });
@@ -146,8 +148,8 @@ fn steps(event: &Event<'_>) -> Vec<Step> {
 /// Names the operations as the story does.
 fn describe_briefly(event: &Event<'_>, illegal: &Illegal) -> String {
     let describe = |position: &usize| {
-        let (record, operation) =
-            (&event.cluster.records()[*position], &event.cluster.history().operations()[*position]);
+        let record = &event.cluster.records()[*position];
+        let operation = &event.cluster.history().operations()[*position];
         let revision = match operation.outcome {
             history::Outcome::Done { revision: Some(revision), .. } => format!(" @ revision {revision}"),
             _ => String::new(),

@@ -75,7 +75,8 @@ impl LeaderContact {
         self.arriving = None;
         match *input {
             Input::Peer { from: leader, message: PeerMessage::Heartbeat { .. } } => {
-                let (status, may_suspect_at) = (node.status(), now + options.election_timeout);
+                let status = node.status();
+                let may_suspect_at = now + options.election_timeout;
                 let has_uncommitted_batch = status.last > status.commit_index;
                 self.arriving = Some(Heartbeat { leader, arrived_at: now, may_suspect_at, has_uncommitted_batch });
                 if self.commit_index_since.0 != status.commit_index || !has_uncommitted_batch {

@@ -126,7 +126,8 @@ fn find_leak<'a>(censuses: &'a [Census; CENSUSES], cluster: &Cluster) -> Option<
 
 /// The number of elements in the lists, sets and maps under each path of field names.
 fn census_of(value: &impl Debug) -> Census {
-    let (text, mut census) = (format!("{value:?}"), Census::new());
+    let text = format!("{value:?}");
+    let mut census = Census::new();
     // For each open bracket: whether it holds a collection, and otherwise the name of the current field.
     let mut open: Vec<(bool, &str)> = Vec::new();
     let mut bytes = text.bytes().enumerate();

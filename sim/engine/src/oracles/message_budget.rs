@@ -67,7 +67,8 @@ impl MessageBudget {
     /// Checks that the liveness phase has stayed within its message budget. Called once all work is done.
     fn check_message_budget(&self, event: &Event<'_>, now: Progress) -> Verdict {
         let before = self.phase_start;
-        let (sent, limit) = (now.messages_sent - before.messages_sent, self.messages_max(event, before, now));
+        let sent = now.messages_sent - before.messages_sent;
+        let limit = self.messages_max(event, before, now);
         if sent > limit {
             let duration = now.at.since(before.at);
             let text =
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn exceeding_the_message_budget_is_a_violation() {
-        let (fixture, mut budget) = (Fixture::new(""), MessageBudget::default());
+        let fixture = Fixture::new("");
+        let mut budget = MessageBudget::default();
         let before = Progress { messages_sent: 1000, ..Progress::default() };
         let began = fixture.event(Kind::WorkBegan(&before));
         budget.observe(&began).unwrap();

@@ -154,7 +154,8 @@ impl Oracles {
 
     #[inline(always)]
     fn pass_on(&mut self, kind: Kind<'_>, event: &Event<'_>, workloads: &mut [Box<dyn WorkloadState>]) -> Verdict {
-        let (mut event, mut first) = (Event { kind, ..*event }, None);
+        let mut event = Event { kind, ..*event };
+        let mut first = None;
         let mut keep = |verdict: Verdict| {
             if let Err(violation) = verdict {
                 first.get_or_insert(violation);

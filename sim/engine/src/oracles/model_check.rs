@@ -160,7 +160,8 @@ impl ModelCheck {
         let mut write = None;
         match &request.body {
             Body::Write { session, sequence, payload, .. } => {
-                let (callers, is_from_gateway) = (Vec::new(), is_gateway(*connection));
+                let callers = Vec::new();
+                let is_from_gateway = is_gateway(*connection);
                 let new =
                     || Write { request: payload.clone(), callers, is_from_gateway, is_admissible: false, result: None };
                 let entry = self.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
@@ -239,7 +240,9 @@ impl ModelCheck {
 
     /// Executes in the model the batches that member `id` is the first to execute.
     fn execute_batches(&mut self, event: &Event<'_>, id: NodeId, outputs: &[Output]) -> Result<(), Mismatch> {
-        let (mut requests, mut timed_batch, mut capacities) = (Vec::new(), None, None);
+        let mut requests = Vec::new();
+        let mut timed_batch = None;
+        let mut capacities = None;
         for output in outputs {
             match *output {
                 Output::Event(NodeEvent::Executed { position, session, sequence, .. }) => {
@@ -284,7 +287,8 @@ impl ModelCheck {
             return Err(format!("leaves so many voters out of the quota at {index} that the others lack a quorum"));
         }
         for capacity in capacities.values_mut().filter(|capacity| capacity.is_left_out) {
-            (capacity.quota_bytes, capacity.service_bytes) = (capacity.quota_setting, u64::MAX);
+            capacity.quota_bytes = capacity.quota_setting;
+            capacity.service_bytes = u64::MAX;
         }
         self.model.set_capacities(capacities);
         Ok(())
@@ -332,7 +336,8 @@ impl ModelCheck {
             let Some(caller) =
                 owners.authorized_caller((model.state(), index), client_session, &write.callers, &write.request)
             else {
-                let (request, callers) = (request_text(&write.request), &write.callers);
+                let request = request_text(&write.request);
+                let callers = &write.callers;
                 let text = format!("executes `{request}` at {index} against the rights of {callers:?}");
                 return Err(Mismatch(Oracle::Permissions, text));
             };
@@ -344,7 +349,8 @@ impl ModelCheck {
                 return Err(text.into());
             }
             model.set_author(author);
-            let (oldest, before) = (model.state().oldest, model.state().revision);
+            let oldest = model.state().oldest;
+            let before = model.state().revision;
             let reply = model.write_as(caller.borrowed(), index, *position, &write.request);
             event.tally().coverage.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));

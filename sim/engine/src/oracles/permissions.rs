@@ -236,7 +236,8 @@ mod tests {
         let mut fixture = Fixture::new("");
         fixture.restore(RESTORED, &SETUP.map(|request| request.to_bytes()));
         let ModelCheck { model, owners, .. } = &mut fixture.model;
-        let (state, put) = (model.state(), encode(&[Operation::put(b"k0", b"")]).unwrap());
+        let state = model.state();
+        let put = encode(&[Operation::put(b"k0", b"")]).unwrap();
         let callers = [certified(2), certified(1)];
         assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
         assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &[certified(0)], &put), None);
@@ -246,8 +247,10 @@ mod tests {
 
     /// Whether the oracle reports a violation if the client sends `body` and gets `response`.
     fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
-        let (fixture, mut permissions, id, connection) =
-            (with_users(), Permissions::default(), NodeId(0), ConnectionId(0));
+        let fixture = with_users();
+        let mut permissions = Permissions::default();
+        let id = NodeId(0);
+        let connection = ConnectionId(0);
         let request = ClientRequest::new(1, body.clone()).by(certified(client_id));
         let event = &fixture.event(Kind::Ended);
         permissions.on_request(event, id, connection, &request, RESTORED);
@@ -262,8 +265,11 @@ mod tests {
 
     #[test]
     fn detects_unauthorized_response_and_wrongful_denial() {
-        let (get, payload, revision) = (encode(&[Operation::get(b"k0")]).unwrap(), Bytes::new(), Revision(1));
-        let (session, sequence) = (SESSION, Sequence(1));
+        let get = encode(&[Operation::get(b"k0")]).unwrap();
+        let payload = Bytes::new();
+        let revision = Revision(1);
+        let session = SESSION;
+        let sequence = Sequence(1);
         for (body, answer) in [
             (
                 Body::Read { mode: ReadMode::Stale, payload: get.clone() },

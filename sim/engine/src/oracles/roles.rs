@@ -65,15 +65,19 @@ impl Roles {
     }
 
     fn on_node_event(&mut self, event: &Event<'_>, node: &Node<AnyService>, node_event: &NodeEvent) -> Verdict {
-        let (id, epoch, configuration) = (node.id(), node.epoch(), node.configuration());
-        let (member, role) = (&mut self.members[usize::from(id.0)], configuration.role(id));
+        let id = node.id();
+        let epoch = node.epoch();
+        let configuration = node.configuration();
+        let member = &mut self.members[usize::from(id.0)];
+        let role = configuration.role(id);
         let problem = match *node_event {
             NodeEvent::PreVoteStarted { view } if view.epoch() == epoch && role == ConfiguredRole::Reader => {
                 format!("{id} is a reader, but starts an election")
             }
             NodeEvent::Leading { .. } => {
                 *self.terms.entry((epoch, id)).or_default() += 1;
-                (member.acted_at, member.overdue_since) = (member.now, None);
+                member.acted_at = member.now;
+                member.overdue_since = None;
                 return Ok(());
             }
             NodeEvent::HandingOver { to } => {
@@ -82,7 +86,8 @@ impl Roles {
                 sometimes!(event.tally(), HandoverAfterWait, *terms > 0);
                 sometimes!(event.tally(), ReaderHandsOver, role == ConfiguredRole::Reader);
                 *terms += 1;
-                (member.acted_at, member.overdue_since) = (member.now, None);
+                member.acted_at = member.now;
+                member.overdue_since = None;
                 let elapsed = member.handovers.insert((epoch, to), member.now).map(|at| member.now.since(at));
                 let is_best =
                     configuration.members().iter().all(|it| configuration.role(*it) >= configuration.role(to));
@@ -118,7 +123,9 @@ impl Roles {
 
     /// A member to which `leader` should hand over now.
     fn better_member(&mut self, event: &Event<'_>, leader: &Node<AnyService>) -> Option<NodeId> {
-        let (status, configuration, availability) = (leader.status(), leader.configuration(), event.availability());
+        let status = leader.status();
+        let configuration = leader.configuration();
+        let availability = event.availability();
         let earlier_commit_index = std::mem::replace(&mut self.commit_index, status.commit_index);
         let healthy = availability.healthy_set(event.now - availability.step());
         let is_ready = |id: &NodeId| {

@@ -161,7 +161,8 @@ mod tests {
         let answers = vec![CommandReply::Deleted { found: true }];
         fixture.history.end(2, position, Outcome::Done { revision: None, answers });
         fixture.ghost.begin_from_backup(Index(5), Time::ZERO, 0);
-        let (id, view) = (NodeId(2), View { round: 1, node: NodeId(2) });
+        let id = NodeId(2);
+        let view = View { round: 1, node: NodeId(2) };
         oracle.observe(&fixture.event(Kind::NodeEvent { id, node_event: &NodeEvent::Candidate { view } })).unwrap();
         let lost: NodeSet = lost.iter().copied().map(NodeId).collect();
         lost.iter().for_each(|id| fixture.disturb(id));

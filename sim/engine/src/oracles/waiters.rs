@@ -198,7 +198,8 @@ impl Waiters {
                 *leader = Some(Leader { id, view: *view, last_proposed: *commit_index, idle_since: None });
             }
             (NodeEvent::Proposed { index, .. }, Some(leader)) if leader.id == id => {
-                (leader.last_proposed, leader.idle_since) = (leader.last_proposed.max(*index), None);
+                leader.last_proposed = leader.last_proposed.max(*index);
+                leader.idle_since = None;
             }
             _ => {}
         }
@@ -268,7 +269,8 @@ impl Waiters {
     /// The time since which a client's path has been healthy, and the revision that all members on the path have
     /// executed. The revision is `None` if the client has no connection. The result is `None` if the path is unhealthy.
     fn path_health(&self, event: &Event<'_>, client_id: u8, path: &Path) -> Option<(Time, Option<Revision>)> {
-        let (mut healthy_since, mut executed) = (path.disturbed_until, None);
+        let mut healthy_since = path.disturbed_until;
+        let mut executed = None;
         for (connection, id) in event.cluster.working_connections(client_id)? {
             let member = event.member(id);
             let works = connection.0 >= path.first_intact_connection[usize::from(id.0)] && !member.is_stopping;

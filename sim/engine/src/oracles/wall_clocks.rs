@@ -109,7 +109,8 @@ impl ClockCheck {
         let (time, has_stepped) = timestamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
         self.previous = time.is_known().then_some((proposal, time));
         let is_off = |expected: UnixTime, by: Nanos| expected.since(time).max(time.since(expected)) > by;
-        let (leader, index) = (proposal.view.node, self.applied);
+        let leader = proposal.view.node;
+        let index = self.applied;
         if let Some(truth) = proposal.true_time.filter(|truth| is_off(*truth, UnixTime::TOLERANCE)) {
             let text = format!("{leader} gives index {index} the time {time}, although most clocks show {truth}");
             return event.violation(Oracle::Model, text);
@@ -133,10 +134,12 @@ mod tests {
 
     #[test]
     fn a_batch_has_the_true_time_or_reports_a_step() {
-        let (fixture, digest) = (Fixture::new(""), Digest(1));
+        let fixture = Fixture::new("");
+        let digest = Digest(1);
         let check = |true_time, has_stepped| {
             let proposal = Proposal { view: View::default(), local_time: Time::ZERO, true_time };
-            let (proposals, previous) = ([(digest, proposal)].into(), Some((proposal, UnixTime(1))));
+            let proposals = [(digest, proposal)].into();
+            let previous = Some((proposal, UnixTime(1)));
             let timestamp =
                 Timestamp { time_of_day: UnixTime(45_000), has_stepped, ..Timestamp::without_leader(Time::ZERO) };
             let mut check = ClockCheck { proposals, previous, ..ClockCheck::default() };

@@ -282,7 +282,9 @@ impl From<Option<Nanos>> for FaultDuration {
 
 impl Argument for FaultDuration {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        let (mut time, mut times, mut gap) = (None, None, None);
+        let mut time = None;
+        let mut times = None;
+        let mut gap = None;
         while let Some((key, value)) = rest.pair() {
             match key {
                 "for" => time = Some(duration(value)?),

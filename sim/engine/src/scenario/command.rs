@@ -101,7 +101,8 @@ impl Command {
 
     /// Also those in branches.
     fn operations(&self) -> impl Iterator<Item = StoreOperation<'_>> {
-        let (mut current, mut branches) = (List::new(&self.template).items(), Vec::new());
+        let mut current = List::new(&self.template).items();
+        let mut branches = Vec::new();
         std::iter::from_fn(move || {
             loop {
                 match current.next() {
@@ -179,17 +180,23 @@ fn watch(line: &str) -> Result<(Access, Bytes, CommandKind), String> {
     let words = text::words(line).map_err(|InvalidCommand(why)| why)?;
     let words = words.iter().skip(1);
     let mut words = words.flat_map(|word| word.splitn(if word.starts_with(b"--") { 2 } else { 1 }, |it| *it == b'='));
-    let (mut key, mut is_prefix, mut from) = (None, true, None);
+    let mut key = None;
+    let mut is_prefix = true;
+    let mut from = None;
     while let Some(word) = words.next() {
         match word {
             b"--prefix" => {}
             b"--from" | b"--rev" => from = Some(u64::read(&String::from_utf8_lossy(words.next().ok_or(USAGE)?))?),
-            b"--key" if key.is_none() => (key, is_prefix) = (Some(words.next().ok_or(USAGE)?), false),
+            b"--key" if key.is_none() => {
+                key = Some(words.next().ok_or(USAGE)?);
+                is_prefix = false;
+            }
             _ if key.is_none() && !word.starts_with(b"--") => key = Some(word),
             _ => return Err(USAGE.into()),
         }
     }
-    let (key, mut end) = (key.unwrap_or_default(), Vec::new());
+    let key = key.unwrap_or_default();
+    let mut end = Vec::new();
     let keys = if is_prefix { Keys::with_prefix(key, b"", &mut end) } else { Keys::One(key) };
     let request = iosdb_store::encode(&[StoreOperation::count(keys)]).map_err(|error| error.to_string())?;
     let from = from.filter(|from| *from > 0).map(Revision);

@@ -61,7 +61,8 @@ impl Value for Nanos {
 impl Value for (Nanos, Nanos) {
     fn read(text: &str) -> Result<Self, String> {
         let (low, high) = text.split_once("..").unwrap_or((text, text));
-        let (low, high) = (Nanos::read(low)?, Nanos::read(high)?);
+        let low = Nanos::read(low)?;
+        let high = Nanos::read(high)?;
         if low > high { Err(format!("the range {text} begins above its end")) } else { Ok((low, high)) }
     }
     fn write(&self) -> String {

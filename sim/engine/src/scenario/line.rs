@@ -18,10 +18,13 @@ pub(super) fn set(rest: &mut Tokens<'_>) -> Result<Override, String> {
     let link = rest.next("a link, such as n0>any")?;
     let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>any"))?;
     let endpoint_or_any = |name| if name == "any" { Ok(None) } else { Endpoint::parse(name).map(Some) };
-    let (from, to) = (endpoint_or_any(from)?, endpoint_or_any(to)?);
+    let from = endpoint_or_any(from)?;
+    let to = endpoint_or_any(to)?;
     let kind_name = rest.next("a kind of message, or any")?;
     let kind = if kind_name == "any" { None } else { Some(kind(kind_name)?) };
-    let (mut at_view, mut index, mut nth) = (None, None, None);
+    let mut at_view = None;
+    let mut index = None;
+    let mut nth = None;
     while let Some((key, value)) = rest.pair() {
         match key {
             "view" => at_view = Some(view(value)?),

@@ -349,14 +349,16 @@ impl Workload {
         if !self.has_bursts() {
             return now + pause;
         }
-        let (burst, period) = (self.burst.0, (self.burst + self.quiet).0);
+        let burst = self.burst.0;
+        let period = (self.burst + self.quiet).0;
         let worked = now.0 / period * burst + (now.0 % period).min(burst) + pause.0;
         Time((worked / burst).saturating_mul(period)) + Nanos(worked % burst)
     }
 
     /// The number of operations that belong to `client`.
     pub fn operation_count(&self, client: u8, clients: u8) -> u32 {
-        let (clients, client) = (u32::from(clients), u32::from(client));
+        let clients = u32::from(clients);
+        let client = u32::from(client);
         if client >= clients { 0 } else { self.ops / clients + u32::from(client < self.ops % clients) }
     }
 
@@ -399,14 +401,17 @@ impl Workload {
             true => random_key(draw(u32::MAX.into(), what)).to_vec(),
             false => format!("k{}", draw(u64::from(self.keys.max(1)) - 1, what)).into_bytes(),
         };
-        let (first, end) = (generate_key(0), generate_key(1));
+        let first = generate_key(0);
+        let end = generate_key(1);
         let keys = match draw(3, 2) {
             0 => Keys::ALL,
             1 => Keys::From(&first),
             2 if first < end => Keys::Between(&first, &end),
             _ => Keys::One(&first),
         };
-        let (previous, no_puts, no_deletes) = (draw(1, 3) == 0, draw(9, 4) == 0, draw(9, 5) == 0);
+        let previous = draw(1, 3) == 0;
+        let no_puts = draw(9, 4) == 0;
+        let no_deletes = draw(9, 5) == 0;
         Watch { keys, previous, no_puts, no_deletes, stale: has_random_keys && draw(4, 7) == 0 }.to_bytes()
     }
 
@@ -434,7 +439,8 @@ impl Workload {
             };
         }
         let roll = draw(0, 99, 2);
-        let (deletes, cas) = (u64::from(self.deletes.0), u64::from(self.cas.0));
+        let deletes = u64::from(self.deletes.0);
+        let cas = u64::from(self.cas.0);
         let value = self.padded(format!("{client}.{number}.{position}"));
         if roll < deletes {
             StoreCommand::Delete(key)

@@ -455,7 +455,8 @@ pub(super) fn kind(text: &str) -> Result<MessageKind, String> {
 pub(crate) fn view(text: &str) -> Result<View, String> {
     let (epoch, in_epoch) = text.split_once(':').unwrap_or(("0", text));
     let parts = in_epoch.split_once('.').and_then(|(round, owner)| {
-        let (epoch, round): (u32, u64) = (epoch.parse().ok()?, round.parse().ok()?);
+        let epoch: u32 = epoch.parse().ok()?;
+        let round: u64 = round.parse().ok()?;
         Some(View { round: View::first_of(Epoch(epoch)).round.checked_add(round)?, node: node(owner).ok()? })
     });
     parts.ok_or_else(|| format!("\"{text}\" is not a view, such as 3.n0, or 1:3.n0 in epoch 1"))

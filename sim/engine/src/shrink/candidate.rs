@@ -172,7 +172,8 @@ fn renumbered(word: &str, kind: char, removed: u8) -> Option<String> {
     let mut rest = word;
     while let Some(at) = rest.find(kind) {
         let digits = rest[at + 1..].bytes().take_while(u8::is_ascii_digit).count();
-        let (before, after) = (&rest[..at], &rest[at + 1 + digits..]);
+        let before = &rest[..at];
+        let after = &rest[at + 1 + digits..];
         let number: Option<u8> = rest[at + 1..at + 1 + digits].parse().ok();
         let stands_alone = !before.ends_with(|last: char| last.is_ascii_alphanumeric())
             && !after.starts_with(|first: char| first.is_ascii_alphabetic());

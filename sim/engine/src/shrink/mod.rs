@@ -96,7 +96,8 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
         other_violations: BTreeMap::new(),
     };
     if lacks_disruption(&shrinker.best.scenario, &shrinker.best.violation) {
-        let (mut shorter, mut fired) = (shrinker.best.scenario.clone(), shrinker.best.outcome.fired.iter());
+        let mut shorter = shrinker.best.scenario.clone();
+        let mut fired = shrinker.best.outcome.fired.iter();
         shorter.plan.retain(|_| fired.next() == Some(&true));
         shrinker.attempt(&Candidate::of(&shorter));
     } else {

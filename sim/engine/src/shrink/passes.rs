@@ -92,7 +92,8 @@ impl Shrinker<'_> {
         let unused = |fired: &[bool]| {
             fired.iter().enumerate().filter(|(_, fired)| !**fired).map(|(position, _)| position).collect()
         };
-        let (lines, overrides): (Vec<usize>, Vec<usize>) = (unused(&outcome.fired), unused(&outcome.overrides_used));
+        let lines: Vec<usize> = unused(&outcome.fired);
+        let overrides: Vec<usize> = unused(&outcome.overrides_used);
         let mut reduced = scenario.clone();
         remove(&mut reduced.plan, &lines);
         remove(&mut reduced.overrides, &overrides);
@@ -305,7 +306,8 @@ pub(super) fn tiny_candidate(registry: &Registry, original: &Scenario, number: u
     for client in (2..fresh.cluster.clients).rev() {
         draft = draft.without_endpoint('c', client);
     }
-    let (nodes, clients) = (fresh.cluster.nodes.min(3), fresh.cluster.clients.min(2));
+    let nodes = fresh.cluster.nodes.min(3);
+    let clients = fresh.cluster.clients.min(2);
     let draft = draft.with_setting("cluster", "nodes", &nodes.to_string());
     let draft = draft.with_setting("cluster", "clients", &clients.to_string());
     let quorum = if nodes < fresh.cluster.nodes { QuorumSpec::Majority } else { fresh.cluster.quorum };

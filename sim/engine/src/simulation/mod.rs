@@ -86,7 +86,8 @@ impl Simulation {
         S: Service + Clone + Debug + Send + Sync + 'static,
     {
         let service = AnyService::Other(Box::new(service));
-        let (notation, request) = (Notation::BYTES, Arc::new(request));
+        let notation = Notation::BYTES;
+        let request = Arc::new(request);
         let actor = Box::new(move || -> Box<dyn Actor> {
             let request = Arc::clone(&request);
             Box::new(move |random: &mut Random| request(random))
@@ -113,7 +114,8 @@ impl Simulation {
     {
         let answer = Arc::new(answer);
         let model = move || -> Box<dyn Model> {
-            let (state, answer) = (start.clone(), Arc::clone(&answer));
+            let state = start.clone();
+            let answer = Arc::clone(&answer);
             Box::new(SequentialModel { state, answer })
         };
         let system_under_test =

@@ -18,11 +18,13 @@ pub(super) fn spell_out(mut world: World, shrunk: &Shrunk) -> Option<Shrunk> {
     });
     let mut rest = shrunk.scenario.clone();
     rest.plan.retain(|line| line.action.client().is_none());
-    (rest.workload.ops, rest.liveness) = (0, Liveness::Off);
+    rest.workload.ops = 0;
+    rest.liveness = Liveness::Off;
     rest.run = rest.run.max(Nanos(shrunk.violation.time.0) + Nanos::secs(1));
     let mut runner = WithoutWorkload(world);
     let spelled = shrink(&format!("{rest}{lines}").parse().ok()?, SHRINK_BUDGET_EVENTS, &mut runner)?;
-    let (old, new) = (&shrunk.violation, &spelled.violation);
+    let old = &shrunk.violation;
+    let new = &spelled.violation;
     let is_same = (old.oracle, old.property()) == (new.oracle, new.property());
     is_same.then(|| Shrunk { sizes: (shrunk.sizes.0, spelled.sizes.1), runs: shrunk.runs + spelled.runs, ..spelled })
 }

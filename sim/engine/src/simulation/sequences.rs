@@ -66,7 +66,8 @@ impl Search<'_> {
     /// The requests of up to three clients, if they fail.
     fn draw(&mut self, seed: u64, length: usize) -> Option<Sequence> {
         let mut clients: Vec<_> = (0..=seed % 3).map(|_| (self.system_under_test.actor)()).collect();
-        let (mut sequence, mut time) = (Vec::new(), Time::ZERO + START);
+        let mut sequence = Vec::new();
+        let mut time = Time::ZERO + START;
         let fails = self.fails(|state| {
             for number in 0..length as u32 {
                 let random = &mut Random::new(Chooser::new(seed), 0, number);
@@ -90,7 +91,8 @@ impl Search<'_> {
         }
         let mut earliest = Time::ZERO + START;
         for position in 0..sequence.len() {
-            let (mut quicker, saved) = (sequence.clone(), sequence[position].0.since(earliest));
+            let mut quicker = sequence.clone();
+            let saved = sequence[position].0.since(earliest);
             quicker[position..].iter_mut().for_each(|(time, _)| time.0 -= saved.0);
             sequence = self.keep_failing(quicker).unwrap_or(sequence);
             earliest = sequence[position].0 + PAUSE_MIN;

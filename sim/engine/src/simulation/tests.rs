@@ -175,7 +175,8 @@ fn replies_are_checked_against_the_model_in_log_order() {
         let requests: Vec<[u8; 1]> = calls.iter().map(|call| [call.1]).collect();
         let call = |position: usize| {
             let (number, request, began, ended, _) = calls[position];
-            let (is_read, reply) = (request == b'?', Some(&replies[position][..]));
+            let is_read = request == b'?';
+            let reply = Some(&replies[position][..]);
             ClientOperation {
                 client: 0,
                 number,
@@ -196,7 +197,8 @@ fn replies_are_checked_against_the_model_in_log_order() {
         };
         system_under_test.check(&calls, &executed.iter().map(step).collect::<Vec<_>>())
     };
-    let (first_write, second_write) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));
+    let first_write = (1, 1, 0, 3, 1);
+    let second_write = (2, 2, 1, 5, 3);
     assert_eq!(check(&[first_write, second_write], &[0, 1]), Ok(()));
     assert!(check(&[first_write, second_write], &[1, 0]).unwrap_err().contains("the model says"));
     assert!(check(&[first_write, second_write], &[0]).unwrap_err().contains("never took effect"));

@@ -44,7 +44,8 @@ impl StoreModel {
     /// The refusal that a write must get from a member in this state, if any.
     pub fn rejection(&self, state: &State, request: &[u8]) -> Option<Rejection> {
         let smallest = state.capacities.values().map(|capacity| capacity.quota_bytes).min();
-        let (operations, limit) = (List::new(request), smallest.unwrap_or(self.quota_bytes));
+        let operations = List::new(request);
+        let limit = smallest.unwrap_or(self.quota_bytes);
         if let Some(Some(Operation::Sizes(_))) = operations.into_iter().next() {
             return Some(Rejection::Invalid("a size query must be sent as a read".to_owned()));
         }

@@ -132,7 +132,8 @@ impl Entry {
 
 impl Change {
     pub fn of(event: Event<'_>) -> Self {
-        let (after, before) = (Entry::of(event.pair), event.previous.map(Entry::of));
+        let after = Entry::of(event.pair);
+        let before = event.previous.map(Entry::of);
         Self { revision: event.revision, deleted: event.deleted, after, before }
     }
 
@@ -278,7 +279,8 @@ impl StoreModel {
 
     /// Begins a batch that has a log time. Expired leases end, the earliest first, each at a revision of its own.
     pub fn begin_batch(&mut self, log_time: Time, history_bytes_max: u64) {
-        (self.state.log_time, self.history_bytes_max) = (log_time, history_bytes_max);
+        self.state.log_time = log_time;
+        self.history_bytes_max = history_bytes_max;
         let ends = self.state.leases.iter().map(|(id, lease)| (lease.end, *id));
         let expired: BTreeSet<(Time, LeaseId)> = ends.filter(|(end, _)| *end <= log_time).collect();
         let mut work = 0;
@@ -304,7 +306,8 @@ impl StoreModel {
     pub fn write_as(&mut self, caller: CallerRef<'_>, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
         let mut execution = Execution::new(self, &self.state);
         execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
-        (execution.index, execution.user) = (index, self.state.user_id(caller));
+        execution.index = index;
+        execution.user = self.state.user_id(caller);
         execution.leases_max = self.state.limits_of(caller).leases.map(|limit| limit.get().into());
         let (reply, takes_effect) = execution.respond(request);
         if takes_effect {
@@ -322,7 +325,8 @@ impl StoreModel {
     /// for any other request. The member may have freed the history of that revision, and then answers as if the range
     /// had no continuation.
     pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
-        let (mut operations, mut is_compacted) = (List::new(request).items().collect::<Vec<_>>(), false);
+        let mut operations = List::new(request).items().collect::<Vec<_>>();
+        let mut is_compacted = false;
         for operation in &mut operations {
             if let Operation::Range(range) = operation
                 && range.at < state.oldest

@@ -75,7 +75,8 @@ impl RandomRequests<'_> {
         let operations = self.operations(1, DEPTH_MAX, true);
         let mut request = encode_list(&Vec::from_iter(List::<Operation<'_>>::new(&operations).items().next()));
         for _ in 0..self.random.below(u64::from(DEPTH_MAX) + 1) {
-            let (inner, empty) = (List::new(&request), List::new(&[]));
+            let inner = List::new(&request);
+            let empty = List::new(&[]);
             let (then, otherwise) = if self.one_in(2) { (inner, empty) } else { (empty, inner) };
             request = encode_list(&[Operation::If { compares: List::new(&[]), then, otherwise }]);
         }
@@ -146,7 +147,8 @@ impl RandomRequests<'_> {
                     let compares: Vec<Compare<'_>> = (0..self.random.below(3)).map(|_| self.compare()).collect();
                     let compares = encode_list(&compares);
                     let [then, otherwise] = [(); 2].map(|()| self.operations(0, depth + 1, may_write));
-                    let (then, otherwise) = (List::new(&then), List::new(&otherwise));
+                    let then = List::new(&then);
+                    let otherwise = List::new(&otherwise);
                     Operation::If { compares: List::new(&compares), then, otherwise }.encode(&mut bytes);
                     continue;
                 }
@@ -209,7 +211,9 @@ impl RandomRequests<'_> {
         let keys = self.keys();
         let Metadata { created, modified, version, .. } = self.metadata(Some(keys));
         let mut near = |number: u64| (number + self.random.below(3)).saturating_sub(1);
-        let (created, modified, version) = (Revision(near(created.0)), Revision(near(modified.0)), near(version));
+        let created = Revision(near(created.0));
+        let modified = Revision(near(modified.0));
+        let version = near(version);
         let targets = [
             Target::Value(self.value()),
             Target::Version(version),
@@ -239,7 +243,8 @@ impl RandomRequests<'_> {
 
     /// A random key or interval. A few intervals are empty, or end before they begin.
     fn keys(&mut self) -> Keys<'static> {
-        let (one, other) = (self.key(), self.key());
+        let one = self.key();
+        let other = self.key();
         match self.random.below(8) {
             0..3 => Keys::One(one),
             3..5 => self.group.starting_at(one.min(other)),
@@ -254,7 +259,8 @@ impl RandomRequests<'_> {
 
     /// A revision that is near the current revision, near the oldest retained revision, or anywhere between the two.
     fn revision(&mut self) -> Revision {
-        let (oldest, current) = (self.state.oldest.0, self.state.revision.0);
+        let oldest = self.state.oldest.0;
+        let current = self.state.revision.0;
         Revision(match self.random.below(8) {
             0..2 => current,
             2..4 => (current + 1).saturating_sub(self.random.below(6)),

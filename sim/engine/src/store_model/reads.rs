@@ -52,7 +52,8 @@ impl Execution<'_> {
         if range == (Range { at, limit, continuation, part: Part::Count, ..Range::new(Keys::ALL) })
             && !self.has_changed_since(at)
         {
-            let (count, limit) = (self.state.entries.within(keys).len(), limit as usize);
+            let count = self.state.entries.within(keys).len();
+            let limit = limit as usize;
             return Ok(found_outcome(1, count.min(limit), &[], (count > limit).then_some(b"")));
         }
         if is_first_count
@@ -79,7 +80,8 @@ impl Execution<'_> {
         let limits = self.model.limits;
         let (limit_name, keys_max) =
             if part == Part::Count { ("request_keys", limits.request_keys) } else { ("range_keys", limits.range_keys) };
-        let (mut count, mut pairs) = (0, Vec::new());
+        let mut count = 0;
+        let mut pairs = Vec::new();
         for (position, (key, entry)) in visited.iter().enumerate() {
             if entry.is_some() && count == limit {
                 return Ok(found_outcome(1, count, &pairs, Some(key)));

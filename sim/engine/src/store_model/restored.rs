@@ -31,7 +31,8 @@ impl StoreModel {
         Rc::make_mut(&mut state.entries.0).iter_mut().for_each(renumber);
         self.changes.iter_mut().for_each(|change| renumber(&mut change.after));
         state.leases = state.leases.iter().map(|(id, lease)| (new_ids[id], *lease)).collect();
-        (state.revision, state.oldest) = (Revision(first), Revision(first));
+        state.revision = Revision(first);
+        state.oldest = Revision(first);
         state.next_lease_id = Some(first + new_ids.len() as u64);
         // An undo of the first revision looks at the one before.
         self.copies.insert(Revision(first - 1), state.entries.clone());
@@ -92,7 +93,8 @@ impl State {
         if !self.users.status.is_enabled {
             return true;
         }
-        let (emptied, mut store) = (State { entries: Entries::default(), ..self.clone() }, store.clone());
+        let emptied = State { entries: Entries::default(), ..self.clone() };
+        let mut store = store.clone();
         let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
         for entry in self.entries.0.iter() {
             store.apply(&at, &encode_list(&[Operation::delete(&entry.key)]), &mut Vec::new());
@@ -101,7 +103,8 @@ impl State {
         live.map(|(&lease, _)| encode_list(&[Operation::Revoke { lease }])).all(|request| {
             self.users.users.keys().all(|name| {
                 let caller = Caller::ANONYMOUS.with_user(name).expect("the name is valid");
-                let (caller, action) = (caller.borrowed(), Action::Request(&request));
+                let caller = caller.borrowed();
+                let action = Action::Request(&request);
                 store.authorize(caller, action).is_ok() == emptied.verdict(caller, action).is_ok()
             })
         })

@@ -15,9 +15,13 @@ struct Item<'a> {
 
 impl Execution<'_> {
     pub fn sizes(&self, query: SizeQuery<'_>) -> Vec<u8> {
-        let (limits, is_history) = (self.model.limits, matches!(query.measure, Measure::History { .. }));
+        let limits = self.model.limits;
+        let is_history = matches!(query.measure, Measure::History { .. });
         let items = if is_history { self.changes_from(query.cursor) } else { self.keys_from(query) };
-        let (mut rows, mut largest, mut visits, mut cursor) = (BTreeMap::new(), Vec::new(), 0, None);
+        let mut rows = BTreeMap::new();
+        let mut largest = Vec::new();
+        let mut visits = 0;
+        let mut cursor = None;
         for (number, item) in items.iter().enumerate() {
             visits += 2 + item.key.len() / 32;
             let row = row_of(item.key, query);
@@ -35,7 +39,8 @@ impl Execution<'_> {
         }
         largest.sort_by_key(|row| Reverse(row.bytes));
         largest.truncate(if is_history { 0 } else { 10 });
-        let (rows, largest) = (encode_list(&Vec::from_iter(rows.into_values())), encode_list(&largest));
+        let rows = encode_list(&Vec::from_iter(rows.into_values()));
+        let largest = encode_list(&largest);
         [vec![32], encode_list(&[SizePage { rows: List::new(&rows), largest: List::new(&largest), cursor }])].concat()
     }
 
@@ -81,7 +86,8 @@ fn row_of<'k>(key: &'k [u8], SizeQuery { prefix, measure, .. }: SizeQuery<'_>) -
         }
         Measure::Children => Some((levels.get(1).unwrap_or(&key), levels.len() > 1)),
         Measure::Matches(text) => {
-            let (upper, text) = (key.to_ascii_uppercase(), text.to_ascii_uppercase());
+            let upper = key.to_ascii_uppercase();
+            let text = text.to_ascii_uppercase();
             (0..=key.len()).any(|start| upper[start..].starts_with(&text)).then_some((key, false))
         }
     }

@@ -35,7 +35,8 @@ impl Comparison {
     }
 
     fn run_random(&mut self) {
-        let (random, state) = (Random::new(self.choose, 0, self.batches), self.model.state());
+        let random = Random::new(self.choose, 0, self.batches);
+        let state = self.model.state();
         let granted_lease = state.leases.keys().next().copied().unwrap_or(LeaseId::NONE);
         let mut requests = RandomRequests {
             random,
@@ -65,7 +66,8 @@ impl Comparison {
         let rejection =
             checked.and_then(|()| self.store.check_quota(Default::default(), request)).err().map(Rejection::from);
         assert_eq!(rejection, self.model.rejection(self.model.state(), request), "{operations:?}");
-        let (index, first_revision) = (Index(self.batches.into()), self.store.revision().next());
+        let index = Index(self.batches.into());
+        let first_revision = self.store.revision().next();
         let log_time = Time::ZERO + Nanos::millis(10 * index.0);
         let mut random = Random::new(self.choose, 1, self.batches);
         let caller = Caller::from_address(([10, 0, 0, random.below(8) as u8], 1).into());
@@ -75,7 +77,8 @@ impl Comparison {
         // The first batches have no time of day, as with a driver that provides none.
         let time = if index.0 < 30 { UnixTime::UNKNOWN } else { UnixTime(index.0 + random.below(5)) };
         // For a while, the clock is set five seconds ahead.
-        let (time, has_stepped) = (time.shifted(5000 * (index.0 / 50 % 2).cast_signed()), index.0.is_multiple_of(50));
+        let time = time.shifted(5000 * (index.0 / 50 % 2).cast_signed());
+        let has_stepped = index.0.is_multiple_of(50);
         self.store.set_time_of_day(time, has_stepped.then(|| log_time.since(self.model.state().log_time)));
         self.model.set_time_of_day(time, has_stepped.then_some(log_time));
         self.store.advance(&at);
@@ -90,7 +93,8 @@ impl Comparison {
         // One row at a time, so that the state changes during a pass.
         assert!(self.store.scrub(&mut 1) != Scrubbed::Corrupt && !self.store.is_corrupt(), "{operations:?}");
         assert_eq!(self.model.timestamp_difference(self.model.state(), &self.store), None, "{operations:?}");
-        let (first_revision, mut events) = (first_revision.max(self.store.oldest()), Vec::new());
+        let first_revision = first_revision.max(self.store.oldest());
+        let mut events = Vec::new();
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
         let mut from = EventCursor::from(first_revision);
         while from.revision <= self.store.revision() {
@@ -103,7 +107,8 @@ impl Comparison {
     /// Takes a snapshot while the store executes more requests. Then restores the store from that snapshot, and rolls
     /// the model back to match.
     fn restart_from_snapshot(&mut self) {
-        let (expected, model) = (self.store.clone(), self.model.clone());
+        let expected = self.store.clone();
+        let model = self.model.clone();
         let mut copy = self.store.blank();
         self.store.snapshot_begin();
         loop {
@@ -117,7 +122,8 @@ impl Comparison {
         }
         assert_eq!(copy.fingerprint(), expected.fingerprint());
         assert_eq!(copy, expected, "the copy is the state at the beginning of the snapshot");
-        (self.store, self.model) = (copy, model);
+        self.store = copy;
+        self.model = model;
     }
 }
 

@@ -48,7 +48,8 @@ impl StoreModel {
     /// close the store is to its limit on the number of authors.
     fn recorded_form<'a>(&self, author: Author<'a>) -> Author<'a> {
         let is_client = |author: &Author<'_>| matches!(author, Author::Client { .. });
-        let (state, full_authors_max) = (&self.state, self.limits.authors * 3 / 4);
+        let state = &self.state;
+        let full_authors_max = self.limits.authors * 3 / 4;
         if !is_client(&author) || 2 * self.authors.len() < full_authors_max {
             return author;
         }
@@ -146,7 +147,9 @@ impl StoreModel {
         if newest_first {
             candidates.reverse();
         }
-        let (mut bytes, mut count, mut cursor) = (Vec::new(), 0, None);
+        let mut bytes = Vec::new();
+        let mut count = 0;
+        let mut cursor = None;
         for (visits, (number, change)) in candidates.into_iter().enumerate() {
             let encoded = keys.contains(&change.after.key).then(|| self.encode_change(state, query, change));
             let is_full = |next_change: &Vec<u8>| {
@@ -166,12 +169,15 @@ impl StoreModel {
     }
 
     fn encode_change<'c>(&self, state: &State, query: ChangeQuery<'_>, change: &'c Change) -> Vec<u8> {
-        let (mut event, is_compacted) = (change.event(), change.revision < state.oldest);
+        let mut event = change.event();
+        let is_compacted = change.revision < state.oldest;
         let previous = event.previous.filter(|_| query.previous && !is_compacted);
         let length = |pair: Pair<'_>| pair.value.len() as u32;
-        let (value_len, previous_len) = (length(event.pair), previous.map_or(0, length));
+        let value_len = length(event.pair);
+        let previous_len = previous.map_or(0, length);
         let cut = |pair: Pair<'c>| Pair { value: &pair.value[..length(pair).min(query.value_bytes) as usize], ..pair };
-        (event.pair, event.previous) = (cut(event.pair), previous.map(cut));
+        event.pair = cut(event.pair);
+        event.previous = previous.map(cut);
         let timestamp = self.timestamp(state, self.timestamps[&change.revision]);
         encode_list(&[TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted }])
     }

@@ -23,7 +23,9 @@ fn truncated(bytes: &[u8], length: usize) -> &[u8] {
 
 impl Execution<'_> {
     pub fn plan_undo(&mut self, PlanQuery { keys, scope }: PlanQuery<'_>) -> Outcome {
-        let (model, state, Scope { first, last, deletions_only, with_leases }) = (self.model, self.before, scope);
+        let model = self.model;
+        let state = self.before;
+        let Scope { first, last, deletions_only, with_leases } = scope;
         let last = if last == Revision(0) { state.revision } else { last };
         if first < state.oldest {
             return Err(ExecutionError::Compacted(state.oldest));
@@ -34,7 +36,8 @@ impl Execution<'_> {
         let known_keys = state.entries.0.iter().chain(model.retained(state).iter().map(|change| &change.after));
         let known_keys: BTreeSet<&[u8]> =
             known_keys.map(|entry| &entry.key[..]).filter(|key| keys.contains(key)).collect();
-        let (mut steps, mut next) = (Vec::new(), known_keys.iter().copied().nth(model.limits.range_keys));
+        let mut steps = Vec::new();
+        let mut next = known_keys.iter().copied().nth(model.limits.range_keys);
         for key in known_keys.into_iter().take(model.limits.range_keys) {
             let last_change_until =
                 |end: Revision| model.changes_in(first, end.next()).iter().rfind(|it| it.after.key == key);
@@ -65,7 +68,9 @@ impl Execution<'_> {
 
     pub fn describe_leases(&mut self, LeaseQuery { locks, from }: LeaseQuery<'_>) -> Vec<u8> {
         // `candidates` gets every row that an unlimited query would visit. The second loop cuts one page from them.
-        let (model, state, mut candidates) = (self.model, self.before, Vec::new());
+        let model = self.model;
+        let state = self.before;
+        let mut candidates = Vec::new();
         for (&lease, details) in state.leases.range(from.lease..) {
             let is_selected = |key| (lease, key) >= (from.lease, from.key) && locks.unwrap_or(Keys::ALL).contains(key);
             let selected = state.entries.attached_to(lease).filter(|entry| is_selected(&entry.key[..]));
@@ -85,9 +90,11 @@ impl Execution<'_> {
                 }
             }));
         }
-        let (mut rows, mut next) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut next = None;
         for (visited, row) in candidates.into_iter().enumerate() {
-            let (lease, key) = (row.lease, row.pair.map(|pair| pair.key).unwrap_or_default());
+            let lease = row.lease;
+            let key = row.pair.map(|pair| pair.key).unwrap_or_default();
             let encoded =
                 if locks.is_none() || lock_request_of(key, lease).is_some() { encode_list(&[row]) } else { vec![] };
             if visited == model.limits.range_keys || self.spend_reply_bytes(encoded.len()).is_err() {

@@ -113,7 +113,10 @@ impl Users {
                 )?;
                 self.status.is_enabled = true;
             }
-            AuthRequest::Disable => (self.status.is_enabled, self.tokens) = (false, BTreeMap::new()),
+            AuthRequest::Disable => {
+                self.status.is_enabled = false;
+                self.tokens = BTreeMap::new();
+            }
             AuthRequest::AddUser { name, password } => {
                 require(!self.users.contains_key(name), AuthError::UserExists)?;
                 let password = password.map(String::from);
@@ -122,7 +125,8 @@ impl Users {
             AuthRequest::DeleteUser { name } => _ = self.users.remove(name).ok_or(AuthError::UserNotFound)?,
             AuthRequest::SetPassword { name, password } => {
                 let user = self.user(name)?;
-                (user.password, user.version) = (password.map(String::from), version);
+                user.password = password.map(String::from);
+                user.version = version;
             }
             AuthRequest::GrantRole { user, role } => {
                 self.user(user)?;

@@ -86,7 +86,8 @@ impl<M: StateMachine, F: FnMut(Applied<'_, M>)> Model for TypedModel<M, F> {
     }
 
     fn write(&mut self, at: &ApplyContext, request: &[u8]) -> Vec<u8> {
-        let (context, mut bytes) = (self.service.context(at), Vec::new());
+        let context = self.service.context(at);
+        let mut bytes = Vec::new();
         self.service.apply(at, request, &mut bytes);
         if let (Ok(TypedRequest::Command(command)), Ok(reply)) =
             (TypedRequest::<M>::decode(request), decode_reply(&bytes))

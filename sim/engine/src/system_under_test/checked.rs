@@ -73,7 +73,8 @@ impl<M: StateMachine> Checked<M> {
         if context.version > old.version {
             return;
         }
-        let (mut new, mut bytes) = (self.state.clone(), Vec::new());
+        let mut new = self.state.clone();
+        let mut bytes = Vec::new();
         let reply = match command {
             Some(command) => {
                 encode(command, &mut bytes).expect("the command was decoded");
@@ -185,7 +186,8 @@ fn assert_same_state<M: StateMachine>(old: &Facts, new: &M) {
 }
 
 fn snapshot<M: StateMachine>(state: &M) -> Vec<Vec<u8>> {
-    let (mut state, mut parts) = (state.clone(), Vec::new());
+    let mut state = state.clone();
+    let mut parts = Vec::new();
     loop {
         let mut part = Vec::new();
         let saved = state.save(&mut part).expect("the state can be saved");

@@ -58,7 +58,8 @@ impl ServiceUnderTest {
         let Some(model) = &self.model else { return Ok(()) };
         let mut model = model();
         let mut reads = UnmatchedReads::new(operations, executed);
-        let (show, mut write_count) = (self.notation.reply, 0);
+        let show = self.notation.reply;
+        let mut write_count = 0;
         for &Step { index, write, log_time } in steps {
             reads.match_state(&|request| show(Access::Read, &model.read(request)), write_count, write.is_some())?;
             let at = ApplyContext { index, position: 0, log_time, caller: CallerRef::default() };
@@ -162,7 +163,8 @@ impl<'a> UnmatchedReads<'a> {
             if !is_match {
                 earliest_end = earliest_end.min(operation.ended);
                 if is_last && write_count >= max_writes && error.is_none() {
-                    let (reply, last) = (text(operation.reply.unwrap_or_default()), text(&expected()));
+                    let reply = text(operation.reply.unwrap_or_default());
+                    let last = text(&expected());
                     error = Some(format!(
                         "{operation} got {reply}, which matches no state during the read; the last state gives {last}"
                     ));

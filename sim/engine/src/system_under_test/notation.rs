@@ -85,12 +85,14 @@ fn to_words<T: Serialize + DeserializeOwned>(value: &T) -> RequestTokens {
 }
 
 fn json_words(value: &impl Serialize) -> Option<RequestTokens> {
-    let (json, tree) = (serde_json::to_string(value).ok()?, serde_json::to_value(value).ok()?);
+    let json = serde_json::to_string(value).ok()?;
+    let tree = serde_json::to_value(value).ok()?;
     let word = |value: &Value| match value {
         Value::String(text) if parse_value(text) == *value && !text.contains('=') => text.clone(),
         other => other.to_string(),
     };
-    let (mut words, mut rest) = (Vec::new(), &tree);
+    let mut words = Vec::new();
+    let mut rest = &tree;
     loop {
         let mut fields: Vec<(&String, &Value)> = rest.as_object().into_iter().flatten().collect();
         match fields[..] {

@@ -30,7 +30,8 @@ impl World {
 
     #[cold]
     fn audit_random_member(&mut self) {
-        let (choose, event) = (self.choose, self.outcome.events);
+        let choose = self.choose;
+        let event = self.outcome.events;
         self.pending_checks.next_audit_event = event + choose.between(1, 2 * EVENTS_PER_AUDIT, Stream::Audit, &[event]);
         self.audit(NodeId(choose.between(0, self.processes.len() as u64 - 1, Stream::Audit, &[event, 1]) as u8));
         self.rebuild_during_faults();
@@ -40,7 +41,8 @@ impl World {
         let ids: Vec<NodeId> = self.processes.iter().map(|process| process.id).collect();
         ids.iter().for_each(|id| self.audit(*id));
         let id = ids[self.choose.between(0, ids.len() as u64 - 1, Stream::Audit, &[]) as usize];
-        let (now, process) = (self.now(), &mut self.processes[usize::from(id.0)]);
+        let now = self.now();
+        let process = &mut self.processes[usize::from(id.0)];
         let connections = (0..).zip(&self.connections).filter(|(_, it)| it.node == (id, process.incarnation));
         let connections = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]);
         let mut inputs: Vec<_> = connections.map(|connection| Input::ClientClosed { connection }).collect();

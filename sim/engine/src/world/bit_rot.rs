@@ -61,7 +61,8 @@ impl World {
         self.budget.record_bit_rot(id, record, part, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());
         self.describe(id, || {
-            let (part, damage) = (part.word(), damage.word());
+            let part = part.word();
+            let damage = damage.word();
             FaultText {
                 label: "rots",
                 trace: format!("{file} rots: {part} {damage}"),
@@ -104,7 +105,8 @@ impl World {
         extent: (u64, u64),
         damage: Corruption,
     ) -> bool {
-        let (choose, (offset, length)) = (self.choose, extent);
+        let choose = self.choose;
+        let (offset, length) = extent;
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.read_durable(file, offset, length as usize);
         let random_bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);

@@ -49,7 +49,8 @@ impl World {
     /// Creates the backup that the cluster starts from, with users if the run has any, and perhaps with keys.
     /// Tells the ghost at which log index the restored cluster continues.
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
-        let (mut service, workload) = (self.empty_service(), &self.scenario.workload);
+        let mut service = self.empty_service();
+        let workload = &self.scenario.workload;
         let mut setup = if workload.backup_keys && self.system_under_test.is_none() {
             requests_before_backup()
         } else {

@@ -70,7 +70,8 @@ impl World {
 
     /// Queues a bulk message. It is lost if there is no connection or if the outbox is full.
     pub(super) fn send_bulk(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
-        let (bytes, buffer_bytes) = (message_bytes(&message) as usize, self.scenario.network.buffer);
+        let bytes = message_bytes(&message) as usize;
+        let buffer_bytes = self.scenario.network.buffer;
         let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();
         let outbox = &mut self.lane((from, to)).outbox;
         let queued = outbox.queued_bytes() as u64;
@@ -85,9 +86,11 @@ impl World {
 
     /// Sends all pieces that the lane's outbox allows to be sent now.
     fn release_chunks(&mut self, lane: (NodeId, NodeId)) {
-        let (now, connection) = (self.now(), self.lane(lane).connection);
+        let now = self.now();
+        let connection = self.lane(lane).connection;
         while let Some(piece) = self.lane(lane).outbox.next(now) {
-            let (wants_ack, has_backlog) = (piece.wants_ack, piece.has_backlog);
+            let wants_ack = piece.wants_ack;
+            let has_backlog = piece.has_backlog;
             let departs_at =
                 self.reserve_link_time((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
             if let Some(frame) = piece.frame.filter(|_| piece.is_last) {
@@ -114,7 +117,8 @@ impl World {
         if self.lane(signal.lane).connection != signal.connection {
             return;
         }
-        let (now, (peer, id)) = (self.now(), signal.link());
+        let now = self.now();
+        let (peer, id) = signal.link();
         let process = &self.processes[usize::from(id.0)];
         let is_cut = self.network.is_blocked(peer.0, id.0) || self.network.is_clogged(peer.0, id.0);
         if is_cut || process.paused || !process.is_running() {

@@ -84,7 +84,8 @@ impl World {
         if !self.scenario.has_calm_stretch || self.liveness.calm.stage != Stage::NotBegun {
             return false;
         }
-        (self.liveness.settles_at, self.liveness.catch_up_index) = (None, None);
+        self.liveness.settles_at = None;
+        self.liveness.catch_up_index = None;
         self.notify(WorldEvent::CalmBegins);
         let is_member = |id: &NodeId| self.ghost.as_ref().is_some_and(|ghost| !ghost.is_removed(*id));
         if let Some(id) =
@@ -128,7 +129,8 @@ impl World {
     /// knows one of those voters, and only stable members are running.
     fn expendable_leader(&self, voters: NodeSet) -> Option<NodeId> {
         let leader = self.resolve(Target::Leader, None)?;
-        let (others, quorums) = (voters.without(leader), self.oracles.availability.latest_configuration().quorums());
+        let others = voters.without(leader);
+        let quorums = self.oracles.availability.latest_configuration().quorums();
         let can_be_replaced = quorums.has_phase1_quorum(others)
             && quorums.has_phase2_quorum(others)
             && !self.clients.is_empty()
@@ -186,8 +188,8 @@ impl World {
     }
 
     fn is_quiet_time_over(&self, now: Time, elapsed: Nanos) -> bool {
-        let (bound, longest) =
-            (self.oracles.availability.election_bound(&self.scenario), self.timeouts(QUIET_TIMEOUTS_MAX));
+        let bound = self.oracles.availability.election_bound(&self.scenario);
+        let longest = self.timeouts(QUIET_TIMEOUTS_MAX);
         elapsed >= self.timeouts(QUIET_TIMEOUTS_MIN)
             && (bound > longest || elapsed >= longest || !self.oracles.availability.healthy_set(now - bound).is_empty())
     }

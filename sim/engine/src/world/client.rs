@@ -74,7 +74,8 @@ impl EndpointState {
         if !self.is_connecting || self.attempt != attempt {
             return None;
         }
-        (self.is_connecting, self.connection) = (false, connection);
+        self.is_connecting = false;
+        self.connection = connection;
         let endpoint = EndpointId(endpoint);
         Some(match connection {
             Some(_) => ClientInput::Connected { endpoint },

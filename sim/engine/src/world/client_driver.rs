@@ -422,7 +422,8 @@ impl World {
             ClientOutput::Connect { endpoint } => {
                 let endpoint_state = &mut client.endpoints[endpoint.0];
                 endpoint_state.attempt += 1;
-                (endpoint_state.is_connecting, endpoint_state.connection) = (true, None);
+                endpoint_state.is_connecting = true;
+                endpoint_state.connection = None;
                 let attempt = endpoint_state.attempt;
                 let Some(node) = destination(&self.scenario.cluster, self.budget.stable_members(), client, endpoint)
                 else {
@@ -595,7 +596,8 @@ impl World {
             return;
         }
         if self.is_traced() {
-            let (request, needs_quorum) = (text.to_string(), execution_mode != ExecutionMode::Read(ReadMode::Stale));
+            let request = text.to_string();
+            let needs_quorum = execution_mode != ExecutionMode::Read(ReadMode::Stale);
             self.trace(TraceEvent::OperationBegan { client: client_id, number, request, origin, needs_quorum });
         }
         let deadline = match (origin, self.phase) {
@@ -649,7 +651,9 @@ impl World {
         if let (Some(actor), Outcome::Done { reply, .. }) = (&mut client.actor, &outcome) {
             actor.hear(&record.request, reply);
         }
-        let (number, origin, mode) = (record.number, record.origin, record.execution_mode);
+        let number = record.number;
+        let origin = record.origin;
+        let mode = record.execution_mode;
         sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);
         let recorded = match &self.system_under_test {
             None => history_outcome(&self.history.operations()[position].request, &outcome),
@@ -704,7 +708,10 @@ impl World {
         let (machine, members) = self.new_client(client_id, incarnation);
         let client = &mut self.clients[usize::from(client_id)];
         client.endpoints.resize(client.endpoints.len().max(members.len()), EndpointState::default());
-        (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
+        client.incarnation = incarnation;
+        client.machine = machine;
+        client.members = members;
+        client.paused = false;
         client.close_deadline = None;
         self.notify(WorldEvent::ClientStops(client_id));
         self.emit(Kind::ClientRestarted(client_id));
@@ -718,7 +725,8 @@ impl World {
             let OperationRecord { number, origin, .. } = self.records[position];
             self.outcome.counters.count(Counter::OutcomeUnknown);
             if self.is_traced() {
-                let (outcome, why) = (history::Outcome::Unknown, Some("the client crashed".to_string()));
+                let outcome = history::Outcome::Unknown;
+                let why = Some("the client crashed".to_string());
                 self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, why });
             }
             self.emit(Kind::WaitEnded { position, is_done: false });

@@ -13,7 +13,8 @@ impl World {
         let scenario = &Scenario { expect: Expect::Ok, ..scenario.clone() };
         let mut world =
             World { system_under_test: self.system_under_test.clone(), ..World::new(self.registry().clone()) };
-        let (first, second) = (world.run(scenario), world.run(scenario));
+        let first = world.run(scenario);
+        let second = world.run(scenario);
         let violation = compare(&first, &second, &mut || world.lines(scenario))?;
         self.trace(TraceEvent::Violated(violation.clone()));
         Some(violation)
@@ -44,7 +45,8 @@ pub fn compare(first: &Outcome, second: &Outcome, trace: &mut dyn FnMut() -> Vec
 /// Calls `trace` twice and describes the first event in which the two traces differ. That event hints at the source of
 /// the nondeterminism.
 fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
-    let (one, other) = (trace(), trace());
+    let one = trace();
+    let other = trace();
     let common_prefix = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
     if common_prefix == one.len() && common_prefix == other.len() {
         return "two traces of the scenario are equal".into();

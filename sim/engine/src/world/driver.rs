@@ -421,7 +421,8 @@ impl World {
         message: PeerMessage,
     ) {
         let arrivals = self.send_on_link(leaves_at, (from.0, to.0), key);
-        let (arrives_at, is_link_full) = (arrivals.iter().next(), arrivals.full);
+        let arrives_at = arrivals.iter().next();
+        let is_link_full = arrivals.full;
         self.emit(Kind::Routed { from, to, message: &message, arrives_at, is_link_full });
         let subject = key.subject;
         let message_id = self.next_message_id();
@@ -450,10 +451,12 @@ impl World {
     /// if it did not fit into the buffer.
     #[inline]
     pub fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
-        let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.overrides_used);
+        let counters = &mut self.outcome.counters;
+        let used = &mut self.outcome.overrides_used;
         let arrivals = leaves_at.map_or(Arrivals::FULL, |at| self.network.send(at, link, key, counters, used));
         if let Some((client, member)) = self.client_link(link) {
-            let (arrives_at, connections) = (arrivals.iter().next(), self.connections.len() as u64);
+            let arrives_at = arrivals.iter().next();
+            let connections = self.connections.len() as u64;
             self.emit(Kind::ClientFrameRouted { client, member, arrives_at, connections });
         }
         arrivals
@@ -573,7 +576,8 @@ impl World {
         if !self.scenario.disk.has_syncs {
             self.skip_syncs(id);
         }
-        let (now, choose) = (self.now(), self.choose);
+        let now = self.now();
+        let choose = self.choose;
         let directory_entries_need_space =
             choose.chance(500_000, Stream::DirectorySpace, &[u64::from(id.0), u64::from(incarnation), op.0]);
         let process = &mut self.processes[usize::from(id.0)];

@@ -123,7 +123,8 @@ impl<T> EventQueue<T> {
     pub fn clear(&mut self) {
         self.heap.clear();
         self.slots.clear();
-        (self.sequence, self.now) = (0, Time::ZERO);
+        self.sequence = 0;
+        self.now = Time::ZERO;
     }
 
     /// Takes the payload out of a slot, unless the slot has since been reused for another item.

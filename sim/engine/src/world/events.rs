@@ -46,7 +46,8 @@ impl World {
         if self.scenario.is_lifecycle {
             return true;
         }
-        let (now, is_safety_phase) = (self.now(), self.phase == Phase::Safety);
+        let now = self.now();
+        let is_safety_phase = self.phase == Phase::Safety;
         let World { scenario, processes, clients, connections, network, history, records, tally, .. } = self;
         let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };
         let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");

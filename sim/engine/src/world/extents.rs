@@ -23,7 +23,8 @@ impl Extents {
     /// Sets the range `from..to` to zeros.
     pub fn erase(&mut self, from: u64, to: u64) {
         while let Some((start, bytes)) = self.by_offset.range(..to).next_back() {
-            let (start, end) = (*start, *start + bytes.len() as u64);
+            let end = *start + bytes.len() as u64;
+            let start = *start;
             if end <= from {
                 break;
             }
@@ -43,7 +44,8 @@ impl Extents {
         let mut copy = Vec::with_capacity(length);
         let preceding = self.by_offset.range(..offset).next_back();
         for (start, bytes) in preceding.into_iter().chain(self.by_offset.range(offset..end)) {
-            let (from, to) = ((*start).max(offset), (*start + bytes.len() as u64).min(end));
+            let from = (*start).max(offset);
+            let to = (*start + bytes.len() as u64).min(end);
             if from < to {
                 copy.resize((from - offset) as usize, 0);
                 copy.extend_from_slice(&bytes[(from - start) as usize..(to - start) as usize]);
@@ -68,7 +70,8 @@ mod tests {
             ranges()
                 .flat_map(move |b| [(a.clone(), b.clone(), 0..0), (a.clone(), b.clone(), 2..5), (2..3, a.clone(), b)])
         }) {
-            let (mut extents, mut plain) = (Extents::default(), [0; SIZE]);
+            let mut extents = Extents::default();
+            let mut plain = [0; SIZE];
             for (value, range) in [first, second, third].into_iter().enumerate() {
                 let bytes = vec![value as u8 + 1; range.len()];
                 plain[range.clone()].copy_from_slice(&bytes);

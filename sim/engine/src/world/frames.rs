@@ -61,7 +61,8 @@ impl World {
     /// the delay.
     pub(super) fn break_link(&mut self, at: Time, from: NodeId, to: NodeId, bits: u64) {
         let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
-        let (from, to) = (incarnation(from), incarnation(to));
+        let from = incarnation(from);
+        let to = incarnation(to);
         let delay = self.network.notification_delay(to.0.0, from.0.0, bits);
         let up_at = at + delay + delay + Nanos::millis(1);
         self.emit(Kind::LinkDisturbed { from: from.0, to: to.0, until: up_at });
@@ -79,7 +80,9 @@ fn read_in_chunks<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
     if !bits.is_multiple_of(4) {
         return wire::decode_frame(&frame.to_vec().into());
     }
-    let (mut reader, mut payloads, mut message) = (FrameReader::default(), SmallPayloads::default(), None);
+    let mut reader = FrameReader::default();
+    let mut payloads = SmallPayloads::default();
+    let mut message = None;
     for mut piece in frame.chunks(1 + (bits >> 8) as usize % (frame.len() * 5 / 4)) {
         while !piece.is_empty() {
             message = reader.read(&mut piece, &mut payloads)?;

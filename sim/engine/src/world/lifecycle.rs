@@ -90,7 +90,9 @@ impl World {
         self.free_resources(id);
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
-        (process.node, process.deadline, process.live_clone) = (None, None, None);
+        process.node = None;
+        process.deadline = None;
+        process.live_clone = None;
         process.paused = false;
         process.deferred.clear();
         process.device_reads.clear();
@@ -121,7 +123,8 @@ impl World {
     /// derived from the seed and the write.
     pub(super) fn lose_power(&mut self, id: NodeId) {
         let is_rolled_back = self.end_lie(id, true);
-        let (choose, chances) = (self.choose, self.scenario.disk.clone());
+        let choose = self.choose;
+        let chances = self.scenario.disk.clone();
         let mut disk = mem::take(&mut self.processes[usize::from(id.0)].disk);
         let crash_corruption = disk.crash_power(|unsynced| {
             let rng_key = Self::unsynced_key(id, unsynced);
@@ -234,11 +237,14 @@ impl World {
     /// data directory needs a newer version, the simulated operator installs that version. Returns the node and the
     /// result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
-        let (is_random, is_healed) = (self.scenario.cluster.upgrades, self.is_healed(id));
+        let is_random = self.scenario.cluster.upgrades;
+        let is_healed = self.is_healed(id);
         let capacity = self.scenario.cluster.capacities.then(|| self.generate_capacity(id));
-        let (service, may_be_rejected) = (self.empty_service(), self.may_old_binary_be_rejected());
+        let service = self.empty_service();
+        let may_be_rejected = self.may_old_binary_be_rejected();
         let old_service = self.system_under_test.as_ref().and_then(|system| Some(system.old.as_ref()?.service.clone()));
-        let (has_syncs, config) = (self.has_peer_evidence(id), self.config_of(id));
+        let has_syncs = self.has_peer_evidence(id);
+        let config = self.config_of(id);
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = !is_healed
@@ -282,7 +288,8 @@ impl World {
             if other.id == id || !other.is_running() {
                 continue;
             }
-            let (other, rng_key) = ((other.id, other.incarnation), u64::from(incarnation) << 1 | u64::from(up));
+            let other = (other.id, other.incarnation);
+            let rng_key = u64::from(incarnation) << 1 | u64::from(up);
             if !up && self.network.is_blocked(id.0, other.0.0) {
                 continue;
             }

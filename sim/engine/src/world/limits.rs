@@ -22,7 +22,8 @@ impl World {
     /// The initial state of the replicated service, before any command is executed.
     pub(super) fn empty_service(&self) -> AnyService {
         // To test the limit on key length, the simulated operator sends a longer key (see `inspection_requests`).
-        let (key_bytes_max, quota_bytes) = (4 << 10, self.scenario.cluster.quota_bytes);
+        let key_bytes_max = 4 << 10;
+        let quota_bytes = self.scenario.cluster.quota_bytes;
         let limits = iosdb_store::Limits { key_bytes_max, quota_bytes, ..Default::default() };
         let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
         self.system_under_test.as_ref().map_or_else(|| AnyService::Store(store()), |system| system.service.clone())
@@ -31,7 +32,8 @@ impl World {
     /// The capacity with which a member starts. It varies the limits that the scenario has lowered. A new disk gets the
     /// largest quota, because liveness may depend on its promotion.
     pub(super) fn generate_capacity(&mut self, id: NodeId) -> Capacity {
-        let (cluster, process) = (&self.scenario.cluster, &self.processes[usize::from(id.0)]);
+        let cluster = &self.scenario.cluster;
+        let process = &self.processes[usize::from(id.0)];
         let quarters = self.choose.between(0, 4, Stream::Capacity, &[id.0.into(), process.incarnation.into()]);
         let raise = |bytes: u64, quarters| bytes.saturating_add(bytes / 4 * quarters);
         let capacity = Capacity {

@@ -101,7 +101,8 @@ impl World {
         // All throttles end. Otherwise a leader that is not stable could limit throughput forever through a throttled
         // link.
         for process in &mut self.processes {
-            (process.impairment.bandwidth, process.impairment.throughput) = (0, 0);
+            process.impairment.bandwidth = 0;
+            process.impairment.throughput = 0;
         }
         self.heal_nodes(self.budget.stable_members());
         if !self.is_bootstrapped() {
@@ -116,8 +117,9 @@ impl World {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
         let within = self.workloads.iter().fold(within, |sum, workload| sum + workload.recovery_time(self));
-        (self.phase, self.liveness.settles_at, self.liveness.catch_up_index) =
-            (Phase::Liveness(self.now() + within), None, None);
+        self.phase = Phase::Liveness(self.now() + within);
+        self.liveness.settles_at = None;
+        self.liveness.catch_up_index = None;
         self.emit(Kind::WorkBegan(&self.progress()));
         self.notify(WorldEvent::WorkMustEnd);
         self.notify(WorldEvent::SilenceEnded);

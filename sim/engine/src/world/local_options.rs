@@ -19,7 +19,9 @@ impl World {
     /// the shipped one. Timeouts and `seal` stay equal, because the bounds and the fault budget depend on them.
     pub(super) fn config_of(&self, id: NodeId) -> NodeConfig {
         let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
-        let (options, shipped, mut coins) = (&mut config.options, Options::default(), self.coins(id, 0));
+        let options = &mut config.options;
+        let shipped = Options::default();
+        let mut coins = self.coins(id, 0);
         // As in `iosdb-embed`.
         options.check_replay |= self.system_under_test.is_some();
         // The scenario's values are the bounds that the oracles know, and the sizes that a run can afford.

@@ -175,7 +175,8 @@ impl World {
         let now = self.now();
         for other in self.processes.iter().filter(|other| other.is_running()) {
             if let Some(incarnation) = other.links[usize::from(id.0)] {
-                let (node, peer) = ((other.id, other.incarnation), (id, incarnation));
+                let node = (other.id, other.incarnation);
+                let peer = (id, incarnation);
                 self.queue.put(now, Class::Ready, Scheduled::Link { node, peer, up: false });
             }
         }

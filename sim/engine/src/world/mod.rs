@@ -267,7 +267,10 @@ impl World {
         if self.system_under_test.is_some() {
             // These kinds of clients work only with the store.
             let workload = &mut self.scenario.workload;
-            (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
+            workload.watches = 0;
+            workload.lockers = 0;
+            workload.bank_clients = 0;
+            workload.random_clients = 0;
             (workload.etcd, workload.users, workload.shared_keys) = Default::default();
         }
         self.choose = Chooser::new(scenario.seed);
@@ -281,7 +284,8 @@ impl World {
         self.clients.clear();
         self.connections.clear();
         self.history = History::new();
-        (self.oracles, self.tally) = (Oracles::new(&self.scenario, self.system_under_test.clone()), RefCell::default());
+        self.oracles = Oracles::new(&self.scenario, self.system_under_test.clone());
+        self.tally = RefCell::default();
         self.resources = Resources::new(scenario);
         self.records.clear();
         self.change_log = ChangeLog::new(&self.scenario);

@@ -147,9 +147,10 @@ impl Process {
 
     /// Resets the member to a machine that has never run, and keeps its allocations.
     pub fn reset(&mut self, peers: usize) {
-        let (mut disk, mut deferred) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.deferred));
-        let (mut links, mut peer_incarnations) =
-            (std::mem::take(&mut self.links), std::mem::take(&mut self.peer_incarnations));
+        let mut disk = std::mem::take(&mut self.disk);
+        let mut deferred = std::mem::take(&mut self.deferred);
+        let mut links = std::mem::take(&mut self.links);
+        let mut peer_incarnations = std::mem::take(&mut self.peer_incarnations);
         disk.clear();
         deferred.clear();
         links.clear();

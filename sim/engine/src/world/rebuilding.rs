@@ -90,7 +90,8 @@ impl World {
             return Ok(());
         }
         self.outcome.checks.count(Oracle::Recovery);
-        let (choose, event) = (self.choose, self.outcome.events);
+        let choose = self.choose;
+        let event = self.outcome.events;
         let survives = |id: &NodeId| choose.chance(700_000, Stream::Sample, &[4, u64::from(id.0), event]);
         let survivors: NodeSet = self.processes.iter().map(|process| process.id).filter(survives).collect();
         // No line of the scenario shows the recovery, so a failure says which disks it had.
@@ -160,7 +161,8 @@ impl World {
 
     /// Copies a member's disk, applies a process crash or a power loss to the copy, and seals the copy.
     fn sealed_copy(&self, id: NodeId) -> Result<SimDisk, Inconsistency> {
-        let (choose, mut disk) = (self.choose, self.processes[usize::from(id.0)].disk.clone());
+        let choose = self.choose;
+        let mut disk = self.processes[usize::from(id.0)].disk.clone();
         if choose.chance(500_000, Stream::Sample, &[5, self.outcome.events]) {
             disk.crash_power(|unsynced| {
                 let is_lost = choose.chance(500_000, Stream::WriteEffect, &Self::unsynced_key(id, unsynced));
@@ -182,7 +184,8 @@ impl World {
     /// cannot be read and is left out.
     fn read_disks(&self, disks: Vec<(NodeId, SimDisk)>) -> Result<(Recovery<AnyService>, NodeSet), Inconsistency> {
         let config = self.config.as_ref().expect("set before any node starts");
-        let (mut recovery, mut readable) = (Recovery::default(), NodeSet::EMPTY);
+        let mut recovery = Recovery::default();
+        let mut readable = NodeSet::EMPTY;
         let (ids, mut disks): (Vec<_>, Vec<_>) = disks.into_iter().unzip();
         for (own, id) in ids.into_iter().enumerate() {
             let mut disk = PooledSnapshots { disks: &mut disks, own };

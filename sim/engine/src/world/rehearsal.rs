@@ -55,7 +55,9 @@ impl World {
     /// The lines of the report on the last run. There are none unless a client in a zone has written.
     pub fn rehearsal(&self) -> Vec<String> {
         let writes = self.writes_in_zones();
-        let (all, losses, end) = (Vec::from_iter(&writes), &self.oracles.survival.losses, self.now());
+        let all = Vec::from_iter(&writes);
+        let losses = &self.oracles.survival.losses;
+        let end = self.now();
         // The liveness phase crashes a member too, after the last write of the scenario.
         let losses: Vec<_> = losses.iter().filter(|loss| writes.iter().any(|write| write.served > loss.from)).collect();
         let next_loss = |after: usize| losses.get(after).map_or(end, |loss| loss.from);
@@ -63,7 +65,8 @@ impl World {
         let mut rows = Vec::from_iter(at_first.map(|text| ("at first".to_owned(), text)));
         for (position, loss) in losses.iter().enumerate() {
             let others: Vec<_> = writes.iter().filter(|write| *write.zone != loss.zone).collect();
-            let (until, next) = (loss.until.unwrap_or(end), next_loss(position + 1));
+            let until = loss.until.unwrap_or(end);
+            let next = next_loss(position + 1);
             rows.push((format!("lose {}", loss.zone), period(&others, loss.from, until, "goes on; ")));
             if until < next && others.iter().any(|write| write.began > until) {
                 rows.push((format!("{} returns", loss.zone), period(&others, until, next, "")));
@@ -74,7 +77,8 @@ impl World {
     }
 
     fn writes_in_zones(&self) -> Vec<Write<'_>> {
-        let (mut writes, mut served) = (Vec::new(), BTreeMap::new());
+        let mut writes = Vec::new();
+        let mut served = BTreeMap::new();
         for (record, operation) in self.records.iter().zip(self.history.operations()).rev() {
             let is_wanted = matches!(record.origin, Origin::Plan | Origin::Workload) && !operation.is_read();
             if let Some(zone) = self.scenario.sites.zone_of(Endpoint::Client(record.client)).filter(|_| is_wanted) {

@@ -58,7 +58,8 @@ impl Resources {
         if !limits_resources(scenario) {
             return Self::default();
         }
-        let (nodes, endpoints) = (usize::from(cluster.nodes), usize::from(cluster.nodes + cluster.clients));
+        let nodes = usize::from(cluster.nodes);
+        let endpoints = usize::from(cluster.nodes + cluster.clients);
         Self {
             has_limits: true,
             endpoints,
@@ -88,11 +89,13 @@ impl World {
     /// Puts bytes into the send buffer of a link. Returns the time at which the last byte leaves the buffer, or `None`
     /// if the buffer is full.
     pub(super) fn buffer_frame(&mut self, link: (u8, u8), bytes: u64) -> Option<Time> {
-        let (now, rate) = (self.now(), self.bandwidth(link));
+        let now = self.now();
+        let rate = self.bandwidth(link);
         let nodes = self.scenario.cluster.nodes;
         let settings = if link.0.max(link.1) < nodes { &self.scenario.network } else { &self.scenario.client_network };
         let drained_at = self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
-        let (buffered_bytes, capacity) = (bytes_in(drained_at.since(now), rate), settings.buffer);
+        let buffered_bytes = bytes_in(drained_at.since(now), rate);
+        let capacity = settings.buffer;
         if buffered_bytes > capacity {
             self.overflow(link, buffered_bytes, capacity);
             return None;
@@ -109,7 +112,8 @@ impl World {
     /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bulk lanes, which limit
     /// their own bytes in flight.
     pub(super) fn reserve_link_time(&mut self, link: (u8, u8), bytes: u64) -> Time {
-        let (now, transfer_time) = (self.now(), time_for(bytes, self.bandwidth(link)));
+        let now = self.now();
+        let transfer_time = time_for(bytes, self.bandwidth(link));
         let drained_at =
             &mut self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
         *drained_at = now.max(*drained_at) + transfer_time;
@@ -126,11 +130,13 @@ impl World {
 
     /// Schedules the end of a disk operation that begins now. Its duration is its transfer time plus `latency`.
     pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Nanos) {
-        let (mut transferred_at, position) = (self.now(), usize::from(id.0));
+        let mut transferred_at = self.now();
+        let position = usize::from(id.0);
         if self.resources.has_limits {
             let action = self.processes[position].disk.in_flight().find(|(other, _)| *other == op);
             let action = action.expect("an operation that begins is in flight on its disk").1;
-            let (bytes, is_snapshot) = (disk_bytes(action), matches!(action.file(), FileId::Snapshot(_)));
+            let bytes = disk_bytes(action);
+            let is_snapshot = matches!(action.file(), FileId::Snapshot(_));
             if bytes > 0 {
                 transferred_at =
                     transferred_at.max(self.resources.disks[position]) + time_for(bytes, self.throughput(id));

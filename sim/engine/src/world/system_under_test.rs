@@ -17,7 +17,8 @@ use iosdb_core::{
 impl World {
     /// Makes a client submit a random request.
     pub(super) fn submit_request(&mut self, system_under_test: &ServiceUnderTest, client_id: u8, origin: Origin) {
-        let (now, client) = (self.now(), &mut self.clients[usize::from(client_id)]);
+        let now = self.now();
+        let client = &mut self.clients[usize::from(client_id)];
         let random = &mut Random::new(self.choose, client_id, client.operations_begun + 1);
         let (access, bytes) = match client.actor.get_or_insert_with(&system_under_test.actor).request(random, now) {
             Request::Write(bytes) => (Access::Write, bytes),

@@ -74,10 +74,8 @@ fn tracing_does_not_change_the_run_and_accounts_for_messages() {
     assert_eq!(traced, untraced);
     let count = |wanted: fn(&TraceEvent) -> bool| trace.iter().filter(|event| wanted(event)).count() as u64;
     let sent = count(|event| matches!(event, TraceEvent::Sent { .. }));
-    let [delivered, lost] = [
-        count(|event| matches!(event, TraceEvent::Delivered { .. })),
-        count(|event| matches!(event, TraceEvent::Lost { .. })),
-    ];
+    let delivered = count(|event| matches!(event, TraceEvent::Delivered { .. }));
+    let lost = count(|event| matches!(event, TraceEvent::Lost { .. }));
     assert!(sent > 300 && delivered + lost <= sent && sent - delivered - lost < 50, "{sent}, {delivered}, {lost}");
     assert_eq!(count(|event| matches!(event, TraceEvent::OperationBegan { .. })), traced.operations);
     assert_eq!(count(|event| matches!(event, TraceEvent::OperationEnded { .. })), traced.operations);
@@ -185,7 +183,9 @@ fn a_clogged_link_delivers_in_order_as_soon_as_the_clog_ends() {
     // because the leader sends to both other members.
     let text = "ios-scenario 1\nexpect ok\ncluster clients=1\nseed 3\nworkload ops=30\n\
                 at 1200ms clog n0>n1 n1>n0 n0>n2 n2>n0 c0>n0 n0>c0 for=100ms\nrun 2s\n";
-    let (mut sent, mut stuck, mut delivered) = (Vec::new(), Vec::new(), Vec::new());
+    let mut sent = Vec::new();
+    let mut stuck = Vec::new();
+    let mut delivered = Vec::new();
     let scenario = text.parse().unwrap();
     let (events, outcome) =
         World::default().listen(&scenario, Vec::new(), |all, time, event: &TraceEvent| all.push((time, event.clone())));
@@ -279,7 +279,8 @@ fn misdirected_writes_and_unreadable_sectors_are_detected() {
     check(lines, &[(RotBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
     let lines = "at 1500ms rot n1 body index=2 unreadable\nat 1501ms crash n1 power for=50ms";
     let outcome = check(lines, &[(RotBody, 1), (IncompleteLogsFound, 0)]);
-    let (found, repaired) = (outcome.counters.get(CorruptEntriesFound), outcome.counters.get(EntriesRepaired));
+    let found = outcome.counters.get(CorruptEntriesFound);
+    let repaired = outcome.counters.get(EntriesRepaired);
     assert!(found > 1 && repaired == found, "a sector holds more than one record");
     let lines = "at 1500ms rot n1 identity unreadable\nat 1501ms crash n1 power for=50ms";
     check(lines, &[(RotIdentity, 1), (OpensRefused, 0), (Restarts, 1)]);
@@ -305,7 +306,8 @@ fn a_log_file_that_is_readable_again_needs_no_second_repair() {
 #[test]
 fn an_old_copy_is_rejected_once_peers_have_seen_a_later_incarnation() {
     use Counter::{CopiesRefused, OldCopiesDetectable, OldCopiesRejected, OpensRefused};
-    let (liveness, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");
+    let liveness = "liveness core=n0,n1 within=20s";
+    let copy = "at 1200ms copy n2";
     let restarts = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];
     let restore = "at 1600ms restore n2";
     let lines = [liveness, copy, restarts[0], restarts[1], restore].join("\n");
@@ -479,7 +481,8 @@ fn detects_failed_encoding_round_trip() {
     for (disks, expected) in [(3, None), (1 << 20, Some(Oracle::Encoding))] {
         let (mut world, n0) = started_world();
         world.transit.encoder = Some(Encoder::default());
-        let (nonce, incarnation) = (DataDirectoryId(u128::MAX), Incarnation(1));
+        let nonce = DataDirectoryId(u128::MAX);
+        let incarnation = Incarnation(1);
         let bootstrapped = Some((ClusterId(1), vec![nonce; disks]));
         let hello = Hello {
             levels: (1, 1),
@@ -498,7 +501,8 @@ fn detects_failed_encoding_round_trip() {
             addresses: None,
             program: None,
         };
-        let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
+        let to = NodeSet::only(NodeId(1));
+        let message = PeerMessage::Hello(Box::new(hello));
         world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });
         assert_eq!(violated_oracle(&world), expected);
         assert_eq!(world.outcome.checks.get(Oracle::Encoding), 1);
@@ -594,7 +598,9 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
         for (q2, q1) in pairs {
             let with_pair = |mut scenario: Scenario| {
                 let Liveness::Core { within, .. } = scenario.liveness else { return None };
-                let (weights, phase2, phase1) = (vec![1; usize::from(nodes)], u32::from(q2), u32::from(q1));
+                let weights = vec![1; usize::from(nodes)];
+                let phase2 = u32::from(q2);
+                let phase1 = u32::from(q1);
                 scenario.cluster.quorum = QuorumSpec::Weighted { weights, phase2, phase1 };
                 scenario.liveness = Liveness::Core { nodes: Vec::new(), within };
                 // Readers have no weight, so the pair does not fit a scenario that has any.
@@ -622,7 +628,8 @@ fn lease_is_safe_only_within_its_clock_error_bound() {
         );
     }
     for (clock_bound, is_safe) in [("100000ppm", true), ("0ppm", false)] {
-        let (mut lease_reads, mut stale_runs) = (0, 0);
+        let mut lease_reads = 0;
+        let mut stale_runs = 0;
         for seed in 0..80 {
             let text = format!(
                 "ios-scenario 1\ncluster clients=2 lease=3s/{clock_bound} client_retry=100ms client_deadline=300ms \

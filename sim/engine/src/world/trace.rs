@@ -121,7 +121,8 @@ impl World {
     #[cold]
     pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(client_id)];
-        let (paused, is_buffer_full) = (client.paused, client.deferred.len() >= DEFERRED_MAX);
+        let paused = client.paused;
+        let is_buffer_full = client.deferred.len() >= DEFERRED_MAX;
         match item {
             Scheduled::Response { message_id, .. } if paused && !is_buffer_full => {
                 self.trace(TraceEvent::HeldByPause { message_id: *message_id })

@@ -69,7 +69,9 @@ impl Driver<'_> {
     /// Sends a burst of calls with the password of the user who has limits. They share the gateway's sessions with the
     /// calls of all others. The oracles `permissions` and `model` check the refusals at the member.
     pub(super) fn call_as_limited_user(&mut self, client: u8, random: &mut Random) {
-        let (is_wrong, kind, key) = (random.one_in(8), random.below(3), Bytes::from("k0"));
+        let is_wrong = random.one_in(8);
+        let kind = random.below(3);
+        let key = Bytes::from("k0");
         let headers: &[_] =
             if is_wrong { &[("authorization", WRONG_PASSWORD)] } else { &[("authorization", RIGHT_PASSWORD)] };
         let method = |path| Method { oracle: Oracle::Permissions, headers, ..Method::unary(path) };

@@ -353,7 +353,8 @@ impl Driver<'_> {
         } else if let Some((connection, grpc)) = &mut self.etcd_client(client).grpc {
             // An error can be ignored here, because it comes up again in a later turn.
             let _ = grpc.advance();
-            let (connection, bytes) = (*connection, grpc.take_output());
+            let connection = *connection;
+            let bytes = grpc.take_output();
             self.send_segment(connection, true, bytes);
         }
         let state = self.etcd_client(client);
@@ -414,7 +415,8 @@ impl Driver<'_> {
     /// Handles a reply or a failure. Removes the call, unless it is a stream that continues.
     fn handle_reply(&mut self, client: u8, call_index: usize, reply: Result<Bytes, Failure>) {
         let call = &self.etcd_client(client).calls[call_index];
-        let (context, on_reply) = (call.context, call.on_reply.clone());
+        let context = call.context;
+        let on_reply = call.on_reply.clone();
         if reply.is_err() || !call.method.is_stream {
             let call = self.etcd_client(client).calls.remove(call_index);
             self.drop_call(call);

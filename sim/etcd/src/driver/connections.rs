@@ -203,8 +203,10 @@ impl Driver<'_> {
 
     pub(super) fn reset_etcd_connection(&mut self, connection: usize) {
         let state = &mut self.state_mut().connections[connection];
-        (state.is_cut, state.has_ended) = ([true; 2], true);
-        let (client, node) = (state.client, state.node);
+        state.is_cut = [true; 2];
+        state.has_ended = true;
+        let client = state.client;
+        let node = state.node;
         if std::mem::replace(&mut state.member_end, MemberEnd::Closed) == MemberEnd::Open {
             self.gateway(node).disconnect(ConnectionId(connection as u64));
             self.wake_gateway(node);

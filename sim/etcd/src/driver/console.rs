@@ -48,9 +48,12 @@ impl Driver<'_> {
     }
 
     fn call_changes(&mut self, client: u8, key: Bytes, limit: u32, random: &mut Random) {
-        let (revision, mut end) = (self.request_generator(client, random).revision().cast_unsigned(), Vec::new());
-        let (before_revision, cursor) = (*random.pick(&[0, revision]), *random.pick(&[0, 0, 0, 5]));
-        let (prefix, value_bytes) = (!random.one_in(3), random.below(3) as u32);
+        let revision = self.request_generator(client, random).revision().cast_unsigned();
+        let mut end = Vec::new();
+        let before_revision = *random.pick(&[0, revision]);
+        let cursor = *random.pick(&[0, 0, 0, 5]);
+        let prefix = !random.one_in(3);
+        let value_bytes = random.below(3) as u32;
         let url_query = ChangeQuery {
             keys: if prefix { Keys::with_prefix(&key, b"", &mut end) } else { Keys::One(&key) },
             first: Revision(0),
@@ -73,7 +76,8 @@ impl Driver<'_> {
         let measure = *random.pick(&[Measure::Children, Measure::History { depth: 1 }, Measure::Matches(b"1")]);
         let read =
             Operation::Sizes(SizeQuery { prefix: &prefix, measure, cursor: b"", limit: or_default(limit, 1000) });
-        let (prefix, cursor) = (prefix.clone(), Bytes::new());
+        let prefix = prefix.clone();
+        let cursor = Bytes::new();
         if let Measure::Matches(text) = measure {
             let request = pb::SearchRequest { prefix, cursor, limit, text: text.to_vec().into() };
             self.call_read::<pb::SizesResponse>(client, ("/iospb.Usage/Search", request), read);
@@ -85,7 +89,8 @@ impl Driver<'_> {
 
     fn describe_leases(&mut self, client: u8, limit: u32) {
         let url_query = LeaseQuery { locks: None, from: LeaseCursor { lease: LeaseId::NONE, key: b"" } };
-        let (path, request) = ("/iospb.Holders/Leases", pb::LeasesRequest { limit: limit.into(), cursor: 0 });
+        let path = "/iospb.Holders/Leases";
+        let request = pb::LeasesRequest { limit: limit.into(), cursor: 0 };
         let query = Query::Read {
             operation: encode_list(&[Operation::DescribeLeases(url_query)]),
             rows_max: or_default(limit, 1000),
@@ -95,11 +100,16 @@ impl Driver<'_> {
 
     fn call_undo(&mut self, client: u8, random: &mut Random) {
         let mut generator = self.request_generator(client, random);
-        let (first, executed) = (generator.revision(), generator.executed);
-        let (last_revision, dry_run, with_leases) = (*random.pick(&[0, executed]), random.one_in(3), random.one_in(2));
+        let first = generator.revision();
+        let executed = generator.executed;
+        let last_revision = *random.pick(&[0, executed]);
+        let dry_run = random.one_in(3);
+        let with_leases = random.one_in(2);
         let workload = &self.world.scenario.workload;
         let prefix = if workload.shared_keys && workload.random_clients > 0 { "~" } else { "etcd/k" };
-        let (key, cursor, is_revert) = (Bytes::from(prefix), Bytes::new(), first > 1 && random.one_in(2));
+        let key = Bytes::from(prefix);
+        let cursor = Bytes::new();
+        let is_revert = first > 1 && random.one_in(2);
         let last = if last_revision == 0 && !is_revert { first } else { last_revision };
         let query = Query::Undo(Undo { prefix, first, last, is_dry_run: dry_run });
         if is_revert {
@@ -107,7 +117,9 @@ impl Driver<'_> {
             let request = pb::RevertRequest { prefix: key, to_revision, last_revision, with_leases, dry_run, cursor };
             self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Revert"), &[request], query);
         } else {
-            let (revision, prefix, deleted) = (first, true, false);
+            let revision = first;
+            let prefix = true;
+            let deleted = false;
             let request =
                 pb::UndoRequest { revision, last_revision, key, prefix, deleted, with_leases, dry_run, cursor };
             self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Undo"), &[request], query);

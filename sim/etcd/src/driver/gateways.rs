@@ -130,8 +130,11 @@ impl Driver<'_> {
         if process.paused || self.world.liveness.settles_at.is_some() || self.state().clients.is_empty() {
             return;
         }
-        let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
-        let (has_leader, is_learner) = (member.status.leader.is_some(), member.status.role == ReportedRole::Learner);
+        let incarnation = process.incarnation;
+        let now = self.local_time(id);
+        let member = self.member_status(id);
+        let has_leader = member.status.leader.is_some();
+        let is_learner = member.status.role == ReportedRole::Learner;
         let is_available = member.unavailability.is_none();
         self.report(EtcdEvent::GatewayTurned {
             id,
@@ -141,7 +144,8 @@ impl Driver<'_> {
             oldest: member.oldest_revision,
         });
         self.time_out_connections(id, now);
-        let (gateway, mut inputs) = (self.gateway(id), Vec::new());
+        let gateway = self.gateway(id);
+        let mut inputs = Vec::new();
         gateway.run_iteration(now, member);
         // The gateway passes only one kind of HTTP request to its driver: the health service's readiness check.
         for request in gateway.take_requests() {
@@ -188,8 +192,11 @@ impl Driver<'_> {
         let process = &self.world.processes[usize::from(id.0)];
         let node = process.node.as_ref().expect("a gateway exists only while its node runs");
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
-        let (status, store) = (node.status(), node.service());
-        let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
+        let status = node.status();
+        let store = node.service();
+        let oldest_revision = store.oldest();
+        let usage = store.usage();
+        let auth = store.auth_status();
         let unavailability = node.unavailability();
         MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns: self.world.now().0 }
     }

@@ -82,7 +82,8 @@ pub(super) fn request(path: &str, headers: &[(&str, &str)], message: &[u8], pref
         return http2_request(target.into_iter().chain(headers), body.as_bytes());
     }
     let headers: String = headers.map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let (headers, length) = (format!("host: {host}\r\nconnection: close\r\n{headers}"), body.len());
+    let headers = format!("host: {host}\r\nconnection: close\r\n{headers}");
+    let length = body.len();
     format!("POST {url} HTTP/1.1\r\n{headers}content-length: {length}\r\n\r\n{body}").into()
 }
 
@@ -109,7 +110,8 @@ fn http2_request<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>, body: &[
 /// Whether the status is 200, and the body. `None` unless a whole response of HTTP/2 has arrived.
 pub(super) fn http2_response(mut received: &[u8]) -> Option<(bool, Vec<u8>)> {
     const STATUS_200: u8 = 0x88;
-    let (mut is_ok, mut body) = (false, Vec::new());
+    let mut is_ok = false;
+    let mut body = Vec::new();
     loop {
         let (&[0, high, low, kind, flags, ..], rest) = received.split_first_chunk::<9>()? else { return None };
         let payload;
@@ -131,7 +133,8 @@ fn http1_response(received: &[u8]) -> Option<(bool, Vec<u8>)> {
     while head.contains("transfer-encoding: chunked") && !rest.is_empty() {
         let (length, chunk) = rest.split_once("\r\n")?;
         let (chunk, after) = chunk.split_at_checked(usize::from_str_radix(length, 16).ok()?)?;
-        (body, rest) = (body + chunk, after.strip_prefix("\r\n")?);
+        body = body + chunk;
+        rest = after.strip_prefix("\r\n")?;
     }
     Some((head.starts_with("HTTP/1.1 200"), (body + rest).into()))
 }

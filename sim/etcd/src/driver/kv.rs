@@ -106,7 +106,8 @@ impl RequestGenerator<'_> {
             let range_end = if depth == 0 && self.random.one_in(2) { self.group.end.into() } else { Bytes::new() };
             return Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv });
         }
-        let (ignore_value, ignore_lease) = (self.random.one_in(10), self.random.one_in(10));
+        let ignore_value = self.random.one_in(10);
+        let ignore_lease = self.random.one_in(10);
         let value = if ignore_value { Bytes::new() } else { self.value.clone() };
         let lease = if !ignore_lease && self.random.one_in(2) { self.lease } else { 0 };
         Request::RequestPut(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
@@ -143,7 +144,8 @@ pub(super) fn equals(key: Bytes, operand: TargetUnion) -> Compare {
         TargetUnion::Value(_) => CompareTarget::Value,
         TargetUnion::Lease(_) => CompareTarget::Lease,
     };
-    let (result, target_union) = (CompareResult::Equal.into(), Some(operand));
+    let result = CompareResult::Equal.into();
+    let target_union = Some(operand);
     Compare { result, target: target.into(), key, range_end: Bytes::new(), target_union }
 }
 
@@ -152,7 +154,9 @@ impl Driver<'_> {
         let executed = executed_revision(self.world);
         let compacted = self.state().check.compacted;
         let state = self.etcd_client(client);
-        let (value, lease, unwritten_keys) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
+        let value = state.unique_value(client);
+        let lease = state.holder.lease;
+        let unwritten_keys = (0..KEY_COUNT).collect();
         let group = generate_key_group(&self.world.scenario, KeyGroup::ETCD, random);
         let around_queue = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });
         RequestGenerator { random, executed, compacted, group, around_queue, value, lease, unwritten_keys }
@@ -228,8 +232,8 @@ impl Driver<'_> {
     }
 
     fn call_compact(&mut self, client: u8, revision: i64) {
-        let (method, request) =
-            (Method::unary("/etcdserverpb.KV/Compact"), CompactionRequest { revision, physical: false });
+        let method = Method::unary("/etcdserverpb.KV/Compact");
+        let request = CompactionRequest { revision, physical: false };
         self.call::<CompactionResponse>(client, method, &[request], Query::Compact(revision));
     }
 }

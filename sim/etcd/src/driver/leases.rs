@@ -83,7 +83,9 @@ impl Driver<'_> {
         self.call_then(client, method, &[request], Query::Grant(id), move |driver, reply| {
             if let Ok(LeaseGrantResponse { id, .. }) = reply {
                 let holder = &mut driver.etcd_client(client).holder;
-                (holder.lease, holder.lock_calls, holder.retries) = (id, 0, 0);
+                holder.lease = id;
+                holder.lock_calls = 0;
+                holder.retries = 0;
             }
         });
     }
@@ -187,14 +189,16 @@ impl Driver<'_> {
     }
 
     fn release(&mut self, client: u8, leader: LeaderKey, random: &mut Random) {
-        let (query, lease) = (Query::Release(leader.clone()), leader.lease);
+        let query = Query::Release(leader.clone());
+        let lease = leader.lease;
         self.etcd_client(client).holder.open_releases += 1;
         let end = move |driver: &mut Driver<'_>, failure: Option<Failure>| {
             let retries = driver.world.scenario.workload.etcd.retries_leases;
             let holder = &mut driver.etcd_client(client).holder;
             holder.open_releases -= u32::from(failure.is_none());
             if retries && holder.open_releases == 0 && holder.lease == lease {
-                (holder.won_key, holder.lock_calls) = (None, 0);
+                holder.won_key = None;
+                holder.lock_calls = 0;
             }
             driver.plan_retry(client, lease, Repeatable::Release, failure);
         };

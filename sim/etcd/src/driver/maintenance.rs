@@ -33,7 +33,8 @@ const SIMPLE_METHODS: [&str; 5] = [
 
 impl Driver<'_> {
     pub(super) fn call_maintenance(&mut self, client: u8, random: &mut Random) {
-        let (id, peer_ur_ls) = (UNKNOWN_MEMBER, vec![UNKNOWN_PEER.to_owned()]);
+        let id = UNKNOWN_MEMBER;
+        let peer_ur_ls = vec![UNKNOWN_PEER.to_owned()];
         match random.below(16) {
             0 => self.call::<()>(
                 client,

@@ -61,7 +61,8 @@ fn request_of(verb: &StoreCommand, serializable: bool) -> Option<Request> {
         StoreCommand::List { prefix, limit: limit @ 1.., from, keys_only } => {
             let (last_byte, leading_bytes) = prefix.0.split_last()?;
             let range_end = Bytes::from([leading_bytes, &[last_byte.checked_add(1)?]].concat());
-            let (limit, keys_only) = (i64::from(*limit), *keys_only);
+            let limit = i64::from(*limit);
+            let keys_only = *keys_only;
             Request::RequestRange(RangeRequest { range_end, limit, keys_only, ..get(prefix.max(from)) })
         }
         StoreCommand::Put { key, value } => put(key, value),

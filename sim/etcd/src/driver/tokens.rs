@@ -57,7 +57,8 @@ impl Driver<'_> {
         let is_wrong = self.etcd_client(client).unique_number(0).is_multiple_of(7);
         let user = self.world.oracles.model.model.state().users.users.get(name).filter(|_| !is_wrong);
         let password = user.and_then(|user| user.password.clone());
-        let (is_wrong, password) = (password.is_none(), password.unwrap_or_else(|| "wrong".into()));
+        let is_wrong = password.is_none();
+        let password = password.unwrap_or_else(|| "wrong".into());
         let method = Method { oracle: Oracle::Permissions, ..Method::unary(AUTHENTICATE) };
         let request = AuthenticateRequest { name: name.into(), password };
         self.call_then(client, method, &[request], Query::Login { is_wrong }, move |driver, reply| {

@@ -34,11 +34,13 @@ pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> Expect
         Request::RequestTxn(transaction) => mutate_transaction(transaction, random),
         Request::RequestDeleteRange(delete) => clear(&mut delete.key),
         Request::RequestPut(put) if random.one_in(3) => {
-            (put.ignore_value, put.value) = (true, "v".into());
+            put.ignore_value = true;
+            put.value = "v".into();
             Some(Reason::ValueProvided)
         }
         Request::RequestPut(put) if random.one_in(2) => {
-            (put.ignore_lease, put.lease) = (true, 1);
+            put.ignore_lease = true;
+            put.lease = 1;
             Some(Reason::LeaseProvided)
         }
         Request::RequestPut(put) => clear(&mut put.key),
@@ -59,9 +61,15 @@ fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> ExpectedReject
         }
         2 => range.sort_order = UNKNOWN_VARIANT,
         3 => range.limit = -1,
-        4 => (range.min_mod_revision, range.max_create_revision) = (-1, -(random.below(2) as i64)),
+        4 => {
+            range.min_mod_revision = -1;
+            range.max_create_revision = -(random.below(2) as i64);
+        }
         5..7 => range.revision = -1 - random.below(2) as i64,
-        _ => (range.sort_order, range.sort_target) = (0, 1 + random.below(4) as i32),
+        _ => {
+            range.sort_order = 0;
+            range.sort_target = 1 + random.below(4) as i32;
+        }
     }
     None
 }
@@ -90,7 +98,8 @@ fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Expe
         return Some(Reason::KeyNotFound);
     }
     let position = random.below(branch.len() as u64) as usize;
-    let (copy, request) = (branch[position].clone(), branch[position].request.as_mut()?);
+    let copy = branch[position].clone();
+    let request = branch[position].request.as_mut()?;
     let second_write = match (&*request, random.below(5)) {
         (Request::RequestPut(put), 0) => Request::RequestPut(put.clone()),
         (Request::RequestPut(put), 1) => {
@@ -114,7 +123,8 @@ fn transaction_of(requests: impl IntoIterator<Item = Request>) -> Request {
 
 impl Driver<'_> {
     pub(super) fn call_unusual(&mut self, client: u8, random: &mut Random) {
-        let (number, value) = (random.below(KEY_COUNT), self.etcd_client(client).unique_value(client));
+        let number = random.below(KEY_COUNT);
+        let value = self.etcd_client(client).unique_value(client);
         let put = Request::RequestPut(PutRequest { key: key(number), value, ..Default::default() });
         let ranges = [0; 2].map(|_| random.below(KEY_COUNT)).map(|first| first..first + random.below(3));
         let deletions = ranges.iter().map(|range| {
@@ -166,7 +176,8 @@ impl Driver<'_> {
     /// Sends an invalid request to a service other than `KV`.
     pub(super) fn call_invalid(&mut self, client: u8, random: &mut Random) {
         if random.one_in(4) {
-            let (method, ttl) = (Method::unary("/etcdserverpb.Lease/LeaseGrant"), 9_000_000_001);
+            let method = Method::unary("/etcdserverpb.Lease/LeaseGrant");
+            let ttl = 9_000_000_001;
             return self.call::<()>(
                 client,
                 method,

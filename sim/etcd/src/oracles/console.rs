@@ -55,7 +55,8 @@ fn agrees(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) ->
                 (it.revision, &it.key[..], &it.value[..], &it.prev_value[..], it.deleted, it.time_ms as u64, user)
             });
             let expected = page.changes.items().map(|iosdb_store::TimestampedEvent { event, timestamp, .. }| {
-                let (pair, previous) = (event.pair, event.previous.map_or(&[][..], |it| it.value));
+                let pair = event.pair;
+                let previous = event.previous.map_or(&[][..], |it| it.value);
                 (
                     event.revision.0,
                     pair.key,

@@ -119,7 +119,8 @@ impl EtcdCheck {
         revision: i64,
         response: &Response,
     ) -> Verdict {
-        let (mut has_written, is_linearizable) = (false, !is_serializable(request));
+        let mut has_written = false;
+        let is_linearizable = !is_serializable(request);
         for pair in executed_leaves(request, response) {
             if let (Request::RequestRange(RangeRequest { limit: 0, .. }), Response::ResponseRange(range)) = pair {
                 sometimes!(

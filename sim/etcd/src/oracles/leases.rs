@@ -120,7 +120,8 @@ impl EtcdCheck {
         }
         ensure!(ttl == TTL, "lease {id} is refreshed for {ttl} seconds");
         // Log time shows a lost refresh at once, and also while clocks are wrong.
-        let (model, start) = (event.model(), (context.executed_index, context.executed_index));
+        let model = event.model();
+        let start = (context.executed_index, context.executed_index);
         let refreshed_at = model.model.state().refreshed_at(LeaseId(id.cast_unsigned()));
         let is_fresh = refreshed_at.is_none_or(|at| model.states_during(start).all(|state| state.log_time <= at));
         ensure!(is_fresh, "lease {id} was last refreshed before the call");

@@ -142,7 +142,8 @@ impl EtcdCheck {
                 self.check_not_held_without_leader(event, context)?;
             }
             EtcdEvent::WatchRequested { client, ref request } => {
-                let (request, requested) = (request.clone(), (event.now, executed_revision(event)));
+                let request = request.clone();
+                let requested = (event.now, executed_revision(event));
                 let watch = watches::Watch { request, id: None, requested, is_canceled: false };
                 self.streams[usize::from(client)].watches.push(watch);
             }

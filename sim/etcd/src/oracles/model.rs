@@ -49,10 +49,12 @@ impl Revisions {
             version: metadata.version.cast_signed(),
             lease: metadata.lease.0.cast_signed(),
         };
-        let (mut kind, mut entry) = (EventType::Put, convert(event.pair));
+        let mut kind = EventType::Put;
+        let mut entry = convert(event.pair);
         if event.deleted {
             let mod_revision = event.revision.0.cast_signed();
-            (kind, entry) = (EventType::Delete, KeyValue { key: entry.key, mod_revision, ..KeyValue::default() });
+            kind = EventType::Delete;
+            entry = KeyValue { key: entry.key, mod_revision, ..KeyValue::default() };
         }
         self.positions.entry(entry.key.clone()).or_default().push(self.events.len());
         self.events.push(Event { r#type: kind.into(), kv: Some(entry), prev_kv: event.previous.map(convert) });
@@ -155,7 +157,8 @@ impl<'a> Execution<'a> {
     }
 
     fn put(&mut self, put: &PutRequest) -> Option<PutResponse> {
-        let (old, revision) = (self.current(&put.key, b"").pop(), self.base + 1);
+        let old = self.current(&put.key, b"").pop();
+        let revision = self.base + 1;
         let entry = KeyValue {
             key: put.key.clone(),
             value: if put.ignore_value { old.as_ref()?.value.clone() } else { put.value.clone() },

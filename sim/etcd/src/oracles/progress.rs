@@ -92,7 +92,8 @@ impl EtcdCheck {
 
     /// Called at each sample for each call on whose connection nothing is under way.
     pub(super) fn check_not_idle(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
-        let (&Context { client, id, node, path, .. }, availability) = (context, event.availability());
+        let &Context { client, id, node, path, .. } = context;
+        let availability = event.availability();
         let Some(member) = event.cluster.node(node) else { return Ok(()) };
         let call = &self.calls[&(client, id)];
         // A new watch stream waits until its member has caught up, or until it is rejected.
@@ -133,7 +134,8 @@ impl EtcdCheck {
 
     /// Whether a failure that any call may have is justified.
     pub(super) fn has_cause(&self, event: &Event<'_>, context: &Context, call: &Call, failure: &Failure) -> bool {
-        let (setbacks, began_at) = (self.setbacks.get(&context.node), Some(context.began_at));
+        let setbacks = self.setbacks.get(&context.node);
+        let began_at = Some(context.began_at);
         let limits = event.scenario.cluster.gateway_limits;
         let shipped = GatewayLimits::default();
         let capacity = |it: GatewayLimits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);

@@ -68,13 +68,16 @@ mod tests {
     fn a_gateway_must_not_compact_a_young_revision() {
         let mut fixture = Fixture::new("cluster retention_time=1s");
         let mut oracle = RetentionCheck::default();
-        let (revision, pair) = (Revision(2), Pair { key: b"k", value: b"", metadata: Default::default() });
+        let revision = Revision(2);
+        let pair = Pair { key: b"k", value: b"", metadata: Default::default() };
         let change = iosdb_store::Event { revision, pair, deleted: false, previous: None };
         oracle.observe(&fixture.event(Kind::Changed(&change))).unwrap();
-        let (session, sequence) = (SessionId { index: Index(1), position: 0 }, Sequence(1));
+        let session = SessionId { index: Index(1), position: 0 };
+        let sequence = Sequence(1);
         let payload = encode_list(&[Operation::Compact { revision }]).into();
         let write = Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload };
-        let (connection, request) = (ConnectionId(ConnectionId::FIRST_LOCAL), &ClientRequest::new(0, write));
+        let connection = ConnectionId(ConnectionId::FIRST_LOCAL);
+        let request = &ClientRequest::new(0, write);
         for (millis, expected) in [(900, Some(Oracle::Etcd)), (1000, None)] {
             fixture.now = Time::ZERO + Nanos::millis(millis);
             let event = fixture.event(Kind::Requested { id: NodeId(0), connection, request });

@@ -129,7 +129,8 @@ fn a_range_must_be_fresh_and_agree_with_the_store() {
 
 #[test]
 fn users_and_passwords_must_agree_with_the_model() {
-    let (path, manage) = ("/etcdserverpb.Auth", |it| Query::Manage(encode_list(&[Operation::Auth(it)]).into()));
+    let path = "/etcdserverpb.Auth";
+    let manage = |it| Query::Manage(encode_list(&[Operation::Auth(it)]).into());
     for (name, is_right) in [(ROOT, true), ("ada", false)] {
         let reply = pb::AuthUserListResponse { header: None, users: vec![name.into()] };
         assert_eq!(accepts(path, &manage(AuthRequest::Users), reply), is_right);
@@ -149,7 +150,8 @@ fn the_console_must_not_be_told_of_what_does_not_exist() {
         let reply = iospb::UndoResponse { last_revision: 1, restored: count as i64, ..Default::default() };
         assert_eq!(accepts("/iospb", &undo, reply), is_right);
         let mut reply = iospb::LocksResponse { locks: vec![Default::default()], ..Default::default() };
-        (reply.locks[0].permits, reply.locks[0].holders) = (1, vec![Default::default(); count]);
+        reply.locks[0].permits = 1;
+        reply.locks[0].holders = vec![Default::default(); count];
         assert_eq!(accepts("/iospb", &Query::ListLocks, reply), is_right);
         let reply = iospb::WhoAmIResponse { member: format!("n{count}"), ..Default::default() };
         assert_eq!(accepts("/iospb", &Query::WhoAmI, reply), is_right);

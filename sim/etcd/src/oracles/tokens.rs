@@ -31,7 +31,8 @@ impl EtcdCheck {
         context: &Context,
         failure: Option<&Failure>,
     ) -> Verdict {
-        let (client, model) = (context.client, event.model());
+        let client = context.client;
+        let model = event.model();
         // Whether the gateway's own check of the method can have had this result.
         let may_decide = |is_allowed| {
             let caller =
@@ -73,8 +74,8 @@ pub(super) fn check_login(
     is_wrong: bool,
     reply: Reply<AuthenticateResponse>,
 ) -> Verdict {
-    let (mut states, users) =
-        (event.model().states_during((context.applied, Index(u64::MAX))), &event.model().model.state().users);
+    let mut states = event.model().states_during((context.applied, Index(u64::MAX)));
+    let users = &event.model().model.state().users;
     let has_changed = states.any(|state| state.users.status != users.status);
     match reply {
         Ok(AuthenticateResponse { token, .. }) => {

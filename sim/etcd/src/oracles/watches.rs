@@ -112,7 +112,8 @@ impl EtcdCheck {
         context: &Context,
         mut response: WatchResponse,
     ) -> Verdict {
-        let (revision, id) = (revision_of(response.header)?, response.watch_id);
+        let revision = revision_of(response.header)?;
+        let id = response.watch_id;
         self.streams[usize::from(context.client)].compacted = None;
         if let Some((fragments_id, events)) = self.streams[usize::from(context.client)].fragments.take() {
             ensure!(
@@ -164,7 +165,8 @@ impl EtcdCheck {
     fn check_watch_created(&mut self, context: &Context, response: &WatchResponse, revision: i64) -> Verdict {
         let is_denied = context.is_tenant && Reason::of(&response.cancel_reason).is_denial();
         ensure!(!response.canceled || is_denied, "a valid watch is refused: {}", response.cancel_reason);
-        let (id, watches) = (response.watch_id, &mut self.streams[usize::from(context.client)].watches);
+        let id = response.watch_id;
+        let watches = &mut self.streams[usize::from(context.client)].watches;
         if is_denied {
             watches.remove(watches.iter().position(|watch| watch.id.is_none()).ok_or("no watch was requested")?);
             return Ok(());
@@ -206,8 +208,8 @@ impl EtcdCheck {
             event.tally().coverage.insert(CoveragePoint::EtcdWatchCanceled);
             return Ok(());
         }
-        let (oldest, next) =
-            (response.compact_revision, mem::replace(&mut watch.request.start_revision, response.compact_revision));
+        let oldest = response.compact_revision;
+        let next = mem::replace(&mut watch.request.start_revision, response.compact_revision);
         ensure!(
             next < oldest && oldest <= self.compacted,
             "a watch from {next} is reported as compacted up to {oldest}"

@@ -110,7 +110,8 @@ impl Planner<'_> {
         let action = model.actions.iter().find(fits).ok_or(format!("the model has no action `{signature}`"))?;
         let is_supplied = |parameter: &VariableId| words[1..].contains(&model.variables[*parameter].name.as_str());
         let (supplied_parameters, open): (Vec<_>, Vec<_>) = action.parameters.iter().copied().partition(is_supplied);
-        let (mut conditions, mut guards) = (Vec::new(), Vec::new());
+        let mut conditions = Vec::new();
+        let mut guards = Vec::new();
         let mut restricted_parameters = Vec::new();
         for guard in &action.guards {
             conditions.extend(split((&guard.formula, true)));
@@ -186,7 +187,8 @@ impl Planner<'_> {
             }
         }
         let key = key_columns.iter().map(|column| arguments[*column].clone()).collect();
-        let (order, orders) = ([key_columns, unbound_columns].concat(), &mut self.column_orders[relation]);
+        let order = [key_columns, unbound_columns].concat();
+        let orders = &mut self.column_orders[relation];
         let table = orders.iter().position(|other| *other == order).unwrap_or_else(|| {
             orders.push(order);
             orders.len() - 1

@@ -128,7 +128,8 @@ fn steps_agree_with_a_naive_evaluation() {
                 solutions.retain(|values| naive.holds(&guard.formula, values));
                 solutions.is_empty()
             });
-            let (mut state, mut expected) = (copy(), copy());
+            let mut state = copy();
+            let mut expected = copy();
             let result = state.step(&naive, position, &arguments);
             assert_eq!(result.err(), failing.map(|guard| guard.name.as_str()), "{name}, seed {seed}");
             if result.is_ok() {

@@ -102,7 +102,8 @@ impl Solution<'_> {
         for (id, symbol) in self.model.symbols.iter().enumerate().filter(|(_, symbol)| !self.is_arithmetic(symbol)) {
             let is_updated = matches!(state, State::After(action) if action.changes(id));
             for tuple in self.grounding.tuples(&symbol.parameters) {
-                let (sentence, was_true) = (self.sentence(id, &tuple), self.truths.contains(&fact(id, &tuple)));
+                let sentence = self.sentence(id, &tuple);
+                let was_true = self.truths.contains(&fact(id, &tuple));
                 if is_updated && was_true != self.truths.contains(&later_fact(id, &tuple)) {
                     after.push(if was_true { format!("no longer: {sentence}") } else { sentence.clone() });
                 }

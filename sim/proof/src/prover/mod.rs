@@ -41,7 +41,8 @@ pub fn show_actions_possible(model: &Model) -> Result<usize, String> {
 pub fn show_guards_needed(model: &Model) -> Result<Vec<String>, String> {
     let guards: Vec<_> = model.actions.iter().flat_map(|it| it.guards.iter().map(move |guard| (it, guard))).collect();
     in_parallel(&guards, |(action, guard)| {
-        let (name, mut action) = (full_name(action, guard), Action::clone(action));
+        let name = full_name(action, guard);
+        let mut action = Action::clone(action);
         action.guards.retain(|other| other.name != guard.name);
         let goals: Vec<&Named> = affected_invariants(model, &action).collect();
         let example = example::find(model, State::After(&action), &goals)?;

@@ -33,7 +33,9 @@ pub struct Cost {
 
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (time, bytes, peak) = (self.step_time / 1_000_000, self.step_bytes >> 20, self.peak_bytes >> 20);
+        let time = self.step_time / 1_000_000;
+        let bytes = self.step_bytes >> 20;
+        let peak = self.peak_bytes >> 20;
         write!(f, "step {time} ms and {bytes} MiB, peak {peak} MiB")
     }
 }
@@ -58,7 +60,8 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 // SAFETY: each block comes from `MiMalloc` and returns there, with the same layout, which has room for the mark.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let (size, step) = (layout.size(), STEP.get());
+        let size = layout.size();
+        let step = STEP.get();
         let Ok(marked) = Layout::from_size_align(size + 1, layout.align()) else { return std::ptr::null_mut() };
         if let Some((start, bytes)) = step {
             STEP.set(Some((start, bytes + size as u64)));

@@ -32,7 +32,8 @@ pub struct Member {
 impl Member {
     pub fn start(state: &'static State, size: usize) -> Self {
         gauge::install();
-        let (node, addresses) = (NodeId(0), Addresses::on_host(unique_loopback_address()));
+        let node = NodeId(0);
+        let addresses = Addresses::on_host(unique_loopback_address());
         let ports = Ports { client: addresses.client, metrics: addresses.http };
         // Small segments only make the start quick.
         let settings =
@@ -40,7 +41,8 @@ impl Member {
         let file = ClusterFile::parse("ios.toml", &configuration(&settings, &[addresses])).unwrap();
         let reserved = file.reservations().unwrap();
         let directory = tempfile::tempdir().unwrap();
-        let (peers, data) = ([(node, addresses.peer.to_string())].into(), directory.path().join("n0"));
+        let peers = [(node, addresses.peer.to_string())].into();
+        let data = directory.path().join("n0");
         let mut config = ServerConfig {
             options: reserved.options.clone(),
             // The search tests the counts, and shares its process with the member.
@@ -80,7 +82,8 @@ impl Member {
         }
         let wire = case.request.encode(&self.stage.scene, case.shape);
         let prepared = self.senders[case.caller as usize].prepare(self.ports, &wire, copies);
-        let (mut exchange, mut rejection) = (prepared.unwrap_or_else(|error| panic!("{name}: {error}")), None);
+        let mut exchange = prepared.unwrap_or_else(|error| panic!("{name}: {error}"));
+        let mut rejection = None;
         self.settle(&name, &mut Exchange::default(), false);
         let cost = gauge::measure(|| {
             let waits = case.request.effect == Effect::Waits;

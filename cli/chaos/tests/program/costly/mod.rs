@@ -60,7 +60,8 @@ impl Search {
 
     fn run(&mut self, is_wanted: impl Fn(&State, &Case) -> bool) {
         static GAUGE: Mutex<()> = Mutex::new(());
-        let (_alone, cases) = (GAUGE.lock().unwrap_or_else(PoisonError::into_inner), Case::all());
+        let _alone = GAUGE.lock().unwrap_or_else(PoisonError::into_inner);
+        let cases = Case::all();
         for state in STATES {
             let trial = |&case| Trial { case, copies: 1, before: Cost::default(), cost: Cost::default() };
             let mut trials: Vec<Trial> = cases.iter().filter(|case| is_wanted(state, case)).map(trial).collect();
@@ -85,7 +86,8 @@ impl Search {
     fn measure(&mut self, state: &'static State, size: usize, trials: &mut Vec<Trial>) {
         let mut member = None;
         trials.retain_mut(|trial| {
-            let (request, name) = (trial.case.request, trial.name(state));
+            let request = trial.case.request;
+            let name = trial.name(state);
             let mut attempt = || {
                 let (cost, rejection) =
                     member.get_or_insert_with(|| Member::start(state, size)).measure(trial.case, trial.copies);
@@ -98,7 +100,8 @@ impl Search {
             // A second attempt, at a new member, rules out noise and the remains of earlier cases.
             let (cost, rejection) =
                 Some(attempt()).filter(|(cost, _)| !self.is_excessive(cost)).unwrap_or_else(attempt);
-            (trial.before, trial.cost) = (trial.cost, cost);
+            trial.before = trial.cost;
+            trial.cost = cost;
             let line = format!("{name}: size {size} x {}: {cost} (before: {})", trial.copies, trial.before);
             if size >= self.size_max || self.is_excessive(&cost) {
                 println!("{line}{}", if rejection.is_some() { ", refused" } else { "" });

@@ -84,7 +84,8 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
 }
 
 fn ensure_no_quorum_runs(global: &Global, identity: &Identity) -> Result<(), CommandError> {
-    let (node, cluster) = (identity.node, identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster));
+    let node = identity.node;
+    let cluster = identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster);
     ensure_members_listed(global, identity)?;
     let members = members::query_all(&global.cluster())?;
     if let Some(why) = members.iter().find_map(PolledMember::access_error) {
@@ -208,12 +209,16 @@ impl Disks {
     fn read(global: &Global, paths: &[PathBuf]) -> Result<Self, CommandError> {
         let config = connection::file(global)?;
         let mut recovery = Recovery::default();
-        let (mut rows, mut objects, mut given, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut objects = Vec::new();
+        let mut given = Vec::new();
+        let mut last_written = None;
         let mut directories = paths.iter().map(|path| open(path)).collect::<Result<Vec<_>, _>>()?;
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
         order.sort_by_key(|(own, _)| lacks_identity[*own]);
-        let (mut are_retired, mut corrupted) = (true, Vec::new());
+        let mut are_retired = true;
+        let mut corrupted = Vec::new();
         for (own, path) in order {
             let genesis = directories[own].genesis(&config.configuration);
             let mut directory = PooledSnapshots { disks: &mut directories, own };
@@ -241,7 +246,8 @@ impl Disks {
             recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
         while recovery.execute_next().is_some() {}
-        let (missing, is_complete) = (recovery.missing(), recovery.is_complete());
+        let missing = recovery.missing();
+        let is_complete = recovery.is_complete();
         let mut members = config.options.addresses;
         members.extend(directories.iter().flat_map(|directory| directory.metadata().addresses));
         let cluster = recovery.cluster().expect("at least one disk was added");
@@ -322,7 +328,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let target = Target::of(to)?;
     signals::clean_up_on_stop()?;
     let mut disks = Disks::read(global, paths)?;
-    let (mut report, dead) = (disks.json(), loss.dead(&disks.members)?);
+    let mut report = disks.json();
+    let dead = loss.dead(&disks.members)?;
     if !is_json(global) {
         print_beside(&target, &disks.text())?;
     }
@@ -354,7 +361,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         CommandError::new(Exit::NotDone, message)
     })?;
     // The date tells the operator whether another backup is newer.
-    let (origin, time) = ((disks.cluster, disks.given[0].0), state.service().time_of_day().filter(|it| it.is_known()));
+    let origin = (disks.cluster, disks.given[0].0);
+    let time = state.service().time_of_day().filter(|it| it.is_known());
     let Head { revision, index, .. } = file::write(&target, origin, time, &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
@@ -379,7 +387,8 @@ fn advise_restore(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> R
         return Ok(());
     }
     for member in connection::file(global)?.members {
-        let (id, host) = (member.id.0, host_of(&member.client));
+        let id = member.id.0;
+        let host = host_of(&member.client);
         if is_packaged {
             let has_disk = disks.iter().any(|(node, _)| *node == member.id);
             let mut commands = vec![package::STOP.to_owned()];

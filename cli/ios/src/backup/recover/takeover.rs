@@ -56,7 +56,8 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
         Err(_) => {}
     }
     checked.map_err(refused)?;
-    let (id, revision) = (takeover.survivor.handshake.node, takeover.survivor.handshake.revision);
+    let id = takeover.survivor.handshake.node;
+    let revision = takeover.survivor.handshake.revision;
     let is_complete = takeover.survivor.missing.is_none();
     let report = json!({ "id": id.0, "taken_over": true, "revision": revision.0, "complete": is_complete });
     let former_roles = takeover.survivor.roles_after();
@@ -135,7 +136,8 @@ fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, f
     let mut others = Vec::from_iter(others);
     others.sort_by_key(|(id, _)| former_roles.get(id));
     for (id, Addresses { name, peer, peer_urls, zone, .. }) in others {
-        let (role, ios) = (former_roles.get(id), quoted(&program()));
+        let role = former_roles.get(id);
+        let ios = quoted(&program());
         let zone = if zone.is_empty() { String::new() } else { format!(" --zone {zone}") };
         let place = role.map(|role| format!(" --role {role}")).unwrap_or_default() + &zone;
         let peer = quoted(peer.as_deref().unwrap_or("HOST:PORT"));

@@ -105,8 +105,10 @@ fn milliseconds(time: Nanos) -> String {
 }
 
 fn losses(situation: &Situation) -> Vec<(String, String)> {
-    let (layout, down) = (&situation.layout, situation.lost());
-    let (survival, more) = (layout.survival(down), if down.is_empty() { "" } else { " more" });
+    let layout = &situation.layout;
+    let down = situation.lost();
+    let survival = layout.survival(down);
+    let more = if down.is_empty() { "" } else { " more" };
     let count = |count: usize| format!("{count}{more} member{}", if count == 1 { "" } else { "s" });
     let fate = |lost: NodeSet| match lost.union(down) {
         all if all == layout.members() => "stops; only a backup is left".to_owned(),
@@ -151,7 +153,8 @@ fn to_lines(situation: &Situation) -> Vec<String> {
 }
 
 fn to_json(situation: &Situation) -> Value {
-    let (layout, down) = (&situation.layout, situation.lost());
+    let layout = &situation.layout;
+    let down = situation.lost();
     let survival = layout.survival(down);
     let loss = |members: NodeSet| {
         let Fate { loses_writes, progress } = layout.fate(members.union(down));

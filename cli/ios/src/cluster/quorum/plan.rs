@@ -28,7 +28,8 @@ fn usage(why: impl ToString) -> CommandError {
 
 pub(super) fn situation(plan: &str, arguments: &Quorum) -> Result<Situation, CommandError> {
     if let Some(nodes) = arguments.nodes {
-        let (members, quorum) = ((0..nodes).map(NodeId).collect(), plan.parse().map_err(usage)?);
+        let members = (0..nodes).map(NodeId).collect();
+        let quorum = plan.parse().map_err(usage)?;
         let configuration = Configuration::new(ConfigurationSpec { members, quorum, ..Default::default() });
         return with_delays(Layout::new(configuration.map_err(usage)?, []), &Options::default(), arguments);
     }

@@ -59,7 +59,10 @@ fn machines(situation: &Situation, zones: &[(String, NodeSet)]) -> Result<String
         let pairs = one.iter().flat_map(move |a| other.iter().filter(move |b| *b != a).map(move |b| (a, b)));
         pairs.filter_map(|(a, b)| delays.round_trip(a, b))
     };
-    let (mut members, mut trips, mut syncs, mut quickest) = (Vec::new(), Vec::new(), Vec::new(), Nanos::FOREVER);
+    let mut members = Vec::new();
+    let mut trips = Vec::new();
+    let mut syncs = Vec::new();
+    let mut quickest = Nanos::FOREVER;
     for (client, (zone, ids)) in zones.iter().enumerate() {
         let names: String = renumbered(situation, *ids).iter().map(|id| format!("{id},")).collect();
         members.push(format!("{zone}={names}c{client}"));
@@ -88,10 +91,12 @@ pub(super) fn text(situation: &Situation) -> Result<String, String> {
                     expect ok\n"
         .to_owned();
     text += &(cluster(situation, zones.len()) + &machines(situation, &zones)?);
-    let (timeout, candidates) = (situation.election_timeout, situation.layout.leaders());
+    let timeout = situation.election_timeout;
+    let candidates = situation.layout.leaders();
     let leader = situation.leader.filter(|leader| candidates.contains(*leader)).or(candidates.iter().next());
     let leader = leader.expect("a layout has a voter");
-    let (mut at, length) = (Nanos::ZERO, timeout.times(PERIOD_TIMEOUTS));
+    let mut at = Nanos::ZERO;
+    let length = timeout.times(PERIOD_TIMEOUTS);
     // The leader's zone comes last, because the lead takes long to return to it.
     let mut losses = Vec::from_iter(&zones);
     losses.sort_by_key(|(_, members)| members.contains(leader));

@@ -82,7 +82,8 @@ impl EtcdClient {
             .and_then(|()| socket.set_read_timeout(socket_timeout))
             .map_err(CallError::unavailable)?;
         let stream = Stream::new(socket, address, tls).map_err(CallError::unavailable)?;
-        let (client, clock) = (Client::new(url), Clock::default());
+        let client = Client::new(url);
+        let clock = Clock::default();
         Ok(Self {
             stream,
             client,
@@ -191,7 +192,8 @@ impl EtcdClient {
 
     /// Watches all keys. This replaces any earlier watch.
     pub fn watch(&mut self, start_revision: i64) -> Result<(), CallError> {
-        let (key, range_end) = (FIRST_KEY, FIRST_KEY);
+        let key = FIRST_KEY;
+        let range_end = FIRST_KEY;
         let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.watch = Some(self.open("/etcdserverpb.Watch/Watch", &request)?);

@@ -110,7 +110,8 @@ impl Export<'_> {
     fn make_equal(&mut self) -> Result<Comparison, CopyError> {
         let mut revision = Revision(0);
         let mut in_etcd = EtcdCursor { page: VecDeque::new(), next: Some(FIRST_KEY) };
-        let (mut keys, mut has_changed) = (0, false);
+        let mut keys = 0;
+        let mut has_changed = false;
         for page in self.store.range("").pages(Part::Entries) {
             let page = page?;
             revision = page.revision;
@@ -121,7 +122,8 @@ impl Export<'_> {
                 let lease = value.lease.0.cast_signed();
                 let etcd_entry = in_etcd.page.pop_front_if(|etcd_entry| etcd_entry.key == key);
                 if etcd_entry.is_none_or(|etcd_entry| etcd_entry.value != value.bytes || etcd_entry.lease != lease) {
-                    let (key, value) = (key.into(), value.bytes.into());
+                    let key = key.into();
+                    let value = value.bytes.into();
                     puts.push(PutRequest { key, value, lease, ..Default::default() });
                 }
             }
@@ -168,7 +170,8 @@ impl Export<'_> {
     /// Creates these leases in etcd with the same ids, unless they already exist there. Returns the leases that have
     /// ended in Ios.
     fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CopyError> {
-        let (mut grants, mut ended) = (Vec::new(), BTreeSet::new());
+        let mut grants = Vec::new();
+        let mut ended = BTreeSet::new();
         for lease in leases {
             match ttl_of(self.store, lease).map_err(CopyError::Fatal)? {
                 Some(ttl) => {

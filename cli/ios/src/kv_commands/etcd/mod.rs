@@ -168,7 +168,9 @@ fn connector(
 pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: bool) -> Result<Exit, CommandError> {
     let connect = connector(global, url, etcd)?;
     let source = connect().map_err(CopyError::into_command_error)?;
-    let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
+    let leases = BTreeMap::new();
+    let refresh_at = Time::ZERO;
+    let revision = Revision(0);
     let mut import = Import { store, source, leases, refresh_at, revision, users: users::Users::default() };
     import.begin(replace).map_err(CopyError::into_command_error)?;
     let with_hint = |error: CommandError| {
@@ -180,7 +182,8 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
     let CopySummary { keys, revision, .. } = copied;
     notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
     notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
-    let (mut last_copy, mut last_error) = (Ok(copied), String::new());
+    let mut last_copy = Ok(copied);
+    let mut last_error = String::new();
     while !is_interrupted.load(Ordering::Relaxed) {
         let followed = last_copy.and_then(|copied| import.follow(copied.revision, &is_interrupted));
         match followed {
@@ -220,10 +223,13 @@ fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
 }
 
 fn print(global: &Global, copied: &CopySummary, import: &Import<'_>) -> Result<(), CommandError> {
-    let (CopySummary { revision, keys, .. }, leases, ios_revision) = (copied, import.leases.len(), import.revision);
+    let CopySummary { revision, keys, .. } = copied;
+    let leases = import.leases.len();
+    let ios_revision = import.revision;
     let Access { is_enabled, users, roles } = &import.users.access;
-    let (users, roles, authentication) =
-        (users.len(), roles.len(), if *is_enabled { ", and authentication is on" } else { "" });
+    let users = users.len();
+    let roles = roles.len();
+    let authentication = if *is_enabled { ", and authentication is on" } else { "" };
     let access = match users + roles {
         0 => String::new(),
         _ => format!("; its {users} users and {roles} roles are copied{authentication}"),
@@ -281,12 +287,14 @@ impl Import<'_> {
         let revision = self.source.revision()?;
         let mut copied = CopySummary { revision, keys: 0, changed_keys: 0 };
         let mut in_etcd: VecDeque<KeyValue> = VecDeque::new();
-        let (mut from, mut more) = (FIRST_KEY, true);
+        let mut from = FIRST_KEY;
+        let mut more = true;
         loop {
             self.sync_leases()?;
             if in_etcd.is_empty() && more {
                 let (page, is_truncated) = self.source.page(&from, revision)?;
-                (in_etcd, more) = (page.into(), is_truncated);
+                in_etcd = page.into();
+                more = is_truncated;
             }
             // The pages fetched from etcd so far cover all keys before `fetched_end`.
             let fetched_end = in_etcd.back().filter(|_| more).map(|last| key_after(&last.key));
@@ -338,7 +346,9 @@ impl Import<'_> {
 
     /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
     fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
-        let (mut changes, mut bytes, request_bytes) = (Changes::new(), 0, Limits::default().request_bytes_max);
+        let mut changes = Changes::new();
+        let mut bytes = 0;
+        let request_bytes = Limits::default().request_bytes_max;
         for revision_events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let entries = || revision_events.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
             let revision_bytes: usize =
@@ -361,7 +371,8 @@ impl Import<'_> {
     fn write(&mut self, changes: &Changes, request_bytes: usize) -> Result<(), CopyError> {
         let referenced: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
         self.grant(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
-        let (mut batch, mut operations) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut operations = 0;
         for (key, state) in changes {
             let length = check_length(key, state).map_err(CopyError::Fatal)?;
             let is_full = operations == OPERATIONS_MAX || batch.len() + length > request_bytes;
@@ -532,7 +543,8 @@ fn short_name(key: &[u8]) -> String {
 
 /// The size in bytes of the operation that writes a key. Fails if the key or the value exceeds the limits of Ios.
 fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
-    let (limits, value_bytes) = (Limits::highest(), state.as_ref().map_or(0, |(value, _)| value.len()));
+    let limits = Limits::highest();
+    let value_bytes = state.as_ref().map_or(0, |(value, _)| value.len());
     if key.len() <= limits.key_bytes_max && value_bytes <= limits.value_bytes_max {
         return Ok(key.len() + value_bytes + OPERATION_OVERHEAD_BYTES);
     }

@@ -50,7 +50,8 @@ impl Users {
     /// in to Ios as `login`.
     pub fn requests(&self, store: &Store, login: Option<&str>) -> Result<Vec<Vec<u8>>, CopyError> {
         let Access { is_enabled, users, roles } = &self.access;
-        let (old_users, old_roles) = (names(store, AuthRequest::Users)?, names(store, AuthRequest::Roles)?);
+        let old_users = names(store, AuthRequest::Users)?;
+        let old_roles = names(store, AuthRequest::Roles)?;
         let mut requests = Vec::new();
         let mut push = |request: AuthRequest<'_>| requests.push(request.to_bytes().to_vec());
         for (role, permissions) in roles {
@@ -70,7 +71,8 @@ impl Users {
         let mut accounts: Vec<_> = users.iter().collect();
         accounts.sort_by_key(|(user, _)| *user == login.unwrap_or(ROOT));
         for (user, account) in accounts {
-            let (exists, password) = (old_users.contains(user), account.password_hash.as_deref());
+            let exists = old_users.contains(user);
+            let password = account.password_hash.as_deref();
             if exists {
                 let old = names(store, AuthRequest::ShowUser { name: user })?;
                 let lost = old.iter().filter(|role| !account.roles.contains(role));

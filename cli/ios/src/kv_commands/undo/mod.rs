@@ -68,7 +68,9 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
                 "not done: the history has no change by you; choose one from `ios history`, and run: ios undo REVISION";
             let past = operations::last_own_change(store, global, keys).map_err(not_done)?;
             let past = past.ok_or_else(|| CommandError::new(Exit::NotDone, why))?;
-            let (revision, author, time) = (past.change.revision, OperationId::of(&past).author, time_text(&past));
+            let revision = past.change.revision;
+            let author = OperationId::of(&past).author;
+            let time = time_text(&past);
             notice(format_args!("your last change is revision {revision}, at {time}, as {author}"));
             revision
         }
@@ -118,7 +120,8 @@ fn revert_from(
     source: Option<&Store>,
     at: Revision,
 ) -> Result<Exit, CommandError> {
-    let (prefix, mut end) = (prefix.as_deref().unwrap_or_default().as_bytes(), Vec::new());
+    let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
+    let mut end = Vec::new();
     if prefix.is_empty() && !all {
         return Err(CommandError::new(Exit::Usage, "an empty prefix matches every key; if you mean that, use --all"));
     }
@@ -217,7 +220,8 @@ fn confirm() -> Result<(), CommandError> {
 }
 
 fn apply(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError> {
-    let (mut applier, mut failures) = (Applier::new(page), 0);
+    let mut applier = Applier::new(page);
+    let mut failures = 0;
     while let Some((_, request)) = applier.request() {
         match writer.store().send(request) {
             Ok(EncodedReply { revision, reply }) => {

@@ -31,7 +31,8 @@ pub struct Report {
 
 impl Report {
     pub fn new(global: &Global, options: &UndoOptions) -> Self {
-        let (is_json, is_dry_run) = (global.output == Some(Format::Json), options.dry_run);
+        let is_json = global.output == Some(Format::Json);
+        let is_dry_run = options.dry_run;
         Self { is_json, is_dry_run, counts: Counts::default(), has_leased_keys: false, revision: None, progress: None }
     }
 

@@ -43,7 +43,8 @@ impl Spool {
     pub fn pages(&self) -> impl Iterator<Item = Result<Bytes, CommandError>> {
         let mut offset = 0;
         let saved = self.lengths.iter().map(move |length| {
-            let (file, mut page) = (self.file.as_ref().expect("a page was saved"), vec![0; *length]);
+            let file = self.file.as_ref().expect("a page was saved");
+            let mut page = vec![0; *length];
             file.read_exact_at(&mut page, offset).map_err(|error| CommandError::system("read the plan", error))?;
             offset += *length as u64;
             Ok(page.into())

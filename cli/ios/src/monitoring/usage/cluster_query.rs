@@ -38,7 +38,9 @@ impl ClusterQueryClient {
     }
 
     pub fn send_request<R: Message + Default>(&mut self, topic: Topic) -> Result<R, CommandError> {
-        let (cluster, timeout, mut errors) = (self.cluster, self.timeout, MemberErrors::default());
+        let cluster = self.cluster;
+        let timeout = self.timeout;
+        let mut errors = MemberErrors::default();
         let connect = move |endpoint: &str| DirectConnection::to_member(cluster, &at(endpoint), timeout);
         let open = self.connection.take().map(|(endpoint, connection)| (endpoint, Ok(connection)));
         for (endpoint, connection) in open.into_iter().chain(Race::new(self.endpoints.clone(), connect)) {

@@ -34,7 +34,8 @@ pub fn run(global: &Global, prefix: &[u8], depth: u8, rows_max: usize) -> Result
     with_store(global, |store| measures.into_iter().try_for_each(|measure| sums.scan(store, prefix, measure)))?;
     let mut prefixes = Vec::from_iter(sums.prefixes);
     prefixes.sort_by_key(|(_, size)| Reverse(size.bytes + size.history_bytes));
-    let (shown, largest) = (prefixes.iter().take(rows_max), sums.largest.iter());
+    let shown = prefixes.iter().take(rows_max);
+    let largest = sums.largest.iter();
     if is_json(global) {
         let prefixes: Value = shown.map(|(prefix, size)| with_bytes(size.to_json(), "prefix", prefix)).collect();
         let largest: Value = largest.map(|(key, bytes)| with_bytes(json!({"bytes": bytes}), "key", key)).collect();

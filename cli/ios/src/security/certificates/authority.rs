@@ -145,7 +145,9 @@ impl Authority {
     }
 
     pub fn issued(&self) -> Result<BTreeMap<Owner, Issued>, CommandError> {
-        let (issued, revoked, mut latest) = (self.read(ISSUED)?, self.revoked()?, BTreeMap::new());
+        let issued = self.read(ISSUED)?;
+        let revoked = self.revoked()?;
+        let mut latest = BTreeMap::new();
         for line in issued.lines() {
             let [serial, ca, name] = Vec::from_iter(line.splitn(3, ' '))[..] else {
                 return Err(CommandError::system(&format!("read {ISSUED}"), format!("the line {line:?} is damaged")));
@@ -200,12 +202,14 @@ impl Authority {
     /// Renews the CAs and revocation lists that would cause a warning within `days`. Returns whether there were any. A
     /// CA keeps its key and name, so its old and its new certificate accept the same certificates.
     pub fn renew_trust(&self, days: u32) -> Result<bool, CommandError> {
-        let (horizon, mut has_renewed) = (unix_seconds() + (DAY * days).as_secs(), false);
+        let horizon = unix_seconds() + (DAY * days).as_secs();
+        let mut has_renewed = false;
         let first = |pem: &str| Description::parse(pem.as_bytes()).into_iter().next().map(|it| it.expiry);
         let lasts = |pem: &str| first(pem).is_some_and(|expiry| expiry.warn_after() > horizon);
         for ca in [CLIENT_CA, PEER_CA] {
             let file = format!("trust/{ca}.crt");
-            let (old, new) = (self.read(&file)?, ca_certificate(ca, &self.key(ca)?)?);
+            let old = self.read(&file)?;
+            let new = ca_certificate(ca, &self.key(ca)?)?;
             // The operator may have added other authorities to the file.
             let is_own = |pem: &&str| first(pem).map(|it| it.name) == first(&new).map(|it| it.name);
             let (own, others): (Vec<_>, Vec<_>) = old.split_inclusive("-----END CERTIFICATE-----").partition(is_own);
@@ -261,7 +265,8 @@ impl Authority {
 
     /// Revokes all certificates that were issued for a user or a member so far. Returns how many.
     pub fn revoke(&self, name: &str) -> Result<usize, CommandError> {
-        let (issued, mut revoked) = (self.read(ISSUED)?, self.revoked()?);
+        let issued = self.read(ISSUED)?;
+        let mut revoked = self.revoked()?;
         let lines_to_revoke: Vec<&str> =
             issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
         if lines_to_revoke.is_empty() {
@@ -275,13 +280,16 @@ impl Authority {
 
     /// Writes `lines` to the file [`REVOKED`]. Also writes them to `trust/revoked.crl`, as one signed CRL per CA.
     fn write_revoked(&self, lines: &BTreeSet<String>) -> Result<(), CommandError> {
-        let (now, mut lists) = (date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()), String::new());
+        let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds());
+        let mut lists = String::new();
         for ca in [CLIENT_CA, PEER_CA] {
             let mut revoked_certs = Vec::new();
             for line in lines.iter().filter(|line| line.split(' ').nth(1) == Some(ca)) {
                 let serial = u128::from_str_radix(line.split(' ').next().unwrap_or_default(), 16);
                 let serial = serial.map_err(|error| CommandError::system(&format!("read the entry {line}"), error))?;
-                let (serial_number, reason_code, invalidity_date) = (serial_number(serial), None, None);
+                let serial_number = serial_number(serial);
+                let reason_code = None;
+                let invalidity_date = None;
                 revoked_certs.push(RevokedCertParams {
                     serial_number,
                     revocation_time: now,
@@ -318,7 +326,8 @@ impl Authority {
     fn locate<'a>(&self, name: &'a str) -> io::Result<(File, &'a str)> {
         let (parent, file) =
             name.split_once('/').filter(|it| !it.1.contains('/')).ok_or(io::ErrorKind::InvalidFilename)?;
-        let (path, flags) = (self.directory.join(parent), OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC);
+        let path = self.directory.join(parent);
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let parent = openat(rustix::fs::CWD, &path, flags, Mode::empty()).map_err(|error| open_error(&path, error))?;
         Ok((parent.into(), file))
     }
@@ -396,11 +405,12 @@ fn serial_number(serial: u128) -> SerialNumber {
 
 /// The parameters that all certificates have: the common name `name`, and a validity of `days` from now.
 fn base_params(name: &str, days: u32) -> CertificateParams {
-    let (mut params, now) =
-        (CertificateParams::default(), date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()));
+    let mut params = CertificateParams::default();
+    let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds());
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (now - BACKDATING, now + DAY * days);
+    params.not_before = now - BACKDATING;
+    params.not_after = now + DAY * days;
     params
 }
 
@@ -424,8 +434,10 @@ fn params(
     let mut params = base_params(name, days);
     let hosts = Vec::from_iter(hosts.iter().cloned());
     params.subject_alt_names = CertificateParams::new(hosts).map_err(certificate_error)?.subject_alt_names;
-    (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
-    (params.key_usages, params.extended_key_usages) = (vec![KeyUsagePurpose::DigitalSignature], usages.to_vec());
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = usages.to_vec();
     Ok(params)
 }
 

@@ -17,7 +17,8 @@ use std::{
 };
 
 pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandError> {
-    let (mut found, mut meant_revoked) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut meant_revoked = BTreeSet::new();
     if directory.join("authority").exists() {
         scan(&directory.join("trust"), 0, &mut found)?;
         let authority = Authority::open(directory)?;
@@ -45,7 +46,9 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
         return Err(CommandError::new(Exit::Usage, format!("{} has no certificates; set --dir", directory.display())));
     }
     found.sort_by_key(|(path, it)| (it.expiry.holder, path.clone()));
-    let (mut rows, mut values, mut is_due) = (Vec::new(), Vec::new(), false);
+    let mut rows = Vec::new();
+    let mut values = Vec::new();
+    let mut is_due = false;
     for (path, description @ Description { expiry, hosts, .. }) in &found {
         let kind = match expiry.holder {
             Holder::Authority => "authority",
@@ -62,7 +65,8 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
         let warning = fault.map(str::to_owned).or_else(|| expiry.warning(unix_seconds())).filter(|_| !is_revoked);
         is_due |= warning.is_some();
         let state = warning.as_deref().unwrap_or(if is_revoked { "revoked" } else { "valid" });
-        let (name, ends) = (&expiry.name, format!("{:.0}", UnixTime(expiry.not_after * 1000)));
+        let name = &expiry.name;
+        let ends = format!("{:.0}", UnixTime(expiry.not_after * 1000));
         let file = path.strip_prefix(directory).unwrap_or(path).display().to_string();
         let shown_hosts = if hosts.is_empty() { "-".to_owned() } else { hosts.join(",") };
         rows.push([kind, name, &ends, state, &file, &shown_hosts].map(|text| cell(text.as_bytes())).to_vec());

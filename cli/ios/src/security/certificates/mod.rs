@@ -167,7 +167,8 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
         Action::Init { like, options } => {
             let members = if like.is_some() { configured()? } else { file(global)?.members };
             let plan = options.plan(members, like.as_deref().map(Authority::open).transpose()?.as_ref())?;
-            let (authority, mut owners) = (Authority::create(directory)?, plan.everybody());
+            let authority = Authority::create(directory)?;
+            let mut owners = plan.everybody();
             owners.insert(Owner::User(FIRST_USER.to_owned()));
             owners.iter().try_for_each(|owner| plan.issue(&authority, owner))?;
             let files = authority.files_of(FIRST_USER);

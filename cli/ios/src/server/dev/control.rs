@@ -51,7 +51,8 @@ impl Control {
     }
 
     fn receive(&self) -> Option<Request> {
-        let ((sender, _), mut line) = (self.listener.accept().ok()?, String::new());
+        let (sender, _) = self.listener.accept().ok()?;
+        let mut line = String::new();
         sender.set_nonblocking(false).and_then(|()| sender.set_read_timeout(Some(LINE_TIMEOUT))).ok()?;
         BufReader::new((&sender).take(LINE_BYTES_MAX as u64)).read_line(&mut line).ok()?;
         Some(Request { line, sender: Some(sender) })
@@ -60,7 +61,8 @@ impl Control {
 
 /// Never blocks, because the system suspends a background job that reads from its terminal.
 fn typed_line() -> Option<String> {
-    let (terminal, mut bytes) = (io::stdin(), [0; LINE_BYTES_MAX]);
+    let terminal = io::stdin();
+    let mut bytes = [0; LINE_BYTES_MAX];
     let is_foreground = || tcgetpgrp(&terminal).ok().is_none_or(|group| group == process::getpgrp());
     if !terminal.is_terminal() || !is_foreground() || ioctl_fionread(&terminal).ok()? == 0 {
         return None;

@@ -166,7 +166,8 @@ impl Faults {
         }
         let one = (has_failed && kinds.len() > 1)
             .then(|| format!("\nto find the cause, try --faults=KIND with each of these: {}", kinds.join(", ")));
-        let (seed, ios) = (self.plan.seed, quoted(&program()));
+        let seed = self.plan.seed;
+        let ios = quoted(&program());
         format!("faults (seed {seed}): {counts}\nagain:  {ios} {}{}", words.join(" "), one.unwrap_or_default())
     }
 }

@@ -102,7 +102,8 @@ impl Members {
         for id in self.cluster.ids() {
             let member = self.cluster.get_mut(id);
             if let Some(status) = member.exit_status() {
-                let (how, log) = (describe_exit(status), member.log_file.display());
+                let how = describe_exit(status);
+                let log = member.log_file.display();
                 notice(format_args!("n{id} has stopped ({how}); its log is {log}"));
                 if status.code().is_some_and(|code| code != 0) {
                     notice(format_args!("  {}", member.last_log_line()));
@@ -260,7 +261,8 @@ impl Members {
 
     fn partition(&mut self, groups: &[Vec<Target>], length: Option<Nanos>) -> Result<String, String> {
         let words = groups.iter().enumerate().flat_map(|(side, group)| group.iter().map(move |word| (side, *word)));
-        let (mut words, mut sides) = (Vec::from_iter(words), vec![Vec::new(); groups.len()]);
+        let mut words = Vec::from_iter(words);
+        let mut sides = vec![Vec::new(); groups.len()];
         words.sort_by_key(|(_, word)| (*word == Target::Others, *word == Target::Follower));
         let mut taken = BTreeSet::new();
         for (side, word) in words {

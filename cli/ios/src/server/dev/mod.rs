@@ -304,7 +304,8 @@ impl Run<'_> {
 
     /// Stops all members, and removes the temporary directory unless somebody may need the data in it.
     fn shut_down(&mut self) {
-        let (is_temporary, is_alone) = (self.dev.data.is_none(), self.dev.command.is_empty());
+        let is_temporary = self.dev.data.is_none();
+        let is_alone = self.dev.command.is_empty();
         let has_started = self.members.is_some();
         // Dropping the members kills them, which is quicker, and enough for data that nobody will see.
         let first_failed = self.members.take().filter(|_| !self.dev.is_throwaway()).and_then(|mut members| {

@@ -45,7 +45,8 @@ impl Events {
     pub fn new() -> Result<Self, CommandError> {
         let (sender, receiver) = channel();
         let has_stop_signal = Arc::<AtomicBool>::default();
-        let (forward, flag) = (sender.clone(), has_stop_signal.clone());
+        let forward = sender.clone();
+        let flag = has_stop_signal.clone();
         signals::handle(&signals::FORWARDED, move |signal| {
             flag.fetch_or(is_stop(signal), Ordering::AcqRel);
             drop(forward.send(Event::Signal(signal)));

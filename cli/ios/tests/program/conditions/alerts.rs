@@ -6,7 +6,8 @@ use crate::fixture::pages::{alert_of, read};
 
 #[test]
 fn every_alert_links_to_its_section_of_the_runbook() {
-    let (rules, runbook) = (read("deploy/alerts.yml"), read("docs/operations/runbook.md"));
+    let rules = read("deploy/alerts.yml");
+    let runbook = read("docs/operations/runbook.md");
     let sections: Vec<&str> = runbook.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     let rules: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     assert_eq!(rules.len(), sections.len());
@@ -20,7 +21,8 @@ fn every_alert_links_to_its_section_of_the_runbook() {
 fn every_condition_has_an_alert() {
     let rules = read("deploy/alerts.yml");
     for condition in iosdb_server::conditions::ALL {
-        let (alert, name) = (alert_of(condition.name), condition.name);
+        let alert = alert_of(condition.name);
+        let name = condition.name;
         let rule = rules.split("- alert: ").find(|rule| rule.starts_with(&format!("{alert}\n"))).expect(name);
         assert!(rule.contains(&format!("ios_condition{{name=\"{name}\"}} == 1")), "{rule}");
     }

@@ -370,7 +370,8 @@ fn changed_address_is_reported() {
 /// Starts one member with a self-signed certificate for its address. `change` modifies the certificate's parameters.
 fn start_with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster {
     let mut cluster = Cluster::prepare(1, "");
-    let (root, host) = (cluster.root.path().to_owned(), cluster.addresses[0].to_string());
+    let root = cluster.root.path().to_owned();
+    let host = cluster.addresses[0].to_string();
     let mut parameters = rcgen::CertificateParams::new([host]).unwrap();
     change(&mut parameters);
     let key = rcgen::KeyPair::generate().unwrap();

@@ -213,7 +213,8 @@ fn a_member_with_tls_joins_members_without_it() {
 
 #[test]
 fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
-    let (hosts, root) = (Hosts::new(), r#"{"name": "root", "password": "secret"}"#);
+    let hosts = Hosts::new();
+    let root = r#"{"name": "root", "password": "secret"}"#;
     let start = |ttl| hosts.start(0, &[], &format!("--auth-token jwt,priv-key=key,sign-method=ES256,ttl={ttl}"));
     let log_in = || hosts.call(0, "auth/authenticate", root)["token"].as_str().unwrap().to_owned();
     let read =
@@ -233,7 +234,8 @@ fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
 #[test]
 fn rules_for_http_apply_and_one_port_serves_two_schemes() {
     let hosts = Hosts::new();
-    let (host, plain) = (hosts.hosts[0], hosts.plain(0));
+    let host = hosts.hosts[0];
+    let plain = hosts.plain(0);
     let rules = format!("--cors http://app.example --host-whitelist {host}");
     let member = hosts.start(0, &[], &format!("{rules} --listen-client-urls http://{plain},https://{plain}"));
     hosts.write(0);
@@ -266,7 +268,8 @@ fn a_wal_in_its_own_directory_counts_as_the_data_of_etcd() {
 #[test]
 fn a_background_job_logs_to_its_file_and_stops_at_sigint() {
     let hosts = Hosts::new();
-    let (clients, mut shell) = (format!("http://{}", hosts.plain(0)), Command::new("sh"));
+    let clients = format!("http://{}", hosts.plain(0));
+    let mut shell = Command::new("sh");
     let flags =
         format!("--listen-client-urls {clients} --advertise-client-urls {clients} {}", hosts.plain_peer_flags(0));
     clean(&mut shell);

@@ -37,7 +37,8 @@ struct Hosts {
 
 impl Hosts {
     fn new() -> Self {
-        let (root, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| unique_loopback_address()));
+        let root = tempfile::tempdir().unwrap();
+        let hosts = [(); 3].map(|()| unique_loopback_address());
         write_certificates(root.path(), hosts.map(|host| host.to_string()).into());
         Self { root, hosts, variables: &[] }
     }
@@ -63,7 +64,8 @@ impl Hosts {
 
     /// `cluster` lists the members of `--initial-cluster`.
     fn start(&self, member: usize, cluster: &[usize], more: &str) -> Process {
-        let (host, peer) = (self.hosts[member], self.peer_url(member));
+        let host = self.hosts[member];
+        let peer = self.peer_url(member);
         let cluster: Vec<_> = cluster.iter().map(|it| format!("m{it}={}", self.peer_url(*it))).collect();
         let mut command = self.command(&format!(
             "--name m{member} --initial-cluster={} --initial-advertise-peer-urls {peer} \
@@ -139,7 +141,8 @@ impl Drop for Hosts {
 #[test]
 fn each_url_has_its_own_scheme() {
     let hosts = Hosts::new();
-    let (systemd, metrics) = (UnixDatagram::bind(hosts.path("notify")).unwrap(), (hosts.hosts[0], 7400).into());
+    let systemd = UnixDatagram::bind(hosts.path("notify")).unwrap();
+    let metrics = (hosts.hosts[0], 7400).into();
     let _member = hosts.start(0, &[], &format!("--listen-metrics-urls http://{metrics}"));
     let mut message = [0; 7];
     systemd.set_read_timeout(Some(TIMEOUT)).and_then(|()| systemd.recv(&mut message)).unwrap();
@@ -150,7 +153,8 @@ fn each_url_has_its_own_scheme() {
         [get(hosts.plain(0), "/keys/a").0, get(metrics, "/keys/a").0, get(metrics, "/livez").0],
         [200, 403, 200]
     );
-    let (mut socket, mut response) = (UnixStream::connect(hosts.path("m0.sock")).unwrap(), String::new());
+    let mut socket = UnixStream::connect(hosts.path("m0.sock")).unwrap();
+    let mut response = String::new();
     socket.write_all(b"GET /keys/a HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").unwrap();
     socket.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
@@ -324,7 +328,8 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
     let hosts = Hosts::new();
     let plain = |member| hosts.peer_url(member).replace("https", "http");
     let before = [0, 1].map(|member| {
-        let (url, all) = (plain(member), format!("m0={},m1={}", plain(0), plain(1)));
+        let url = plain(member);
+        let all = format!("m0={},m1={}", plain(0), plain(1));
         let flags = format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url} --initial-cluster {all}");
         hosts.start(member, &[], &format!("{flags} --peer-cert-file="))
     });
@@ -339,7 +344,8 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
 
 #[test]
 fn a_member_with_its_name_in_its_certificate_moves_and_then_updates_its_own_url() {
-    let (mut hosts, new_host) = (Hosts::new(), unique_loopback_address());
+    let mut hosts = Hosts::new();
+    let new_host = unique_loopback_address();
     // A connection to any loopback address comes from 127.0.0.1.
     for (dir, names) in
         [("other-name", ["m0", "127.0.0.1"]), ("other-address", ["m1", "10.0.0.1"]), ("own", ["m1", "127.0.0.1"])]
@@ -374,7 +380,8 @@ fn a_member_with_its_name_in_its_certificate_moves_and_then_updates_its_own_url(
 #[test]
 fn a_member_that_conflicts_with_an_existing_cluster_resumes_or_joins() {
     let hosts = Hosts::new();
-    let (first, _others) = (hosts.start(0, &[0], ""), [1, 2].map(|member| hosts.add(0, member)));
+    let first = hosts.start(0, &[0], "");
+    let _others = [1, 2].map(|member| hosts.add(0, member));
     hosts.write(0);
     drop(first);
     let start_empty = |flags| {
@@ -433,7 +440,8 @@ fn a_cluster_that_has_begun_gives_way_only_under_the_old_name_and_on_its_first_d
 
 #[test]
 fn force_new_cluster_acts_once_and_never_at_all_members() {
-    let (hosts, force) = (Hosts::new(), "--force-new-cluster");
+    let hosts = Hosts::new();
+    let force = "--force-new-cluster";
     let start = |member, flags| hosts.start(member, &[0, 1, 2], flags);
     let size = |member| hosts.call(member, "cluster/member/list", "{}")["members"].as_array().unwrap().len();
     for flags in ["", force] {
@@ -466,7 +474,8 @@ fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
         ("IOS_JOURNAL_SEGMENT_RECORDS", "16"),
         ("IOS_NODE_SNAPSHOT_INTERVAL", "20"),
     ];
-    let (mut first, _others) = (hosts.start(0, &[0], ""), [1, 2].map(|member| hosts.add(0, member)));
+    let mut first = hosts.start(0, &[0], "");
+    let _others = [1, 2].map(|member| hosts.add(0, member));
     (0..100).for_each(|_| hosts.write(0));
     first.stop(Signal::TERM);
     let disk = hosts.path("m0.etcd/member/ios");
@@ -491,7 +500,8 @@ fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
 
 #[test]
 fn other_files_stay_beside_the_directory_member_which_can_be_swapped() {
-    let (hosts, neighbours) = (Hosts::new(), [".profile", "identity", "log", "snap", "snapshot.db"]);
+    let hosts = Hosts::new();
+    let neighbours = [".profile", "identity", "log", "snap", "snapshot.db"];
     let path = |name: &str| hosts.path("m0.etcd").join(name);
     fs::create_dir_all(path("lost+found")).unwrap();
     neighbours.iter().for_each(|name| fs::write(path(name), name).unwrap());
@@ -512,7 +522,8 @@ fn other_files_stay_beside_the_directory_member_which_can_be_swapped() {
 
 #[test]
 fn high_limits_are_lowered_and_a_login_sets_the_lifetime_of_tokens() {
-    let (hosts, root) = (Hosts::new(), r#"{"name": "root", "password": "secret"}"#);
+    let hosts = Hosts::new();
+    let root = r#"{"name": "root", "password": "secret"}"#;
     let _member = hosts.start(0, &[], "--auth-token-ttl 7 --max-request-bytes=33554432 --max-txn-ops=32768");
     assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#).get("kvs"), None);
     assert_eq!(send_request(hosts.plain(0), "PUT /keys/a", "", &vec![0; 3 << 20]).0 / 100, 2);

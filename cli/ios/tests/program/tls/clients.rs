@@ -151,8 +151,8 @@ fn commands_verify_the_server_certificate_and_explain_tls_errors() {
     // The certificate is not valid for the host of this address.
     let other_name = SocketAddr::from((unique_loopback_address(), 7200));
     let _capture = relay(other_name, cluster.client_address(0));
-    let (endpoint, plain) =
-        (cluster.client_address(cluster.leader()), without_tls.client_address(without_tls.leader()));
+    let endpoint = cluster.client_address(cluster.leader());
+    let plain = without_tls.client_address(without_tls.leader());
     for (options, expected) in [
         (format!("https://{endpoint} --cacert ca --cert cert --cert-key key"), (3, "")),
         (format!("https://{endpoint}"), (2, "needs --cacert")),

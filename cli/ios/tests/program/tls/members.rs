@@ -42,7 +42,8 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     });
     // An open link must end when its certificate expires or is revoked. The shell command `:` does nothing.
     for (files, shell_command) in [("short-lived", ":"), ("n2/peer", "ios tls revoke n2")] {
-        let (mut stream, started) = (link(2, Some(files)).unwrap(), Instant::now());
+        let mut stream = link(2, Some(files)).unwrap();
+        let started = Instant::now();
         run(&cluster, shell_command);
         // The member keeps repeating its `Hello` message, so reads return data for as long as the link is up.
         while std::io::Read::read(&mut stream, &mut [0; 4096]).is_ok_and(|length| length > 0) {

@@ -72,7 +72,8 @@ fn issue_certificate(cluster: &Cluster, ca: &str, name: &str, id: usize, change:
         params.distinguished_name.push(DnType::CommonName, name);
         params
     };
-    let (issuer, key) = (Issuer::new(named(format!("Ios {ca} {suffix}")), ca_key), KeyPair::generate().unwrap());
+    let issuer = Issuer::new(named(format!("Ios {ca} {suffix}")), ca_key);
+    let key = KeyPair::generate().unwrap();
     let mut params = named(name.to_owned());
     change(&mut params);
     fs::write(directory.join(format!("{name}.crt")), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
@@ -163,7 +164,8 @@ fn assert_ends(mut stream: impl Read, what: &str) {
 /// Forwards all connections from one address to another, until the process ends. Returns a growing record of the
 /// forwarded bytes, with one buffer for each direction of each connection.
 fn relay(from: SocketAddr, to: SocketAddr) -> Arc<Mutex<Vec<Vec<u8>>>> {
-    let (listener, capture) = (TcpListener::bind(from).unwrap(), Arc::new(Mutex::new(Vec::<Vec<u8>>::new())));
+    let listener = TcpListener::bind(from).unwrap();
+    let capture = Arc::new(Mutex::new(Vec::<Vec<u8>>::new()));
     let copy = |capture: Arc<Mutex<Vec<Vec<u8>>>>, mut source: TcpStream, mut sink: TcpStream| {
         let index = capture.lock().map(|mut all| (all.len(), all.push(Vec::new()))).unwrap().0;
         let mut bytes = [0; 1 << 14];

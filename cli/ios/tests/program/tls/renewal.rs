@@ -51,11 +51,13 @@ fn renewals_and_new_authorities_keep_users_hosts_and_lifetimes_but_not_the_revok
 
 /// Makes the clients' authority, its revocation list and the certificate of `root` end tomorrow.
 fn age(cluster: &Cluster) {
-    let (tls, end) = (cluster.root.path().join("tls"), (SystemTime::now() + Duration::from_secs(24 * 3600)).into());
+    let tls = cluster.root.path().join("tls");
+    let end = (SystemTime::now() + Duration::from_secs(24 * 3600)).into();
     let key = KeyPair::from_pem(&fs::read_to_string(tls.join("authority/ca.key")).unwrap()).unwrap();
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, describe(cluster, "tls/trust/ca.crt").expiry.name);
-    (ca.is_ca, ca.not_after) = (IsCa::Ca(rcgen::BasicConstraints::Unconstrained), end);
+    ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    ca.not_after = end;
     fs::write(tls.join("trust/ca.crt"), ca.self_signed(&key).unwrap().pem()).unwrap();
     let list = CertificateRevocationListParams {
         this_update: ca.not_before,
@@ -66,7 +68,10 @@ fn age(cluster: &Cluster) {
         key_identifier_method: rcgen::KeyIdMethod::Sha256,
     };
     fs::write(tls.join("trust/revoked.crl"), list.signed_by(&Issuer::new(ca, key)).unwrap().pem().unwrap()).unwrap();
-    issue_certificate(cluster, "ca", "root", 0, |it| (it.not_after, it.subject_alt_names) = (end, Vec::new()));
+    issue_certificate(cluster, "ca", "root", 0, |it| {
+        it.not_after = end;
+        it.subject_alt_names = Vec::new();
+    });
     run(cluster, "mv tls/root.* tls/users");
 }
 

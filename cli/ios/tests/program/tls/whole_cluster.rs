@@ -123,16 +123,20 @@ impl Load {
     const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
     fn start(cluster: &Cluster, tls: Option<Tls>) -> Self {
-        let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (addresses, shared) = (cluster.client_addresses(), (done.clone(), stop.clone()));
+        let done = Arc::new(AtomicU64::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
+        let addresses = cluster.client_addresses();
+        let shared = (done.clone(), stop.clone());
         let thread = thread::spawn(move || {
             // A long attempt timeout, because the handshakes can take seconds on a busy machine.
             let client = ClientOptions { try_timeout: TIMEOUT.into(), ..ClientOptions::default() };
             let options = DriverOptions { sessions: Self::CLIENTS, connections: Self::CONNECTIONS, client };
-            let (mut driver, (done, stop)) = (Driver::new(&addresses, options).unwrap().with_tls(tls), shared);
+            let mut driver = Driver::new(&addresses, options).unwrap().with_tls(tls);
+            let (done, stop) = shared;
             let increment = iosdb_store::encode(&[Operation::Increment { key: b"count", by: 1 }]).unwrap();
             while !stop.load(Relaxed) {
-                let (deadline, mut pending) = (driver.now() + Self::WRITE_TIMEOUT.into(), Self::CLIENTS);
+                let deadline = driver.now() + Self::WRITE_TIMEOUT.into();
+                let mut pending = Self::CLIENTS;
                 (0..pending).for_each(|_| _ = driver.submit(ExecutionMode::Write, increment.clone(), deadline));
                 while pending > 0 {
                     driver.run_iteration(None).unwrap();

@@ -103,7 +103,8 @@ fn lose_a_disk(cluster: &mut Cluster) -> (u8, String) {
 fn a_disk_is_replaced_with_the_certificate_of_its_member_and_any_user() {
     let mut cluster = start_protected("");
     let (lost, endpoint) = lose_a_disk(&mut cluster);
-    let (user, options) = (as_user(&cluster, "eve"), ["--join", &endpoint, "--replace"]);
+    let user = as_user(&cluster, "eve");
+    let options = ["--join", &endpoint, "--replace"];
     let other = cluster.root.path().join(format!("tls/n{}/peer", (lost + 1) % 3));
     let files = format!("IOS_TLS_PEER_CERTIFICATE={0}.crt IOS_TLS_PEER_KEY={0}.key", other.display());
     cluster.launch(lost, &format!("{user} {files}"), &options);

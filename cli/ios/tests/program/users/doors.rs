@@ -47,7 +47,9 @@ fn request_of(method: &str) -> Vec<u8> {
 
 /// Calls a gRPC method. Returns the first message of the reply, or the error.
 fn grpc(address: SocketAddr, path: &str, token: Option<&str>) -> String {
-    let (mut socket, mut client, mut call) = (connect(address), Client::new("http://h"), None);
+    let mut socket = connect(address);
+    let mut client = Client::new("http://h");
+    let mut call = None;
     let headers = Vec::from_iter(token.map(|token| ("token", token)));
     loop {
         if call.is_none() {
@@ -107,7 +109,8 @@ fn json(address: SocketAddr, path: &str, token: Option<&str>) -> String {
         _ => &body,
     };
     let header = token.map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"));
-    let (mut socket, mut response) = (connect(address), String::new());
+    let mut socket = connect(address);
+    let mut response = String::new();
     write!(socket, "POST {path} HTTP/1.1\r\nHost: h\r\n{header}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     while !response.contains('}') {
         let mut buffer = [0; 4096];
@@ -128,7 +131,8 @@ fn every_method_of_etcd_and_every_route_checks_its_caller() {
         send_request(address, "POST /v3/kv/put", &root, br#"{"key": "aw==", "value": "MQ==", "lease": 7}"#).0,
         200
     );
-    let (eve, paths) = (token(cluster.etcd_address(leader), "eve"), json_paths());
+    let eve = token(cluster.etcd_address(leader), "eve");
+    let paths = json_paths();
     assert!(paths.len() >= METHODS.len() - 4, "only the health checks and RangeStream may lack a path");
     let forged = format!("{}.1", "0".repeat(32));
     for (token, rejection) in [(None, NO_USER), (Some(&*forged), INVALID_TOKEN), (Some(&*eve), FORBIDDEN)] {
@@ -188,7 +192,9 @@ impl Native {
     }
 
     fn receive(&mut self) -> ClientResponse {
-        let (mut reader, mut payloads, mut byte) = (FrameReader::default(), SmallPayloads::default(), [0]);
+        let mut reader = FrameReader::default();
+        let mut payloads = SmallPayloads::default();
+        let mut byte = [0];
         loop {
             self.0.read_exact(&mut byte).unwrap();
             if let Some(response) = reader.read(&mut &byte[..], &mut payloads).unwrap() {
@@ -222,11 +228,13 @@ fn watch() -> Body {
 fn every_native_request_checks_its_caller() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), login);
-    let (mut eve, mut root) = (open(Some(("eve", "marker-eve"))), open(Some(("root", "marker-root"))));
+    let mut eve = open(Some(("eve", "marker-eve")));
+    let mut root = open(Some(("root", "marker-root")));
     let ClientResponse::Membership { membership, .. } = root.send_request(Admin::Membership) else {
         panic!("no membership")
     };
-    let (session, get) = (eve.register(), encode(&[Operation::get(b"k")]).unwrap());
+    let session = eve.register();
+    let get = encode(&[Operation::get(b"k")]).unwrap();
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 1, checksum: 0 };
     let read = |mode, payload| Body::Read { mode, payload };
     let privileged: [Body; 11] = [
@@ -275,7 +283,8 @@ fn every_native_request_checks_its_caller() {
 fn only_the_owner_can_use_a_session_and_revoking_a_permission_cancels_a_watch() {
     let (cluster, leader) = protected(1);
     let open = |login| Native::open(cluster.client_address(leader), Some(login));
-    let (mut eve, mut root) = (open(("eve", "marker-eve")), open(("root", "marker-root")));
+    let mut eve = open(("eve", "marker-eve"));
+    let mut root = open(("root", "marker-root"));
     let session = root.register();
     let secret = write(session, encode(&[Operation::get(b"secret")]).unwrap());
     assert_eq!(rejection(root.send_request(secret.clone())), None);

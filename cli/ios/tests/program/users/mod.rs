@@ -196,7 +196,8 @@ fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
 #[test]
 fn restored_cluster_keeps_users_but_drops_tokens() {
     let (cluster, leader) = protected(1);
-    let (backup, token) = (cluster.root.path().join("backup"), token(cluster.etcd_address(leader), "root"));
+    let backup = cluster.root.path().join("backup");
+    let token = token(cluster.etcd_address(leader), "root");
     as_root(&cluster, &["backup", backup.to_str().unwrap()]);
     let mut restored = backups::blank(1);
     let mut restore = restored.command(&["restore", backup.to_str().unwrap(), "--id", "0"]);
@@ -213,7 +214,8 @@ fn restored_cluster_keeps_users_but_drops_tokens() {
 fn new_disk_joins_with_operator_credentials() {
     let (mut cluster, leader) = protected(3);
     as_root(&cluster, &["user", "add", "ops", "--role", "ios:operator"]);
-    let (lost, endpoint) = ((leader + 1) % 3, cluster.client_address(leader).to_string());
+    let lost = (leader + 1) % 3;
+    let endpoint = cluster.client_address(leader).to_string();
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
     std::thread::sleep(Duration::from_millis(500));
@@ -259,7 +261,8 @@ fn a_denial_names_the_missing_permission_but_no_hidden_key() {
     let (cluster, _) = protected(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "a/", "--role", "ios:monitor"]);
     let lease = code_and_text(&mut command_of(&cluster, "root", &["lease", "grant", "10m"])).1;
-    let (lease, backup) = (lease.trim(), cluster.root.path().join("backup").display().to_string());
+    let lease = lease.trim();
+    let backup = cluster.root.path().join("backup").display().to_string();
     as_root(&cluster, &["put", "hidden", "1", "--lease", lease]);
     let assert_logged = |why: &str| eventually(why, || audit_lines(&cluster, &[&why.replace('"', "\\\"")]) > 0);
     // These use up the rate limit of the audit log.

@@ -10,7 +10,8 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
     let (cluster, _) = protected(2);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
     as_root(&cluster, &["user", "grant", "eve", "ios:monitor"]);
-    let (mut watch, body) = (connect(cluster.etcd_address(1)), r#"{"create_request": {"key": "c2VjcmV0"}}"#);
+    let mut watch = connect(cluster.etcd_address(1));
+    let body = r#"{"create_request": {"key": "c2VjcmV0"}}"#;
     let head = format!("POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: vault\r\n{}", basic("root"));
     write!(watch, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let outputs_by_user = |command| {

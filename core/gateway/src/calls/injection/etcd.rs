@@ -160,7 +160,8 @@ impl Injection {
         context: &mut Context<'_>,
         sends_replies: bool,
     ) -> Poll<Result<(), Error>> {
-        let (first, applied) = (call.shared.borrow().outputs.len(), call.with_member(|member| member.status.revision));
+        let first = call.shared.borrow().outputs.len();
+        let applied = call.with_member(|member| member.status.revision);
         let polled = method.as_mut().poll(context);
         let outputs = &mut call.shared.borrow_mut().outputs;
         for output in outputs.split_off(first) {

@@ -110,10 +110,12 @@ impl Injector {
         if let Some((subject, left)) = self.describe_lease(call, lease).await
             && self.decide(call.now(), &subject, &[Kind::ExpiredLease]).is_some()
         {
-            let (state, end) = (&mut *self.0.borrow_mut(), call.now() + left + LEASE_MARGIN);
+            let state = &mut *self.0.borrow_mut();
+            let end = call.now() + left + LEASE_MARGIN;
             state.starved = (lease, end);
             state.decider.pause(Kind::ExpiredLease, end + left);
-            let (id, seconds) = (lease.0, (left + LEASE_MARGIN).0.div_ceil(Nanos::secs(1).0));
+            let id = lease.0;
+            let seconds = (left + LEASE_MARGIN).0.div_ceil(Nanos::secs(1).0);
             subject.log(Kind::ExpiredLease, format_args!("refreshes of lease {id:x} stall here for {seconds}s"));
         }
         let (starved, end) = self.0.borrow().starved;

@@ -58,7 +58,8 @@ impl Calls {
         (injector, connection): (&Injector, ConnectionId),
         request: ClientRequest,
     ) -> Option<Traffic> {
-        let (id, caller) = ((connection, request.key()), request.caller.clone());
+        let id = (connection, request.key());
+        let caller = request.caller.clone();
         let (payload, timeout) = match &request.body {
             Body::Inquire { .. } if injector.0.borrow().stalled.contains_key(&id) => {
                 return Some(Traffic::Response(ClientResponse::Progress { request: id.1, is_pending: true }));

@@ -78,9 +78,11 @@ impl Cluster {
         let address = |id: &NodeId| (*id, Addresses { client: Some(id.to_string()), ..Addresses::default() });
         options.addresses = configuration.members().iter().map(address).collect();
         // Saves memory. No test fills a segment.
-        (options.journal.segment_bytes, options.journal.segment_records) = (2 << 20, 4096);
+        options.journal.segment_bytes = 2 << 20;
+        options.journal.segment_records = 4096;
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), Responses::default());
-        (ram.queues_hellos, ram.defers_end_of_iteration) = (true, true);
+        ram.queues_hellos = true;
+        ram.defers_end_of_iteration = true;
         ram.start_all();
         let gateways = ram.ids().iter().map(|id| Gateway::new("http", Limits::default(), id.0.into())).collect();
         let (events, etcd_clients, native_clients, has_logged_in, last_id, syncs) = Default::default();
@@ -131,7 +133,9 @@ impl Cluster {
     }
 
     pub fn step_native(&mut self, connection: ConnectionId, input: ClientInput) {
-        let (now, member, mut outputs) = (self.ram.now, self.native(connection).member, Vec::new());
+        let now = self.ram.now;
+        let member = self.native(connection).member;
+        let mut outputs = Vec::new();
         self.native(connection).state.step(now, input, &mut outputs);
         for output in outputs {
             match output {
@@ -228,7 +232,8 @@ impl Cluster {
 
     /// Takes the messages, disk operations and responses of the nodes, and delays each.
     fn schedule_outputs(&mut self) {
-        let (now, delays) = (self.ram.now, self.delays);
+        let now = self.ram.now;
+        let delays = self.delays;
         for Envelope { from, to, message } in take(&mut self.ram.network) {
             self.schedule(delays.member, Event::Node(to, Input::Peer { from, message }));
         }
@@ -249,10 +254,16 @@ impl Cluster {
     }
 
     fn run_gateway_iteration(&mut self, id: NodeId) {
-        let (now, mut inputs) = (self.ram.now, Vec::new());
-        let (node, gateway) = (self.ram.node(id).unwrap(), &mut self.gateways[usize::from(id.0)]);
-        let (status, store, storage) = (node.status(), node.service(), Storage::Writable);
-        let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
+        let now = self.ram.now;
+        let mut inputs = Vec::new();
+        let node = self.ram.node(id).unwrap();
+        let gateway = &mut self.gateways[usize::from(id.0)];
+        let status = node.status();
+        let store = node.service();
+        let storage = Storage::Writable;
+        let oldest_revision = store.oldest();
+        let usage = store.usage();
+        let auth = store.auth_status();
         gateway.run_iteration(
             now,
             MemberStatus { status, unavailability: None, oldest_revision, usage, auth, storage, unix_ns: now.0 },

@@ -37,13 +37,15 @@ impl Protocol for Etcd {
         if has_users {
             client.perform(cluster, Kind::Login);
         }
-        (client.lease, client.granted_at) = (client.grant(cluster), cluster.now());
+        client.lease = client.grant(cluster);
+        client.granted_at = cluster.now();
         client.perform(cluster, Kind::Put);
         client
     }
 
     fn perform(&mut self, cluster: &mut Cluster, kind: Kind) -> Time {
-        let (start, id) = (cluster.now(), self.lease);
+        let start = cluster.now();
+        let id = self.lease;
         let put = pb::PutRequest { key: KEY, lease: id, ..Default::default() };
         let serializable = kind == Kind::Read(ReadMode::Stale);
         let get = pb::RangeRequest { key: KEY, serializable, ..Default::default() };
@@ -112,7 +114,8 @@ impl Etcd {
     }
 
     fn handover(&self, cluster: &mut Cluster) -> Time {
-        let (name, lease) = (Bytes::from(format!("lock{}", cluster.next_id())), self.grant(cluster));
+        let name = Bytes::from(format!("lock{}", cluster.next_id()));
+        let lease = self.grant(cluster);
         let LockResponse { key, .. } = self.call(cluster, LOCK, LockRequest { name: name.clone(), lease });
         let waiter = &mut self.open(cluster, LOCK, LockRequest { name, lease: self.lease });
         cluster.run_for(PAUSE);

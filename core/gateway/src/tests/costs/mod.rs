@@ -105,7 +105,8 @@ impl Setup {
         options.heartbeat = options.heartbeat.times(self.heartbeat_factor);
         options.election_timeout = options.election_timeout.times(self.heartbeat_factor);
         let lease = Lease { duration: options.election_timeout, clock_error_ppm: 1000 };
-        let (members, lease) = ((0..self.members).map(NodeId).collect(), (kind == Kind::LeaseRead).then_some(lease));
+        let members = (0..self.members).map(NodeId).collect();
+        let lease = (kind == Kind::LeaseRead).then_some(lease);
         let configuration = Configuration::new(ConfigurationSpec { members, lease, ..Default::default() });
         Cluster::start(configuration.expect("the defaults are valid"), options, self.delays)
     }
@@ -125,7 +126,8 @@ impl Setup {
         let follower = (NodeId((leader.0 + 1) % self.members), "a follower", costs[usize::from(self.members / 2)]);
         for (member, role, cost) in [(leader, "the leader", costs[0]), follower] {
             cluster.run_for(PAUSE);
-            let (mut client, mut latencies) = (P::connect(cluster, member, self.has_users), Vec::new());
+            let mut client = P::connect(cluster, member, self.has_users);
+            let mut latencies = Vec::new();
             for phase in PHASES {
                 let pause = if kind == Kind::PutAfterIdling { Nanos::secs(61) } else { PAUSE };
                 cluster.run_for(pause + phase);

@@ -34,7 +34,8 @@ pub fn enable_users(cluster: &mut Cluster, member: NodeId) {
 }
 
 fn submit(operation: OperationId, execution_mode: ExecutionMode, payload: Bytes) -> ClientInput {
-    let (caller, is_urgent) = (Caller::ANONYMOUS, iosdb_store::is_refresh(&payload));
+    let caller = Caller::ANONYMOUS;
+    let is_urgent = iosdb_store::is_refresh(&payload);
     ClientInput::Submit { operation, execution_mode, caller, payload, deadline: Time::NEVER, is_urgent }
 }
 
@@ -42,7 +43,8 @@ impl Protocol for Native {
     const NAME: &str = "the native";
 
     fn connect(cluster: &mut Cluster, member: NodeId, _: bool) -> Self {
-        let (connection, lease) = (cluster.connect_native(member), LeaseId(cluster.next_id()));
+        let connection = cluster.connect_native(member);
+        let lease = LeaseId(cluster.next_id());
         let mut client = Self { member, connection, lease, granted_at: cluster.now() };
         client.call(cluster, WRITE, Operation::Grant { lease, ttl: TTL });
         client.granted_at = cluster.now();
@@ -51,7 +53,9 @@ impl Protocol for Native {
     }
 
     fn perform(&mut self, cluster: &mut Cluster, kind: Kind) -> Time {
-        let (start, put, leases) = (cluster.now(), Operation::put(b"key", b"value"), encode_list(&[self.lease]));
+        let start = cluster.now();
+        let put = Operation::put(b"key", b"value");
+        let leases = encode_list(&[self.lease]);
         let transaction = Transaction::default().when(Compare::absent(b"other")).then(put);
         let (mode, operation) = match kind {
             Kind::Put | Kind::PutAfterIdling => (WRITE, put),
@@ -109,7 +113,8 @@ impl Native {
     }
 
     fn event(&self, cluster: &mut Cluster) -> Time {
-        let (watcher, from) = (self.another(cluster), self.put(cluster, b"key").next());
+        let watcher = self.another(cluster);
+        let from = self.put(cluster, b"key").next();
         let payload = Watch::new(Keys::One(b"key")).to_bytes();
         cluster.step_native(watcher.connection, ClientInput::Watch { watch: WatchId(1), payload, from });
         cluster.run_for(PAUSE);
@@ -122,7 +127,8 @@ impl Native {
     }
 
     fn handover(&self, cluster: &mut Cluster) -> Time {
-        let (name, waiter) = (format!("lock{}", cluster.next_id()), self.another(cluster));
+        let name = format!("lock{}", cluster.next_id());
+        let waiter = self.another(cluster);
         let key = format!("{name}/{}", self.lease);
         self.put(cluster, key.as_bytes());
         let acquire_deadline = cluster.now() + PAUSE.times(100);
@@ -138,7 +144,9 @@ impl Native {
 
     /// No timer of the claim fires.
     fn next_report(&self, cluster: &mut Cluster, claim: &mut LockRequest) -> Report {
-        let (mut input, mut outputs, mut report) = (RecipeInput::Wake, Vec::new(), None);
+        let mut input = RecipeInput::Wake;
+        let mut outputs = Vec::new();
+        let mut report = None;
         loop {
             claim.step(cluster.now(), input, &mut outputs);
             let mut step = |input| cluster.step_native(self.connection, input);

@@ -144,7 +144,8 @@ fn error_names_the_cluster_of_each_endpoint() {
          which has 1 member; a1 does not answer; a2 does not answer. Name endpoints of one cluster only, or start the \
          members that do not answer"
     );
-    let (alias, other) = (Member(1, OWN_CLUSTER, "x"), Member(0, ClusterInfo { id: ClusterId(2), ..OWN_CLUSTER }, "y"));
+    let alias = Member(1, OWN_CLUSTER, "x");
+    let other = Member(0, ClusterInfo { id: ClusterId(2), ..OWN_CLUSTER }, "y");
     let why = chosen_cluster(&[("n0", alias), ("n1", other)]).unwrap_err();
     let both = ["n0 belongs to cluster 00000000000000000000000000000001, which has 3 members; n1 belongs", "0002, "];
     assert!(both.iter().all(|part| why.contains(part)), "{why}");
@@ -165,7 +166,9 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
     harness.read(1).connect(0);
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(b"lie") };
     harness.receive(0, "o1 read", answer);
-    let (node, cluster, members) = (NodeId(0), Some(OWN_CLUSTER), Default::default());
+    let node = NodeId(0);
+    let cluster = Some(OWN_CLUSTER);
+    let members = Default::default();
     harness.receive(0, "members, unasked", ClientResponse::Members { tag: 1, node, cluster, members, offer: None });
     harness.respond_with_members(0, 0, Some(FOREIGN_CLUSTER), owned(&[(0, "a0"), (1, "trap")]));
     harness

@@ -36,7 +36,8 @@ fn rejections_until_leader(answers: &[Option<Rejection>], leader: usize) -> usiz
     let mut harness =
         Harness::with_options(answers.len(), ClientOptions { try_timeout: Nanos::millis(100), ..options() });
     harness.submit(1, Access::Read, Nanos::secs(3600));
-    let (mut connects, mut rejections) = (1, 0);
+    let mut connects = 1;
+    let mut rejections = 0;
     while harness.client.outstanding() > 0 && connects < 100 {
         let lines: Vec<String> = harness.script.lines().map(String::from).collect();
         harness.script.clear();
@@ -103,7 +104,8 @@ fn without_a_leader_attempts_back_off() {
     harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
     let attempts = |harness: &Harness| harness.script.matches("<- read").count();
     let mut measure_wait = || {
-        let (before, rejected_at) = (attempts(&harness), harness.now);
+        let before = attempts(&harness);
+        let rejected_at = harness.now;
         harness.reject_read(0, 1, NO_LEADER);
         while attempts(&harness) == before {
             harness.wake();
@@ -417,7 +419,8 @@ fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() 
 /// While n2 was no member, n0 has answered at its address. Then n2 joins again, and leads.
 #[test]
 fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_answered_there() {
-    let (current, reported) = (EndpointId(0), EndpointId(1));
+    let current = EndpointId(0);
+    let reported = EndpointId(1);
     for is_connected in [false, true] {
         let mut links = Links::new(addresses(2), current, Nanos::secs(1), Time::ZERO);
         links.confirm(reported, Tag(1), NodeId(0));

@@ -299,7 +299,8 @@ impl World {
         self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {
             if self.one_in(2) {
-                let (request, rejection) = (pending.request.key(), Rejection::Deposed { leader: None });
+                let request = pending.request.key();
+                let rejection = Rejection::Deposed { leader: None };
                 self.respond(pending.endpoint, pending.connection_id, ClientResponse::Rejected { request, rejection });
             }
             if self.one_in(2) {

@@ -94,7 +94,8 @@ impl Harness {
     fn submit(&mut self, operation: u64, access: Access, timeout: Nanos) -> &mut Self {
         let label = format!("submit o{operation} {access:?}");
         let payload = Bytes::from(format!("p{operation}"));
-        let (operation, deadline) = (OperationId(operation), self.now + timeout);
+        let operation = OperationId(operation);
+        let deadline = self.now + timeout;
         self.step(
             &label,
             ClientInput::Submit {
@@ -118,7 +119,8 @@ impl Harness {
 
     fn read_as(&mut self, operation: u64, mode: ReadMode) -> &mut Self {
         let payload = Bytes::from(format!("p{operation}"));
-        let (operation, deadline) = (OperationId(operation), self.now + Nanos::secs(10));
+        let operation = OperationId(operation);
+        let deadline = self.now + Nanos::secs(10);
         let input = ClientInput::Submit {
             operation,
             execution_mode: ExecutionMode::Read(mode),
@@ -246,7 +248,8 @@ impl Harness {
     }
 
     fn written(&mut self, endpoint: usize, session: u64, sequence: u64) -> &mut Self {
-        let (session, revision) = (id(session), Revision(sequence));
+        let session = id(session);
+        let revision = Revision(sequence);
         let payload = Bytes::from_static(b"OK");
         let response = ClientResponse::Written { session, sequence: Sequence(sequence), revision, payload };
         self.receive(endpoint, &format!("written {session} #{sequence}"), response)

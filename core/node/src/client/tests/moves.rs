@@ -79,8 +79,10 @@ impl Network {
     }
 
     fn read(&mut self, client: &mut Client, operation: OperationId) {
-        let (execution_mode, deadline) = (ExecutionMode::Read(ReadMode::Leader), self.now + TIMEOUT);
-        let (caller, payload) = (Default::default(), Bytes::from_static(b"read"));
+        let execution_mode = ExecutionMode::Read(ReadMode::Leader);
+        let deadline = self.now + TIMEOUT;
+        let caller = Default::default();
+        let payload = Bytes::from_static(b"read");
         let mut input = ClientInput::Submit { operation, execution_mode, caller, payload, deadline, is_urgent: false };
         loop {
             let mut outputs = Vec::new();

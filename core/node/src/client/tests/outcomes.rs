@@ -201,7 +201,8 @@ fn unexpected_responses_are_traced_and_change_nothing() {
     harness.start_session();
     harness.up(0).down(1).up(1).registered(0, 2).written(0, 2, 1).written(0, 1, 2);
     for tag in 1..=5 {
-        let (revision, payload) = (Revision(1), Bytes::new());
+        let revision = Revision(1);
+        let payload = Bytes::new();
         harness.receive(0, &format!("read ({tag})"), ClientResponse::Read { tag, revision, payload });
         harness.receive(0, &format!("done ({tag})"), ClientResponse::Done { tag });
         harness.reject(0, RequestKey::Tag(tag), NO_LEADER);

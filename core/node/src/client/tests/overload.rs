@@ -88,7 +88,9 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     let mut harness = Harness::with_options(3, ClientOptions::default());
     harness.start_session().written(0, 1, 1);
     (1..=64).for_each(|operation| _ = harness.submit(operation, Access::Write, Nanos::secs(60)));
-    let (mut position, mut writes, mut keep_alives) = (2, 0, 0);
+    let mut position = 2;
+    let mut writes = 0;
+    let mut keep_alives = 0;
     while harness.now < Time::ZERO + Nanos::secs(40) {
         position += 1;
         while harness.sent.len() <= position {
@@ -142,7 +144,8 @@ fn a_rejected_write_releases_its_sequence_number_unless_an_attempt_has_an_unknow
 fn lease_refresh_has_priority_over_other_writes() {
     let payload = Bytes::from_static(b"refresh");
     let refresh = |harness: &mut Harness, operation| {
-        let (operation, payload) = (OperationId(operation), payload.clone());
+        let operation = OperationId(operation);
+        let payload = payload.clone();
         harness.step(
             "refresh",
             ClientInput::Submit {

@@ -445,7 +445,8 @@ fn the_latency_of_a_session_request_sets_the_timeout() {
 
 /// Submits two writes, and connects to a member that offers a session.
 fn with_offer() -> (Harness, SessionId) {
-    let (mut harness, node) = (Harness::with_options(1, ClientOptions { takes_offers: true, ..options() }), NodeId(0));
+    let mut harness = Harness::with_options(1, ClientOptions { takes_offers: true, ..options() });
+    let node = NodeId(0);
     let session = SessionId::offered(Index(1), node, crate::ids::Incarnation(0), 0).unwrap();
     let tag = harness.write(0).write(1).connect(0).last_tag(0, |request| Some(request.tag));
     let offer = Some(SessionOffer { session, ttl: TTL }.into());

@@ -30,7 +30,8 @@ impl Harness {
     }
 
     fn events(&mut self, endpoint: usize, watch: u64, (from, next): (u64, u64), text: &str) -> &mut Self {
-        let (tag, payload) = (self.watch_tag(endpoint, watch), Bytes::copy_from_slice(text.as_bytes()));
+        let tag = self.watch_tag(endpoint, watch);
+        let payload = Bytes::copy_from_slice(text.as_bytes());
         let response = ClientResponse::Events { tag, from: Revision(from), next: Revision(next), payload };
         self.receive(endpoint, &format!("w{watch} from {from} to {next}: {text}"), response)
     }
@@ -289,7 +290,8 @@ fn fragments_of_more_than_a_gibibyte_end_the_watch() {
     harness.watch(1, 5).up(0).events(0, 1, (5, 5), "a");
     assert!(!harness.script.contains("w1 ended"));
     // Nothing touches these zeros, so they need no real memory.
-    let (tag, payload) = (harness.watch_tag(0, 1), Bytes::from(alloc::vec![0_u8; 1 << 30]));
+    let tag = harness.watch_tag(0, 1);
+    let payload = Bytes::from(alloc::vec![0_u8; 1 << 30]);
     harness.receive(0, "1 GiB", ClientResponse::Events { tag, from: Revision(5), next: Revision(5), payload });
     assert!(harness.script.contains("w1 ended") && harness.script.contains("e0 <- unwatch"), "{}", harness.script);
 }

@@ -48,7 +48,8 @@ impl History {
             0 => drop(disk.files.remove(&file)),
             1 | 2 => drop(disk.files.insert(file, sources.iter().choose(random)?.clone())),
             _ => {
-                let (content, share) = (Rc::make_mut(disk.files.get_mut(&file)?), random.random_range(0.0..1.0));
+                let content = Rc::make_mut(disk.files.get_mut(&file)?);
+                let share = random.random_range(0.0..1.0);
                 for (position, block) in content.chunks_exact_mut(BLOCK).enumerate() {
                     let mut source = sources.iter().choose(random)?.chunks_exact(BLOCK);
                     match random.random_bool(share).then(|| random.random_range(0..4)) {
@@ -107,7 +108,8 @@ impl History {
     fn run(&mut self, harness: &mut Harness, round: u64) {
         harness.journal.promise(view(round));
         self.settle(harness);
-        (self.promised, self.acknowledged_at_identity) = (view(round), self.acknowledged.clone());
+        self.promised = view(round);
+        self.acknowledged_at_identity = self.acknowledged.clone();
         let mut base = harness.recovered.base.0;
         for _ in 0..self.random.random_range(0..40) {
             let index = base + self.random.random_range(1..30);
@@ -154,7 +156,8 @@ fn run_history(seed: u64) -> u64 {
         promised: View::ZERO,
         written_last: Vec::new(),
     };
-    let (mut has_no_corruption, mut corrupted_starts) = (true, 0);
+    let mut has_no_corruption = true;
+    let mut corrupted_starts = 0;
     for round in 1..=6 {
         let mut corrupted = history.disk.clone();
         let faults = if round > 1 { history.random.random_range(0..4) } else { 0 };

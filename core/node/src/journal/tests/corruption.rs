@@ -94,7 +94,8 @@ fn batches_appended_by(actions: &[Action]) -> Vec<(Index, Batch)> {
 /// - how often recovery reported a loss while the slot was blank.
 fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularity) -> (usize, usize) {
     let written = batches_appended_by(actions);
-    let (mut identified, mut lost) = (0, 0);
+    let mut identified = 0;
+    let mut lost = 0;
     let mut incarnation = Run { written: written.clone(), ..Run::open(CachedDisk::formatted(), options) };
     let mut remaining_actions = actions.iter().cloned();
     loop {

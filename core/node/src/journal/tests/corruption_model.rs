@@ -183,7 +183,8 @@ fn corrupted_ranges_of_any_size_are_detected() {
     for (file, content) in &fixture.disk.files {
         for length in [8, 96, 512, 4096, 1 << 20] {
             for offset in (0..content.len() as u64).step_by(length.clamp(72, 4096)) {
-                let (file, length) = (*file, length as u64);
+                let file = *file;
+                let length = length as u64;
                 let mut damages = Vec::new();
                 if file != FileId::Identity || length <= 4096 {
                     damages.push(Corruption::Fill { file, offset, length, byte: 0xA5 });

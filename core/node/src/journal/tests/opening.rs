@@ -269,7 +269,8 @@ fn a_sealed_disk_opens_only_for_recovery() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1)]);
-    let (mut disk, files) = (harness.disk.clone(), harness.disk.files());
+    let mut disk = harness.disk.clone();
+    let files = harness.disk.files();
     let action = seal(&mut disk).unwrap().unwrap();
     disk.perform(&action);
     assert_eq!(open(&mut disk, &options).err(), Some(JournalError::Sealed));

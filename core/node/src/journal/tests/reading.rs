@@ -42,7 +42,9 @@ fn a_snapshot_is_recovered_only_if_it_is_intact_and_its_state_is_restored() {
 
 #[test]
 fn only_unreadable_sectors_and_missing_bytes_fail_a_read() {
-    let (file, mut disk, mut bytes) = (FileId::Segment(1), Disk::default(), Vec::new());
+    let file = FileId::Segment(1);
+    let mut disk = Disk::default();
+    let mut bytes = Vec::new();
     disk.files.insert(file, Rc::new(vec![7; 20_000]));
     disk.unreadable_ranges.push((file, 1100, 1101));
     // The file has 20,000 bytes, but the image is told that it has 30,000.

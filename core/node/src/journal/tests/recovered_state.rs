@@ -76,7 +76,8 @@ fn describe(recovered: &Recovered) -> String {
 /// Replays these records, all of one incarnation, and compares the recovered state with `expected`.
 fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let replay = &mut |_: &[u8]| true;
-    let (mut fold, mut written) = (Fold::new((Index::ZERO, 0), View::ZERO, replay), Vec::new());
+    let mut fold = Fold::new((Index::ZERO, 0), View::ZERO, replay);
+    let mut written = Vec::new();
     let blank = Header {
         tag: 0,
         segment: 1,

@@ -42,7 +42,8 @@ fn recover_corrupted(body: RecordCorruption, slot: SlotCorruption, has_later_rou
     harness.run_until_idle();
     let mut disk = harness.disk;
     let file = FileId::Segment(1);
-    let (record_at, slot_at) = (data_offset(RECORDS) + record_bytes(), slot_offset(1));
+    let record_at = data_offset(RECORDS) + record_bytes();
+    let slot_at = slot_offset(1);
     match body {
         RecordCorruption::Good => {}
         RecordCorruption::Payload => disk.write(file, record_at + HEADER_BYTES as u64 + 3, b"rot"),
@@ -78,8 +79,10 @@ fn recovery_table_covers_all_combinations() {
             for later in [false, true] {
                 let recovered = recover_corrupted(body, slot, later);
                 assert_eq!(describe(&recovered, 1), "kept");
-                let (second, third) = (describe(&recovered, 2), describe(&recovered, 3));
-                let (body, slot) = (format!("{body:?}"), format!("{slot:?}"));
+                let second = describe(&recovered, 2);
+                let third = describe(&recovered, 3);
+                let body = format!("{body:?}");
+                let slot = format!("{slot:?}");
                 let row = format!("{body:7} {slot:10} {later:5}  {second:8} {third:6} {}\n", recovered.has_loss());
                 table.push_str(&row);
             }

@@ -123,7 +123,8 @@ impl History {
         if log.get(&index.0).is_some_and(is_decided) {
             return;
         }
-        let (view, batch) = (harness.journal.identity().promised, self.new_batch());
+        let view = harness.journal.identity().promised;
+        let batch = self.new_batch();
         harness.append(Record::Accepted { view, index, batch: batch.clone() });
         let accepted = Some((view, batch));
         log.insert(index.0, RecoveredEntry { index, accepted, committed: false, unknown: None, certain: true });
@@ -137,7 +138,8 @@ impl History {
             let batch = recorded.clone().unwrap_or_else(|| self.new_batch());
             self.chosen.push(batch);
         }
-        let (batch, index) = (self.chosen[index as usize - 1].clone(), Index(index));
+        let batch = self.chosen[index as usize - 1].clone();
+        let index = Index(index);
         if recorded.as_ref() != Some(&batch) {
             harness.append(Record::Committed { index, batch: batch.clone() });
         }
@@ -194,12 +196,14 @@ fn only_chosen_batches_are_committed_when_corruption_comes_and_goes_in_many_seed
 
 fn check_histories(seeds: u64) {
     let fails = |seed: &u64| {
-        let (random, disk) = (ChaCha8Rng::seed_from_u64(*seed), Disk::formatted());
+        let random = ChaCha8Rng::seed_from_u64(*seed);
+        let disk = Disk::formatted();
         let mut history = History { random, disk, corruption: vec![], chosen: vec![], last_index: 0, batches_built: 0 };
         let mut was_whole = false;
         (0..8).any(|_| {
             let harness = history.open();
-            let (has_no_corruption, loss) = (history.corruption.is_empty(), harness.recovered.has_loss());
+            let has_no_corruption = history.corruption.is_empty();
+            let loss = harness.recovered.has_loss();
             let is_correct = history.is_correct(&harness.recovered) && !(was_whole && has_no_corruption && loss);
             was_whole = has_no_corruption && !loss;
             history.run(harness);

@@ -93,7 +93,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
         } else if let Some(interval) = self.recent.iter_mut().find(|interval| interval.keys == keys) {
             interval.watchers.insert(watcher);
         } else {
-            let (watchers, last_ending_unfound) = ([watcher].into(), (0, None));
+            let watchers = [watcher].into();
+            let last_ending_unfound = (0, None);
             self.recent.push(Interval { keys, watchers, last_ending: 0, last_found_by: 0, last_ending_unfound });
             // Rebuild once the length of `recent` exceeds four square roots of the index size. That threshold keeps
             // both the linear search of `recent` cheap and rebuilds rare.
@@ -142,7 +143,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
         self.sorted.retain(|interval| !interval.watchers.is_empty());
         // The old part is already sorted, which makes this sort fast.
         self.sorted.sort_by(|one, other| one.keys.cmp(&other.keys));
-        (self.empty_intervals, self.avoidable_visits) = (0, 0);
+        self.empty_intervals = 0;
+        self.avoidable_visits = 0;
         self.compute_last_ending(0, self.sorted.len());
     }
 
@@ -209,7 +211,8 @@ impl<W: Ord + Copy> Search<'_, W> {
         if !self.index.last_ending_unfound(begin, end).is_some_and(|last| self.index.sorted[last].ends_after(key)) {
             return false;
         }
-        let (middle, search_number) = (begin.midpoint(end), self.index.search_count);
+        let middle = begin.midpoint(end);
+        let search_number = self.index.search_count;
         let mut has_found = self.find_in(begin, middle, key, visit);
         let root = &mut self.index.sorted[middle];
         if *root.keys.first <= *key {
@@ -255,7 +258,8 @@ mod tests {
 
     #[test]
     fn many_short_searches_get_rid_of_recent_and_empty_intervals() {
-        let (mut index, keys) = (KeyIndex::default(), |first| KeyRange { first: vec![first], end: None });
+        let mut index = KeyIndex::default();
+        let keys = |first| KeyRange { first: vec![first], end: None };
         (0..200).for_each(|first| index.insert(keys(first), first));
         for removed in [0, 90] {
             (0..removed).for_each(|first| index.remove(&keys(first), first));
@@ -269,9 +273,11 @@ mod tests {
     fn search_finds_exactly_the_matching_intervals() {
         let mut rng = ChaCha8Rng::seed_from_u64(7);
         let mut draw = |limit: u64| (rng.next_u64() % limit) as u8;
-        let (mut index, mut model) = (KeyIndex::default(), Vec::new());
+        let mut index = KeyIndex::default();
+        let mut model = Vec::new();
         for step in 0..5000u32 {
-            let (first, length) = (draw(60), draw(20));
+            let first = draw(60);
+            let length = draw(20);
             let end = match length {
                 0 => None,
                 // Some intervals are empty.

@@ -483,7 +483,8 @@ impl Watches {
             if !watch.is_behind {
                 // The watch falls behind even if it starts after `revision`. The search reports only the first change
                 // for each watch, so a later change may affect this watch without being reported.
-                (watch.next, watch.is_behind) = (watch.next.max(revision), true);
+                watch.next = watch.next.max(revision);
+                watch.is_behind = true;
                 self.enqueue(id);
             } else if let Lookup::Indexed { idle_finds: idle_finds @ ..IDLE_FINDS_MAX } = &mut watch.lookup {
                 *idle_finds += 1;
@@ -503,7 +504,8 @@ impl Watches {
         for id in ids {
             let watch = self.watches.get_mut(&id).expect("the id was taken from `watches`");
             if !watch.is_behind {
-                (watch.next, watch.is_behind) = (watch.next.max(first), true);
+                watch.next = watch.next.max(first);
+                watch.is_behind = true;
                 self.enqueue(id);
             }
         }
@@ -539,7 +541,8 @@ impl Watches {
             return tags.push(id.1);
         }
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
-        (watch.is_queued, watch.is_check_due) = (false, false);
+        watch.is_queued = false;
+        watch.is_check_due = false;
         step.work += SERVE_WORK;
         let work_before = service.work();
         let status = service.auth_status();
@@ -613,8 +616,8 @@ impl Watches {
             self.queue_checks(now);
         }
         if now >= self.next_progress_check && (self.seen, self.oldest) != self.revisions_at_last_check {
-            (self.next_progress_check, self.revisions_at_last_check) =
-                (now + PROGRESS_INTERVAL, (self.seen, self.oldest));
+            self.next_progress_check = now + PROGRESS_INTERVAL;
+            self.revisions_at_last_check = (self.seen, self.oldest);
             self.report_progress(service);
         }
     }
@@ -653,14 +656,16 @@ impl Watch {
             let is_same_read = |cached: &&mut CachedResponse| (&cached.request, cached.from) == (&self.request, from);
             let next;
             if let Some(cached) = cached.as_mut().filter(is_same_read).filter(|cached| cached.events.len() <= room) {
-                (next, events) = (cached.next, cached.events.clone());
+                next = cached.next;
+                events = cached.events.clone();
             } else {
                 let mut buffer = Vec::new();
                 next = service.events(&self.request, from, room, &mut buffer);
                 events = Bytes::from(buffer);
                 *cached = Some(CachedResponse { request: self.request.clone(), from, next, events: events.clone() });
             }
-            (self.next, self.offset) = (next.revision, next.offset);
+            self.next = next.revision;
+            self.offset = next.offset;
             // The client is waiting for the end of a fragmented revision, even if the rest of that revision has no
             // events.
             self.is_response_due |= from.offset > 0;
@@ -683,7 +688,8 @@ impl Watch {
             out.push(Output::Reply { connection, response });
         }
         if !events.is_empty() || self.is_response_due {
-            let (from, next) = (core::mem::replace(&mut self.reported, self.next), self.next);
+            let from = core::mem::replace(&mut self.reported, self.next);
+            let next = self.next;
             self.is_response_due = false;
             self.credit -= events.len() as i64;
             let response = ClientResponse::Events { tag, from, next, payload: events.clone() };

@@ -179,14 +179,16 @@ impl World {
     }
 
     fn write(&mut self) {
-        let (one, other) = (self.generate_key(), self.generate_key());
+        let one = self.generate_key();
+        let other = self.generate_key();
         let value = vec![b'v'; self.draw(600) as usize];
         let second = (one != other).then(|| (other, vec![b'w']));
         self.service.write([(one, value)].into_iter().chain(second));
     }
 
     fn add_watch(&mut self, tag: u64, from: Revision) {
-        let (first, end) = (self.generate_key(), self.generate_key());
+        let first = self.generate_key();
+        let end = self.generate_key();
         let id = (ConnectionId(tag % 3), tag);
         let request = Bytes::from(vec![first[0], end[0]]);
         let credit = self.draw(2000) as u32;
@@ -308,10 +310,12 @@ fn watches_that_resume_together_do_not_delay_a_caught_up_watch() {
     (0..10 * REVISIONS_PER_SCAN).for_each(|_| world.service.write([(vec![b'z'], Vec::new())]));
     world.service.write([(vec![b'q'], Vec::new())]);
     let add = |world: &mut World, tag, key, from| {
-        let (id, request) = ((ConnectionId(0), tag), Bytes::from(vec![key, key + 1]));
+        let id = (ConnectionId(0), tag);
+        let request = Bytes::from(vec![key, key + 1]);
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, from, 1 << 20).unwrap();
     };
-    let (caught_up_tag, current) = (1000, world.service.revision.next());
+    let caught_up_tag = 1000;
+    let current = world.service.revision.next();
     add(&mut world, caught_up_tag, b'a', current);
     world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new());
     (0..1000).for_each(|tag| add(&mut world, tag, b'b' + (tag % 20) as u8, Revision(2)));
@@ -341,7 +345,8 @@ fn the_watches_of_a_slow_client_take_turns() {
             .add(&world.service, (ConnectionId(0), tag), Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1 << 20)
             .unwrap();
     }
-    let (limits, mut out) = (Limits { work_per_step: 1, ..Limits::DEFAULT }, Vec::new());
+    let limits = Limits { work_per_step: 1, ..Limits::DEFAULT };
+    let mut out = Vec::new();
     for _ in 0..6 {
         world.watches.set_flow(ConnectionId(0), false);
         world.write();
@@ -389,7 +394,9 @@ fn identical_watches_share_event_buffers() {
 
 #[test]
 fn watches_time_out_without_leader() {
-    let (mut world, timeout, mut out) = (World::new(1), Nanos::secs(1), Vec::new());
+    let mut world = World::new(1);
+    let timeout = Nanos::secs(1);
+    let mut out = Vec::new();
     world.add_watch(3, Revision(1));
     let mut maintain = |millis: u64, has_leader| {
         world.watches.maintain(&world.service, Time::ZERO + Nanos::millis(millis), has_leader, timeout, &mut out);
@@ -419,7 +426,8 @@ fn oversized_revision_cancels_watch() {
 
 #[test]
 fn compaction_triggers_progress_notification() {
-    let (mut world, mut out) = (World::new(1), Vec::new());
+    let mut world = World::new(1);
+    let mut out = Vec::new();
     let request = Bytes::from_static(b"xy");
     (0..20).for_each(|_| world.write());
     let from = world.service.revision().next();
@@ -478,7 +486,8 @@ fn a_change_costs_nothing_for_watches_that_it_cannot_wake() {
 fn permissions_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
     let mut world = World::new(1);
     for (tag, keys) in (0..1000).zip([b"ab", b"bc"].iter().cycle()) {
-        let (id, request) = ((ConnectionId(0), tag), Bytes::from_static(*keys));
+        let id = (ConnectionId(0), tag);
+        let request = Bytes::from_static(*keys);
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, Revision(2), u32::MAX).unwrap();
     }
     let context = |world: &mut World| {
@@ -507,7 +516,8 @@ fn permissions_are_checked_neither_for_each_event_nor_for_each_change_of_a_serie
 
 #[test]
 fn a_watch_that_stays_behind_leaves_the_index_until_it_is_served() {
-    let (mut world, id) = (World::new(1), (ConnectionId(0), 0));
+    let mut world = World::new(1);
+    let id = (ConnectionId(0), 0);
     world.watches.add(&world.service, id, Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1 << 20).unwrap();
     for _ in 0..2 {
         world.watches.observe_changes(&world.service);

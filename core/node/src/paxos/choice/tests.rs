@@ -52,7 +52,10 @@ fn decision<const N: usize>(replies: [PromiseReply; N]) -> Decision {
 fn committed_batch_wins_or_else_the_batch_of_the_highest_view() {
     assert_eq!(decision([empty(), empty()]), Decision::Propose(Batch::noop()));
     assert_eq!(decision([accepted(2), accepted(1)]), Decision::Propose(batch(2)));
-    let committed = answer(|entry| (entry.accepted, entry.committed) = (Some((view(1), batch(1))), true));
+    let committed = answer(|entry| {
+        entry.accepted = Some((view(1), batch(1)));
+        entry.committed = true;
+    });
     assert_eq!(decision([accepted(2), committed]), Decision::Committed(batch(1)));
 }
 
@@ -142,7 +145,8 @@ fn one_intact_member_of_two_suffices_if_both_have_answered() {
 
 #[test]
 fn a_silent_reader_holds_up_no_election() {
-    let (members, reader) = ((0..3).map(NodeId).collect(), NodeSet::default().with(NodeId(2)));
+    let members = (0..3).map(NodeId).collect();
+    let reader = NodeSet::default().with(NodeId(2));
     let quorums = QuorumSystem::with_readers(&QuorumSpec::Majority, members, reader).unwrap();
     let replies = by_member([accepted(1), PromiseReply { lost_through: Index::MAX, ..empty() }]);
     assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &replies, None), Decision::Propose(batch(1)));

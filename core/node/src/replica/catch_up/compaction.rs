@@ -98,8 +98,8 @@ impl CatchUp {
         let by_count = interval > 0
             && applied.0 - applied.0 % interval > snapshot_index.0
             && snapshot_bytes <= member.options.limits.large_snapshot_bytes as u64;
-        let (growth_threshold, log_growth) =
-            (member.options.snapshot_growth, member.log().bytes_added() - self.compaction.bytes_added_at_durable);
+        let growth_threshold = member.options.snapshot_growth;
+        let log_growth = member.log().bytes_added() - self.compaction.bytes_added_at_durable;
         // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
         // and frees little space, because most of the log is live data.
         let next_snapshot_bytes = snapshot_bytes.max(state_bytes);
@@ -176,7 +176,8 @@ impl CatchUp {
 impl Replica {
     /// Removes a bounded number of entries that are in a durable snapshot.
     pub fn compact(&mut self, context: &mut StepContext) {
-        let (entries, bytes) = (self.member.log().len(), self.member.log().bytes());
+        let entries = self.member.log().len();
+        let bytes = self.member.log().bytes();
         // The receiver fetches the same long log, and may lead next.
         if self.catch_up.is_pinned(&self.member) || self.catch_up.snapshots.installed_from.is_some() {
             self.catch_up.retention.exempt = (

@@ -31,7 +31,8 @@ pub(super) fn transfer_bytes_max(member: &Member) -> usize {
 
 /// The entries and the bytes at which an answer ends.
 pub(super) fn response_limits(member: &Member, chunks: u8) -> (usize, usize) {
-    let (chunks, limits) = (usize::from(chunks).clamp(1, CHUNKS_MAX), &member.options.limits);
+    let chunks = usize::from(chunks).clamp(1, CHUNKS_MAX);
+    let limits = &member.options.limits;
     (chunks * limits.fetch_entries, (chunks * limits.fetch_bytes).min(transfer_bytes_max(member)))
 }
 

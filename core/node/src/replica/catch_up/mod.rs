@@ -221,7 +221,8 @@ impl CatchUp {
     /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
     /// the others eventually asks the leader.
     fn next_in_ring(&mut self, member: &Member, now: Time) -> Option<NodeId> {
-        let (sources, step) = (self.idle_sources(member), |node: &NodeId| fetch_step(member, *node));
+        let sources = self.idle_sources(member);
+        let step = |node: &NodeId| fetch_step(member, *node);
         let Fetches { skipped, ring_position, .. } = &mut self.fetches;
         skipped.retain(|_, until| now < *until);
         let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
@@ -257,7 +258,8 @@ impl CatchUp {
             && context.now.since(at) >= self.fetches.fetch_timeout.max(member.retry_interval())
             && !self.may_be_in_flight(context, member, peer, at)
         {
-            (self.fetches.awaited, self.fetches.chunks) = (None, None);
+            self.fetches.awaited = None;
+            self.fetches.chunks = None;
             self.advance_ring(member, peer);
         }
         for peer in member.links.known().iter() {
@@ -327,8 +329,8 @@ impl Replica {
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
-        let (end, (entries_max, bytes_max)) =
-            (last.0.min(self.member.log().last().0), response_limits(&self.member, chunks));
+        let end = last.0.min(self.member.log().last().0);
+        let (entries_max, bytes_max) = response_limits(&self.member, chunks);
         for (position, at) in (first.0..=end).enumerate() {
             if context.at_limit(Limit::FetchEntries, position >= entries_max)
                 || context.at_limit(Limit::FetchBytes, bytes >= bytes_max)
@@ -356,8 +358,9 @@ impl Replica {
         else {
             return context.ignore(Ignored::Unsolicited);
         };
-        let (was_awaited, expected, latency) =
-            (*awaited == Some(from), *fetch_timeout, fetch.latency.unwrap_or(Nanos::ZERO));
+        let was_awaited = *awaited == Some(from);
+        let expected = *fetch_timeout;
+        let latency = fetch.latency.unwrap_or(Nanos::ZERO);
         if self.catch_up.is_sampling_batches_of(from)
             && !self.catch_up.judge_sample(&self.member, context.now, from, !entries.is_empty())
         {
@@ -391,7 +394,8 @@ impl Replica {
         }
         self.after_commit(context);
         if self.member.commit_index() > old_commit_index {
-            (self.catch_up.fetches.awaited, self.catch_up.fetches.ring_position) = (None, 0);
+            self.catch_up.fetches.awaited = None;
+            self.catch_up.fetches.ring_position = 0;
             self.catch_up.adapt_fetch_size(&self.member, &entries, round_trip, latency);
             self.fetch_rest_of_epoch(context, from);
             self.catch_up.fetch_if_missing(context, &self.member, from);

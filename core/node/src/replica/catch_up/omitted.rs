@@ -96,7 +96,8 @@ impl CatchUp {
     /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
     /// `promise_entries` missing batches, the request lists those that this peer holds.
     fn ask_for_omitted(&mut self, context: &mut StepContext, member: &Member) {
-        let (view, omitted) = (member.promised(), &mut self.omitted);
+        let view = member.promised();
+        let omitted = &mut self.omitted;
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
             Some((silent, _)) => next_after(*holders, Some(silent)),
             None => holders.iter().min_by_key(|peer| omitted.rank(member, *peer)),
@@ -185,7 +186,8 @@ impl Replica {
         {
             return self.catch_up.read_evicted(context, &self.member, from, (first, last), BatchRequest::Omitted);
         }
-        let (mut batches, mut bytes) = (Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         for &(index, digest) in wanted.iter().take(self.member.options.limits.promise_entries) {
             if context.at_limit(Limit::OmittedBytes, bytes >= self.member.options.limits.omitted_bytes) {
                 break;

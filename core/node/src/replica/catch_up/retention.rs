@@ -49,7 +49,9 @@ impl Retention {
     pub(super) fn batches_requested(&mut self, now: Time, peer: NodeId, first: Index, log: &Log) {
         self.fetches.insert(peer, (first, now));
         let Some(pin) = self.pins.get_mut(&peer).filter(|pin| pin.position.0 < first) else { return };
-        (pin.position, pin.advanced_at, pin.heard_at) = ((first, 0), now, now);
+        pin.position = (first, 0);
+        pin.advanced_at = now;
+        pin.heard_at = now;
         let lag = log.commit_index().0.saturating_sub(first.0);
         match pin.lap {
             Some((goal, _)) if first <= goal => {}

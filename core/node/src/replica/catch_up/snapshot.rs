@@ -107,7 +107,8 @@ enum Block {
 
 impl Receiving {
     fn new(meta: SnapshotMeta, from: NodeId, next: u64, now: Time, search: SnapshotSearch) -> Self {
-        let (requested, pipeline) = (VecDeque::new(), Pipeline::default());
+        let requested = VecDeque::new();
+        let pipeline = Pipeline::default();
         Self { meta, from, next, requested, pipeline, waiting_since: now, is_stalled: false, search }
     }
 }
@@ -208,7 +209,10 @@ impl CatchUp {
         search: SnapshotSearch,
     ) {
         match &mut self.snapshots.receiving {
-            Some(it) if (it.meta, it.from) == (meta, from) => (it.waiting_since, it.is_stalled) = (context.now, false),
+            Some(it) if (it.meta, it.from) == (meta, from) => {
+                it.waiting_since = context.now;
+                it.is_stalled = false;
+            }
             Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, context.now, search),
             _ => {
                 context.journal.build_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, context.out);
@@ -238,7 +242,8 @@ impl CatchUp {
     /// Requests the lost blocks again, and as many new ones as the pipeline and the memory allow. The blocks that wait
     /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
     fn request_blocks(&mut self, context: &mut StepContext, member: &Member, from: NodeId, meta: SnapshotMeta) {
-        let (lost_before, blocks_max) = (self.drained_before(from), transfer_bytes_max(member) / meta.block as usize);
+        let lost_before = self.drained_before(from);
+        let blocks_max = transfer_bytes_max(member) / meta.block as usize;
         let Some(Receiving { next, requested, pipeline, waiting_since, search, .. }) = &mut self.snapshots.receiving
         else {
             return;
@@ -397,7 +402,8 @@ impl Replica {
         receiving.pipeline.observe(in_flight, context.now.since(requested_at), self.member.options.heartbeat);
         receiving.requested[position] = Block::Arrived(data);
         receiving.search.record_block();
-        (receiving.waiting_since, receiving.is_stalled) = (context.now, false);
+        receiving.waiting_since = context.now;
+        receiving.is_stalled = false;
         while let Some(Block::Arrived(data)) = receiving.requested.pop_front_if(|it| matches!(it, Block::Arrived(_))) {
             receiving.next += 1;
             context.journal.add_block(&data);
@@ -411,7 +417,8 @@ impl Replica {
     /// Installs a durable snapshot. The node's state is now that of `meta`, and `history` holds the configurations up
     /// to the snapshot's index.
     pub fn install(&mut self, context: &mut StepContext, meta: &SnapshotMeta, history: ConfigurationHistory) {
-        let (index, state_hash) = (meta.index, meta.state_hash);
+        let index = meta.index;
+        let state_hash = meta.state_hash;
         if self.member.paxos.is_leader() && index > self.member.commit_index() {
             self.become_follower(context, StepDown::Overtaken);
         }

@@ -17,7 +17,8 @@ pub(super) fn can_lead(context: &StepContext, member: &Member, catch_up: &CatchU
 
 /// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
 pub(super) fn is_far_ahead_of(member: &Member, commit_index: Index) -> bool {
-    let (Limits { promise_entries, promise_bytes, .. }, own) = (member.options.limits, member.commit_index());
+    let Limits { promise_entries, promise_bytes, .. } = member.options.limits;
+    let own = member.commit_index();
     let bytes = |index| Some(member.log().committed(Index(index).next())?.bytes().len());
     commit_index < own.minus(promise_entries as u64).max(member.log().base())
         || (commit_index.0..own.0).map(bytes).sum::<Option<usize>>().is_none_or(|bytes| bytes > promise_bytes)

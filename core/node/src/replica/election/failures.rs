@@ -169,7 +169,8 @@ impl Replica {
         if !self.member.is_linked(peer) {
             return context.ignore(Ignored::Unverified);
         }
-        let (now, grace) = (context.now, self.member.bulk_grace_period());
+        let now = context.now;
+        let grace = self.member.bulk_grace_period();
         self.catch_up.bulk_data_moved(now, peer);
         self.forwards.bulk_activity_at = now;
         if let Some(leader) = self.member.paxos.leader_mut()

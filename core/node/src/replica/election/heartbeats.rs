@@ -20,16 +20,16 @@ impl Replica {
     /// instead. Heartbeats that are started for reads do not postpone the regular heartbeat. Otherwise a steady
     /// stream of reads would prevent these checks. Also called when the disk stops or resumes accepting writes.
     pub(crate) fn heartbeat_due(&mut self, context: &mut StepContext) {
-        let (is_stalled, commit_index) =
-            (is_disk_stalled(context, &self.member, &self.catch_up), self.member.commit_index());
+        let is_stalled = is_disk_stalled(context, &self.member, &self.catch_up);
+        let commit_index = self.member.commit_index();
         if is_stalled && self.withheld.holds_acceptance(commit_index)
             || is_disk_lagging(context, &self.member, &self.requests, &self.withheld)
         {
             self.election.give_way(&self.member, context.now);
             return self.become_follower(context, StepDown::DiskStalled);
         }
-        let (is_alone, vote_timeout) =
-            (self.member.voters().without(self.member.id).is_empty(), self.member.vote_timeout());
+        let is_alone = self.member.voters().without(self.member.id).is_empty();
+        let vote_timeout = self.member.vote_timeout();
         let Some(leader) = self.member.paxos.leader() else { return };
         let next_index = leader.next_index();
         let is_idle = self.member.paxos.has_recovered() && next_index <= commit_index.next();
@@ -58,11 +58,13 @@ impl Replica {
     /// Starts a heartbeat, which also confirms every read that has arrived by now.
     pub(crate) fn send_heartbeat(&mut self, context: &mut StepContext) {
         let commit_index = self.member.paxos.advertised_commit_index();
-        let (others, voters) = (self.member.others(), self.member.voters());
+        let others = self.member.others();
+        let voters = self.member.voters();
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.last_heartbeat += 1;
         let Some(leader) = self.member.paxos.leader() else { return };
-        let (view, number) = (leader.view, leader.last_heartbeat);
+        let view = leader.view;
+        let number = leader.last_heartbeat;
         self.replication.latency.heartbeat_sent(others.intersection(voters), number, context.now);
         self.reads.confirm_by_heartbeat(context, &self.member, leader, number);
         context.send(
@@ -100,7 +102,8 @@ impl Replica {
         );
         self.reads.grant(from, context.now);
         self.learn_commit_index(context, commit);
-        let (lacks_state, prefix) = (self.catch_up.lacks_state(&self.member), self.member.log().prefix());
+        let lacks_state = self.catch_up.lacks_state(&self.member);
+        let prefix = self.member.log().prefix();
         let incomplete_until = if lacks_state { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
         let checkpoint = self.peer_evidence.checkpoint().map(Box::new);
         let can_lead = self.can_take_over(context, from);
@@ -141,8 +144,10 @@ impl Replica {
         }
         ack.number = ack.number.max(number);
         ack.received_at = context.now;
-        (ack.heard_at, ack.lacks_state) = (context.now, incomplete_until == Some(Index::ZERO));
-        (ack.is_repairing, ack.can_lead) = (incomplete_until.is_some(), can_lead);
+        ack.heard_at = context.now;
+        ack.lacks_state = incomplete_until == Some(Index::ZERO);
+        ack.is_repairing = incomplete_until.is_some();
+        ack.can_lead = can_lead;
         self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(context, from, checkpoint);

@@ -72,7 +72,8 @@ pub(crate) struct Election {
 
 impl Election {
     pub(super) fn new(options: &Options, promised: View, now: Time, rng: &mut ChaCha8Rng) -> Self {
-        let (timer, progress) = (ElectionTimer::new(options, now, rng), LeaderProgress::new(now));
+        let timer = ElectionTimer::new(options, now, rng);
+        let progress = LeaderProgress::new(now);
         Self {
             timer,
             progress,
@@ -88,7 +89,8 @@ impl Election {
     #[inline]
     pub(super) fn observe(&mut self, context: &mut StepContext, evidence: Evidence) {
         if evidence == Evidence::ElectionEnded {
-            (self.has_yielded, self.gives_way_until) = (false, Time::ZERO);
+            self.has_yielded = false;
+            self.gives_way_until = Time::ZERO;
         }
         self.timer.observe(context.now, context.rng, evidence);
     }

@@ -40,7 +40,8 @@ const PING_FACTOR: u64 = 4;
 /// because then no wait is long enough.
 fn quorum_pace(mut members: Vec<(NodeId, Pace)>, quorums: &QuorumSystem) -> Pace {
     members.sort_by_key(|(_, pace)| pace.vote_timeout());
-    let (mut quickest, mut pace) = (NodeSet::EMPTY, Pace::default());
+    let mut quickest = NodeSet::EMPTY;
+    let mut pace = Pace::default();
     for (id, Pace { round_trip, sync }) in members {
         quickest.insert(id);
         pace = Pace { round_trip: pace.round_trip.max(round_trip), sync: pace.sync.max(sync) };
@@ -142,7 +143,8 @@ impl Replica {
         pause: Nanos,
         sync: Option<Nanos>,
     ) {
-        let (round_trip, timeout) = (context.now.since(ping.sent).max(pause), self.member.options.election_timeout);
+        let round_trip = context.now.since(ping.sent).max(pause);
+        let timeout = self.member.options.election_timeout;
         let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
         let is_own = ping.incarnation == self.member.incarnation && ping.sent <= self.member.paces.pinged_at;
         if !is_new || !is_own || round_trip.max(sync.unwrap_or_default()) > timeout.times(SLOWNESS_MAX) {
@@ -152,7 +154,9 @@ impl Replica {
         peer.round_trip.record(context.now, timeout, context.now.since(ping.sent));
         peer.pause = pause;
         // One lost packet stalls a TCP connection for about a round trip.
-        (peer.sync, peer.answered, peer.expires_at) = (sync, ping.sent, context.now + round_trip + timeout.times(2));
+        peer.sync = sync;
+        peer.answered = ping.sent;
+        peer.expires_at = context.now + round_trip + timeout.times(2);
         self.update_timeouts(context.now);
     }
 }

@@ -147,7 +147,8 @@ impl Replica {
         if self.withheld.is_full(context, &self.member) {
             return context.ignore(Ignored::NotRunning);
         }
-        let (Limits { promise_entries, promise_bytes, .. }, mut bytes) = (self.member.options.limits, 0);
+        let Limits { promise_entries, promise_bytes, .. } = self.member.options.limits;
+        let mut bytes = 0;
         let (promise, has_more) = self.member.paxos.report(view, first, promise_entries, |batch| {
             let omits = batch.is_large() || bytes >= promise_bytes;
             bytes += if omits { 0 } else { batch.bytes().len() };

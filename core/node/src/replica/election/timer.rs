@@ -88,7 +88,8 @@ impl ElectionTimer {
         match evidence {
             Evidence::WaitBegan => self.restart(now, rng, Awaited::Response),
             Evidence::LeaderHeard => {
-                (self.last_contact, self.reconnect_by) = (now, None);
+                self.last_contact = now;
+                self.reconnect_by = None;
                 self.bulk_contact_until = now + self.election_timeout.times(BULK_GRACE_TIMEOUTS);
                 self.restart(now, rng, Awaited::Response);
             }
@@ -109,7 +110,8 @@ impl ElectionTimer {
             Evidence::CandidateHeard => self.waits_for = Awaited::Votes,
             Evidence::CandidacyAdvanced => self.restart(now, rng, Awaited::Votes),
             Evidence::OwnPromiseSynced => {
-                (self.deadline, self.restarted_at) = (self.deadline + now.since(self.restarted_at), now);
+                self.deadline = self.deadline + now.since(self.restarted_at);
+                self.restarted_at = now;
             }
             Evidence::CandidacyTooSlow => {
                 self.slow_candidacies = (self.slow_candidacies + 1).min(BACKOFF_DOUBLINGS_MAX)
@@ -147,12 +149,14 @@ impl ElectionTimer {
     }
 
     fn restart(&mut self, now: Time, rng: &mut ChaCha8Rng, waits_for: Awaited) {
-        (self.waits_for, self.restarted_at) = (waits_for, now);
+        self.waits_for = waits_for;
+        self.restarted_at = now;
         self.deadline = now + self.election_timeout + jitter(rng, self.election_timeout);
     }
 
     fn expire(&mut self, at: Time) {
-        (self.waits_for, self.deadline) = (Awaited::Nothing, at);
+        self.waits_for = Awaited::Nothing;
+        self.deadline = at;
     }
 }
 
@@ -186,7 +190,8 @@ mod tests {
     #[test]
     fn broken_link_shortens_the_wait_even_during_a_long_batch() {
         let events = [(0, Evidence::LeaderHeard), (100, Evidence::LinkBroke), (150, Evidence::LeaderHeard)];
-        let [mut broken, mut restored] = [after(&events[..2]), after(&events)];
+        let mut broken = after(&events[..2]);
+        let mut restored = after(&events);
         assert!((650..1150).contains(&deadline(&restored)));
         for timer in [&mut broken, &mut restored] {
             timer.expect_pause(at(0), Nanos::secs(9));

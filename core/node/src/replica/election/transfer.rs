@@ -113,7 +113,8 @@ impl Replica {
 
     /// At a leader's heartbeat: starts a transfer to the best successor with a better role, if there is one.
     pub(super) fn hand_over_to_better_role(&mut self, context: &mut StepContext) {
-        let (member, now) = (&self.member, context.now);
+        let member = &self.member;
+        let now = context.now;
         let Some(leader) = member.paxos.leader() else { return };
         let role = member.role_of(member.id);
         if leader.successor.is_some() {

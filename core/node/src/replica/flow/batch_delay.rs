@@ -65,7 +65,8 @@ impl BatchDelay {
     pub(super) fn record_proposal(&mut self) {
         self.batches += 1;
         if self.batches == BATCHES_PER_PERIOD {
-            (self.peaks, self.batches) = ([self.peaks[1], 0], 0);
+            self.peaks = [self.peaks[1], 0];
+            self.batches = 0;
         }
     }
 
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn peak_concurrency_expires() {
-        let (mut batch_delay, mut batches) = (with_clients(64), 0);
+        let mut batch_delay = with_clients(64);
+        let mut batches = 0;
         while delay(&batch_delay, 0, 1) > 0 {
             batch_delay.record_arrival(Time::ZERO, 1);
             batch_delay.record_proposal();

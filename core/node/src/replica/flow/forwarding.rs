@@ -144,7 +144,9 @@ struct InFlight<'a> {
 
 impl Forwards {
     pub(crate) fn new(options: &Options) -> Self {
-        let (backlog, sent, proposed) = (Backlog::new(options), BTreeMap::new(), BTreeMap::new());
+        let backlog = Backlog::new(options);
+        let sent = BTreeMap::new();
+        let proposed = BTreeMap::new();
         Self {
             backlog,
             counter: 0,
@@ -333,10 +335,16 @@ impl Forwards {
     }
 
     fn send_forward(&mut self, context: &mut StepContext, member: &Member, leader: NodeId, has_executed: HasExecuted) {
-        let (options, backlog, counter) = (&member.options, &mut self.backlog, &mut self.counter);
+        let options = &member.options;
+        let backlog = &mut self.backlog;
+        let counter = &mut self.counter;
         *counter += 1;
-        let (now, number, is_urgent) = (context.now, *counter, backlog.may_send_urgent());
-        let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
+        let now = context.now;
+        let number = *counter;
+        let is_urgent = backlog.may_send_urgent();
+        let mut batch = BatchBuilder::default();
+        let mut waiters = Vec::new();
+        let mut timeouts = Vec::new();
         let take = |Queued { mut request, .. }| {
             omit_executed_payload(&mut request.command, has_executed);
             batch.push_with_caller(request.caller.borrowed(), &request.command);
@@ -351,8 +359,8 @@ impl Forwards {
         }
         self.waiting += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
-        let (nonce, batch) =
-            ((member.sender_incarnation(), number), batch.finish(Timestamp::without_leader(Time::ZERO)));
+        let nonce = (member.sender_incarnation(), number);
+        let batch = batch.finish(Timestamp::without_leader(Time::ZERO));
         let view = if member.votes() { member.promised() } else { self.observed_view };
         let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
         context.send_to(leader, PeerMessage::Forward { nonce, batch, forward_options });
@@ -367,14 +375,17 @@ impl Forwards {
         if self.is_idle() {
             return;
         }
-        let (now, timeout, grace) = (context.now, member.timeout().times(2), member.bulk_grace_period());
+        let now = context.now;
+        let timeout = member.timeout().times(2);
+        let grace = member.bulk_grace_period();
         let last_bulk_activity = self.bulk_activity_at;
         let is_late =
             |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
         let leader = member.other_leader();
         // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
         // answer sooner by retrying at the leader.
-        let (commit_index, lag_max) = (member.paxos.known_commit_index(), member.timeout());
+        let commit_index = member.paxos.known_commit_index();
+        let lag_max = member.timeout();
         let redirects = redirects_while_lagging(member);
         let should_redirect = |command: &InFlight| {
             redirects
@@ -417,7 +428,8 @@ impl Forwards {
             return context.ignore(Ignored::OutOfRange);
         };
         let waiters = waiters.iter_mut().enumerate().filter_map(|(position, waiter)| Some((position, waiter.take()?)));
-        let (waiters, is_urgent): (Vec<_>, _) = (waiters.collect(), sent.is_urgent);
+        let waiters: Vec<_> = waiters.collect();
+        let is_urgent = sent.is_urgent;
         if sent.waiters.iter().all(Option::is_none) {
             self.sent.remove(&nonce.1);
         }

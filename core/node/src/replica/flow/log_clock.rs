@@ -98,9 +98,11 @@ impl LogClock {
     /// Takes the step for a commit. Its latency changes only later steps, so log time never goes back.
     pub(crate) fn committed(&mut self, now: Time, proposed_at: Time) {
         self.advance(now);
-        let (latency, [newest, second, _]) = (now.since(proposed_at), self.latencies);
+        let latency = now.since(proposed_at);
+        let [newest, second, _] = self.latencies;
         if proposed_at >= self.measured_at {
-            (self.latencies, self.measured_at) = ([latency, newest, second], now);
+            self.latencies = [latency, newest, second];
+            self.measured_at = now;
         } else {
             self.latencies[0] = newest.min(latency);
         }

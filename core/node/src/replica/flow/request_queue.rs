@@ -221,8 +221,11 @@ impl RequestQueue {
     ) -> (Batch, Option<NodeId>) {
         let is_ordinary_permitted = self.ordinary_permitted_at(context.now).is_some_and(|at| at <= context.now);
         let Self { backlog, builder, waiters, .. } = self;
-        let (now, index, first_waiter) = (context.now, inputs.index, waiters.len());
-        let (first_arrival, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
+        let now = context.now;
+        let index = inputs.index;
+        let first_waiter = waiters.len();
+        let first_arrival = backlog.since().unwrap_or(now);
+        let is_congested = backlog.is_congested(now);
         let mut origin = None;
         let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
             if let Some((follower, ..)) = waiter.forwarded_as()
@@ -418,7 +421,8 @@ mod tests {
     #[test]
     fn a_throttled_leader_sends_for_one_target_delay_and_pauses_for_twice_its_busy_time() {
         let mut queue = RequestQueue::new(&Options::default());
-        let (since, target) = (Time(1), queue.backlog.send_window().target());
+        let since = Time(1);
+        let target = queue.backlog.send_window().target();
         for (busy, pause) in [(target, target.times(2)), (target.times(5), target.times(PAUSE_FACTOR_MAX))] {
             queue.throttle = Throttle::BusySince(since);
             assert_eq!(queue.ordinary_permitted_at(since + target - Nanos(1)), Some(since));

@@ -82,7 +82,9 @@ impl PeerEvidence {
 
     pub(super) fn observe_hello(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
         if hello.has_syncs {
-            let (node, disk, start) = (hello.node, hello.nonce, hello.start());
+            let node = hello.node;
+            let disk = hello.nonce;
+            let start = hello.start();
             self.observe(context, member, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
         }
     }
@@ -176,10 +178,14 @@ impl PeerEvidence {
             self.store_sightings(context);
         }
         if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(context.journal) {
-            let (promised, accepted, witnesses) = (member.promised(), self.copies.accepted, member.links.verified());
+            let promised = member.promised();
+            let accepted = self.copies.accepted;
+            let witnesses = member.links.verified();
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
-            let (node, disk, start) = (member.id, member.links.nonce(), own_start(context, member));
+            let node = member.id;
+            let disk = member.links.nonce();
+            let start = own_start(context, member);
             context
                 .send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
         }
@@ -187,8 +193,10 @@ impl PeerEvidence {
 
     /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
     pub fn newcomer(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
-        let (peer, start) = (hello.node, hello.start());
-        let (process, admit) = ((hello.nonce, start), Output::Newcomer { peer, start, rejection: None });
+        let peer = hello.node;
+        let start = hello.start();
+        let process = (hello.nonce, start);
+        let admit = Output::Newcomer { peer, start, rejection: None };
         let Some(incumbent) = member.links.linked_start(peer) else { return context.out.push(admit) };
         // Only a challenge shows whether the id is still taken.
         if let Some(why) =
@@ -251,10 +259,8 @@ impl Replica {
         if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
             return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, why });
         }
-        let (with_loss, lineage) = (
-            RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copies.recovered },
-            &context.journal.identity().lineage,
-        );
+        let with_loss = RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copies.recovered };
+        let lineage = &context.journal.identity().lineage;
         let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
         let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
         if lacks_more || !context.journal.was_torn || self.member.is_leader_or_candidate() {

@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_checkpoints_are_kept() {
-        let (mut peer_evidence, last) = (PeerEvidence::new(RecoveredVotes::NONE), CHECKPOINTS_MAX as u64 + 1);
+        let mut peer_evidence = PeerEvidence::new(RecoveredVotes::NONE);
+        let last = CHECKPOINTS_MAX as u64 + 1;
         let hashes = |peer_evidence: &PeerEvidence| {
             [1, 2, last, last + 1].map(|index| peer_evidence.checkpoints.at(Index(index)))
         };

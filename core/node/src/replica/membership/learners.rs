@@ -105,7 +105,8 @@ impl Member {
             if status.addresses.name.is_some() && !self.is_member_or_reserved(id) {
                 return None;
             }
-            let (silent, commit_index) = (Some(now.since(at)), Some(status.commit_index));
+            let silent = Some(now.since(at));
+            let commit_index = Some(status.commit_index);
             Some((id, MembershipEntry { nonce, addresses: status.addresses.clone(), silent, commit_index }))
         });
         Membership {
@@ -266,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_learner_counts_as_lagging_only_for_a_while() {
-        let (mut cluster, id) = (cluster(), NodeId(3));
+        let mut cluster = cluster();
+        let id = NodeId(3);
         let bootstrap = cluster.node(NodeId(0)).unwrap().membership().bootstrapped.unwrap();
         cluster.replace_disk(id, crate::journal::format_to_join(id, 100, &cluster.configuration, bootstrap).unwrap());
         cluster.start(id).unwrap();

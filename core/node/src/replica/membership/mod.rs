@@ -157,7 +157,8 @@ impl Replica {
         let had_vote = self.member.votes() || self.member.epochs.is_removed;
         self.member.links.enter(next.configuration.quorums().members(), &next.disks);
         let is_removed = had_vote && !self.member.votes();
-        (self.member.epochs.is_removed, self.member.epochs.leaves_at) = (is_removed, None);
+        self.member.epochs.is_removed = is_removed;
+        self.member.epochs.leaves_at = None;
         let initial_view = View::first_of(next.epoch);
         // The last leader of the old epoch campaigns at once. If another member has already campaigned in the new
         // epoch, this member was not that last leader, even if it still believes that it leads.
@@ -198,7 +199,8 @@ impl Replica {
     pub(super) fn epoch_entered(&mut self, context: &mut StepContext) {
         self.member.epochs.is_entering = false;
         self.rebase_request_numbers();
-        let (epoch, first) = (self.member.paxos.epoch(), self.member.paxos.epoch_start());
+        let epoch = self.member.paxos.epoch();
+        let first = self.member.paxos.epoch_start();
         context.emit_event(NodeEvent::Entered { epoch, first });
         if !self.member.votes() {
             // No peer answers the quorum reads of a learner. Clients are referred to the leader.
@@ -310,17 +312,22 @@ mod tests {
 
     fn member() -> Member {
         let Voter { paxos, journal, .. } = Voter::new(0);
-        let (id, configuration, identity) = (NodeId(0), paxos.configuration().clone(), journal.identity());
+        let id = NodeId(0);
+        let configuration = paxos.configuration().clone();
+        let identity = journal.identity();
         let config = NodeConfig { node: id, configuration: configuration.clone(), options: Options::default() };
         let links = Links::new(&config, identity, &EpochConfiguration::genesis(configuration));
-        let (incarnation, options, epochs, paces) =
-            (identity.incarnation, config.options, Epochs::new(false), Default::default());
+        let incarnation = identity.incarnation;
+        let options = config.options;
+        let epochs = Epochs::new(false);
+        let paces = Default::default();
         Member { id, incarnation, options, paxos, followed_leader: None, links, epochs, paces }
     }
 
     #[test]
     fn only_committed_entries_pass_before_their_epoch_is_entered() {
-        let (mut member, later) = (member(), View::first_of(Epoch(1)));
+        let mut member = member();
+        let later = View::first_of(Epoch(1));
         let entries = PeerMessage::Entries {
             nonce: (member.incarnation, 1),
             leading: Some((later, Index(1)).into()),

@@ -221,7 +221,9 @@ impl Reads {
             let index = confirmed.index();
             assert!(reads.last().is_none_or(|read| read.at <= at), "after_arrival: the heartbeat follows the read");
             if member.options.is_slow(context.now.since(since)) {
-                let (requests, queue, consensus) = (reads.len() as u32, at.since(since), context.now.since(at));
+                let requests = reads.len() as u32;
+                let queue = at.since(since);
+                let consensus = context.now.since(at);
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
                 context.emit_event(NodeEvent::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
             }
@@ -249,7 +251,8 @@ impl Reads {
         let index = record_read_index(member, leader);
         if !self.at_leader.unsent.is_empty() {
             context.emit_event(NodeEvent::ReadQueued { index: index.get() });
-            let (since, reads) = (self.at_leader.since, core::mem::take(&mut self.at_leader.unsent));
+            let since = self.at_leader.since;
+            let reads = core::mem::take(&mut self.at_leader.unsent);
             self.at_leader.sent.push_back(SentReads { number, index, since, at: context.now, reads });
         }
         self.index_requests.heartbeat_sent(number, index);

@@ -169,7 +169,8 @@ mod tests {
     use crate::{caller::Caller, replica::reads::Purpose};
 
     fn read(tag: u64) -> Read {
-        let (purpose, payload) = (Purpose::Query(tag), Default::default());
+        let purpose = Purpose::Query(tag);
+        let payload = Default::default();
         Read { connection: ConnectionId(1), purpose, caller: Caller::ANONYMOUS, payload, at: Time::ZERO }
     }
 

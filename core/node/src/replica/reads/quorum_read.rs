@@ -107,7 +107,8 @@ impl Reads {
         nonce: (Incarnation, u64),
         reply: HighWaterReply,
     ) -> bool {
-        let (incarnation, epoch) = (member.incarnation, member.paxos.epoch());
+        let incarnation = member.incarnation;
+        let epoch = member.paxos.epoch();
         let Some(in_flight) = self
             .quorum_reads
             .in_flight_mut()
@@ -179,7 +180,8 @@ pub(crate) fn high_water_requested(
     nonce: (Incarnation, u64),
 ) {
     let Some(high) = own_high_water(member) else { return context.ignore(Ignored::Incomplete) };
-    let (commit_index, view) = (member.paxos.known_commit_index(), member.promised());
+    let commit_index = member.paxos.known_commit_index();
+    let view = member.promised();
     context.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });
 }
 

@@ -84,10 +84,12 @@ impl Replication {
         batch: &Batch,
     ) -> Option<NodeId> {
         let flight = self.proposals.get_mut(index).filter(|flight| flight.coordinator != member.id)?;
-        let (late, tried) = (flight.coordinator, flight.late_delegates.with(flight.coordinator));
+        let late = flight.coordinator;
+        let tried = flight.late_delegates.with(flight.coordinator);
         self.latency.batch_took(flight.sent, context.now, &member.options);
         self.latency.suspect(late, context.now, &member.options);
-        (flight.late_delegates, flight.sent) = (tried, context.now);
+        flight.late_delegates = tried;
+        flight.sent = context.now;
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
         let next = if batch.is_large() { member.id } else { self.replacement_coordinator(member, context.now, tried) };
         context.emit_event(NodeEvent::Reassigned { index, from: late, to: next });
@@ -180,7 +182,8 @@ impl Replication {
         self.delegations.retain(|index, running| {
             *index > finished && member.log().find(*index, running.flight.tally.proposal().digest).is_some()
         });
-        let (now, retry_timeout) = (context.now, self.latency.retry_timeout(&member.options));
+        let now = context.now;
+        let retry_timeout = self.latency.retry_timeout(&member.options);
         let late = self.delegations.values_mut().filter(|running| running.flight.is_late(member, now, retry_timeout));
         for Delegation { flight, commit_index } in late.take(member.options.limits.resend_proposals) {
             flight.retransmit(context, member, &mut self.latency, *commit_index);
@@ -293,7 +296,8 @@ mod tests {
     #[test]
     fn a_member_is_unhealthy_after_a_few_silent_heartbeats() {
         cluster().take(0).with_test_context(|replica, _| {
-            let (member, leader) = (&replica.member, replica.member.paxos.leader().unwrap());
+            let member = &replica.member;
+            let leader = replica.member.paxos.leader().unwrap();
             let end = leader.acks[&NodeId(1)].heard_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
             assert_eq!([Time(end.0 - 1), end].map(|now| acked_recently(member, leader, now, NodeId(1))), [true, false]);
         });

@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn retry_timeout_is_twice_the_latency_within_bounds() {
-        let (mut latency, options) = (PeerLatency::default(), Options::default());
+        let mut latency = PeerLatency::default();
+        let options = Options::default();
         assert_eq!(latency.retry_timeout(&options), Nanos::millis(100));
         for (sent, took, timeout) in [(0, 3, 50), (10, 40, 80), (600, 3, 80), (1200, 3, 50), (1300, 70, 100)] {
             latency.batch_took(at(sent), at(sent + took), &options);

@@ -130,7 +130,8 @@ impl Replication {
         let lag_min = requests.backlog.send_window().base().times(3);
         let commit_index = member.commit_index();
         let ack_of = |peer| member.paxos.leader()?.acks.get(&peer);
-        let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
+        let mut with_batch = NodeSet::EMPTY;
+        let mut with_digest = NodeSet::EMPTY;
         for peer in acceptors.iter() {
             let Inflights { send_window, retransmitted } = self.inflights.entry(peer).or_insert_with(|| Inflights {
                 send_window: SendWindow::new(Path::Commit, Nanos(timeout.0 / 2), timeout, link_bytes as u64 / 2),
@@ -156,7 +157,8 @@ impl Replication {
 
     /// The oldest late proposals, as many as one retransmission takes.
     fn select_late(&mut self, context: &mut StepContext, member: &Member) -> Vec<Proposal> {
-        let (now, timeout) = (context.now, self.latency.retry_timeout(&member.options));
+        let now = context.now;
+        let timeout = self.latency.retry_timeout(&member.options);
         let late = self.proposals.unchosen().filter(|flight| flight.is_late(member, now, timeout));
         let mut late = late.map(|flight| flight.tally.proposal());
         let count_max = match self.left_out.zip(self.proposals.unchosen().next().map(Flight::index)) {
@@ -281,8 +283,8 @@ impl Replica {
     /// itself goes to every member that has not answered.
     fn retry_proposals(&mut self, context: &mut StepContext) {
         for Proposal { view, index, .. } in self.replication.select_late(context, &self.member) {
-            let (batch, commit_index) =
-                (self.member.log().accepted_batch(index).clone(), self.member.paxos.advertised_commit_index());
+            let batch = self.member.log().accepted_batch(index).clone();
+            let commit_index = self.member.paxos.advertised_commit_index();
             let reassigned = self.replication.reassign(context, &self.member, index, &batch);
             if let Some(delegate) = reassigned.filter(|next| *next != self.member.id) {
                 context.send_to(delegate, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });

@@ -64,7 +64,8 @@ pub(crate) struct Flight {
 
 impl Flight {
     pub(super) fn new(tally: Tally, now: Time, coordinator: NodeId, targets: Option<NodeSet>) -> Self {
-        let (late_delegates, copies) = (NodeSet::EMPTY, Vec::new());
+        let late_delegates = NodeSet::EMPTY;
+        let copies = Vec::new();
         Self { tally, coordinator, late_delegates, targets, proposed_at: now, sent: now, resent: 0, copies }
     }
 
@@ -115,14 +116,16 @@ impl Flight {
         latency: &mut PeerLatency,
         commit_index: Index,
     ) {
-        let (Proposal { view, index, digest }, accepted) = (self.tally.proposal(), self.tally.accepted());
+        let Proposal { view, index, digest } = self.tally.proposal();
+        let accepted = self.tally.accepted();
         let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
         if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
             context.emit_event(NodeEvent::Widened { index });
             latency.batch_took(self.sent, context.now, &member.options);
             targets.difference(accepted).iter().for_each(|late| latency.suspect(late, context.now, &member.options));
         }
-        (self.sent, self.resent) = (context.now, self.resent + 1);
+        self.sent = context.now;
+        self.resent = self.resent + 1;
         context.emit_event(NodeEvent::Retransmitted { index });
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
         context.send(member.others().difference(accepted), accept.retransmission(self.resent));

@@ -245,7 +245,8 @@ impl<S: Service> Machine<S> {
         let lowest = capacities.lowest();
         self.service.set_capacity(lowest);
         self.capacities_hash = capacities.hash();
-        (self.capacity, self.capacities) = (lowest.unwrap_or(Capacity::UNLIMITED), capacities);
+        self.capacity = lowest.unwrap_or(Capacity::UNLIMITED);
+        self.capacities = capacities;
     }
 
     /// Applies the replicated settings to the next batches.
@@ -654,8 +655,9 @@ impl<S: Service> Machine<S> {
         };
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(highest_session_index) };
         // View numbers restart in the new cluster, so an old view must not decide which stamps count.
-        let (applied, log_time, timestamp_filter) =
-            (Index(self.applied.0 + RESTORE_GAP), self.log_time, TimestampFilter::ZERO);
+        let applied = Index(self.applied.0 + RESTORE_GAP);
+        let log_time = self.log_time;
+        let timestamp_filter = TimestampFilter::ZERO;
         Self {
             applied,
             log_time,
@@ -734,7 +736,8 @@ fn words<const N: usize>(mut bytes: &[u8]) -> Option<([u64; N], &[u8])> {
     let mut words = [0; N];
     for word in &mut words {
         let (first, rest) = bytes.split_first_chunk()?;
-        (*word, bytes) = (u64::from_le_bytes(*first), rest);
+        *word = u64::from_le_bytes(*first);
+        bytes = rest;
     }
     Some((words, bytes))
 }

@@ -201,7 +201,8 @@ impl Sessions {
     ) -> Option<T> {
         self.save_for_snapshot(id);
         let session = self.by_id.get_mut(&id)?;
-        let (hash_before, bytes_before) = (session.hash, session.replies.shared_bytes());
+        let hash_before = session.hash;
+        let bytes_before = session.replies.shared_bytes();
         session.last_active = now;
         let result = update(&mut session.replies, self.cached_bytes);
         session.rehash(id);
@@ -296,7 +297,8 @@ impl Sessions {
     }
 
     pub fn audit(&self, has_snapshot: bool) -> AuditResult {
-        let (mut hash_sum, mut cached_bytes) = (0_u64, 0);
+        let mut hash_sum = 0_u64;
+        let mut cached_bytes = 0;
         for (id, session) in &self.by_id {
             session.replies.audit()?;
             hash_sum = hash_sum.wrapping_add(session.compute_hash(*id, session.replies.fingerprint()));

@@ -55,7 +55,8 @@ impl Log {
 
     fn apply_batch(&mut self, batch: &Batch) -> Vec<CommandResult> {
         self.index += 1;
-        let (mut out, mut answers) = (vec![], vec![]);
+        let mut out = vec![];
+        let mut answers = vec![];
         self.machine.apply(Index(self.index), batch, &mut out, &mut answers);
         assert_eq!(answers.len(), batch.len(), "one answer per command");
         assert_eq!(self.machine.audit(true), Ok(()));
@@ -99,7 +100,8 @@ fn a_repeated_request_gets_the_first_reply_and_executes_once() {
     let mut log = Log::new(1);
     let request = log.request(0, 1, 0);
     assert_eq!(log.apply(0, &[request.clone(), request.clone()]), [reply(1, true), reply(1, false)]);
-    let (session, sequence) = (log.sessions[0], Sequence(1));
+    let session = log.sessions[0];
+    let sequence = Sequence(1);
     let executed = NodeEvent::Executed { index: Index(2), position: 0, session, sequence };
     assert_eq!(log.notes, [executed, NodeEvent::Repeated { session, sequence }]);
     let second = log.request(0, 2, 0);
@@ -198,7 +200,8 @@ fn invalid_request_affects_only_its_session() {
 fn sessions_expire_by_log_time_alone() {
     let mut log = Log::new(3);
     assert_eq!(log.machine.expiries().session, Some(Time(100)));
-    let (keep_alive, request) = (Command::KeepAlive { session: log.sessions[1] }, log.request(2, 1, 0));
+    let keep_alive = Command::KeepAlive { session: log.sessions[1] };
+    let request = log.request(2, 1, 0);
     log.apply(50, &[keep_alive, request]);
     // Neither an older stamp nor a no-op advances log time.
     log.apply(20, &[]);
@@ -211,7 +214,8 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!(log.apply(100, &[late]), [CommandResult::Expired]);
     assert_eq!(log.notes, [NodeEvent::Expired { session: log.sessions[0] }]);
     assert_eq!(log.machine.expiries().session, Some(Time(150)));
-    let (of_renewed, of_expired) = (log.request(1, 1, 0), log.request(0, 1, 0));
+    let of_renewed = log.request(1, 1, 0);
+    let of_expired = log.request(0, 1, 0);
     assert_eq!(log.apply(149, &[of_renewed, of_expired]), [reply(2, true), CommandResult::Expired]);
     log.apply(150, &[]);
     assert_eq!(log.notes, [NodeEvent::Expired { session: log.sessions[2] }]);
@@ -267,7 +271,8 @@ fn timestamp_of_concurrent_leader_does_not_age_sessions() {
 #[test]
 fn a_rejected_request_keeps_its_session_alive() {
     let mut log = Log::new(1);
-    let (stale, out_of_window) = (log.request(0, 0, 0), log.request(0, 1000, 0));
+    let stale = log.request(0, 0, 0);
+    let out_of_window = log.request(0, 1000, 0);
     log.apply(60, &[stale]);
     log.apply(120, &[out_of_window]);
     log.apply(219, &[]);
@@ -282,7 +287,8 @@ fn a_closed_session_is_gone_and_may_be_closed_again() {
     let before_close = log.machine.clone();
     let close = Command::Close { session: log.sessions[1] };
     assert_eq!(log.apply(0, &[close.clone(), close]), [CommandResult::Done, CommandResult::Done]);
-    let (request, keep_alive) = (log.request(1, 1, 0), Command::KeepAlive { session: log.sessions[1] });
+    let request = log.request(1, 1, 0);
+    let keep_alive = Command::KeepAlive { session: log.sessions[1] };
     assert_eq!(log.apply(0, &[request, keep_alive]), [CommandResult::Expired, CommandResult::Expired]);
     assert_eq!((log.machine.sessions(), log.notes.len()), (1, 0));
     assert_ne!(log.machine.state_hash(), before_close.state_hash());
@@ -298,7 +304,8 @@ fn snapshot_parts_are_classified_and_an_aborted_snapshot_leaves_nothing_behind()
     log.machine.snapshot_end();
     assert_eq!(log.machine, before);
     log.machine.snapshot_begin();
-    let (mut part, mut kinds) = (vec![], vec![]);
+    let mut part = vec![];
+    let mut kinds = vec![];
     while log.machine.snapshot_next(&mut part) != Captured::End {
         kinds.extend((!part.is_empty()).then(|| match classify_snapshot_part(&part) {
             SnapshotPart::Session => "session",
@@ -409,7 +416,8 @@ fn random_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -
             }
         });
     }
-    let (round, base_index) = (u64::from(rng.next_u32() % 3), u64::from(rng.next_u32() % 300));
+    let round = u64::from(rng.next_u32() % 3);
+    let base_index = u64::from(rng.next_u32() % 300);
     batch.finish(timestamp(round, base_index, time))
 }
 
@@ -417,13 +425,18 @@ fn random_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -
 fn same_batches_give_same_state_and_hash() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let (mut one, mut other) = (Machine::new(Tape::default(), TTL), Machine::new(Tape::default(), TTL));
-        let (mut sessions, mut clock, mut hashes) = (vec![], 0, vec![]);
+        let mut one = Machine::new(Tape::default(), TTL);
+        let mut other = Machine::new(Tape::default(), TTL);
+        let mut sessions = vec![];
+        let mut clock = 0;
+        let mut hashes = vec![];
         for index in (1..=300).map(Index) {
             let batch = random_batch(&mut rng, &sessions, &mut clock);
-            let (mut out, mut answers) = (vec![], vec![]);
+            let mut out = vec![];
+            let mut answers = vec![];
             one.apply(index, &batch, &mut out, &mut answers);
-            let (mut other_out, mut other_responses) = (vec![], vec![]);
+            let mut other_out = vec![];
+            let mut other_responses = vec![];
             let decoded = Batch::decode(Bytes::copy_from_slice(batch.bytes())).unwrap();
             other.apply(index, &decoded, &mut other_out, &mut other_responses);
             assert_eq!((&one, &out, &answers), (&other, &other_out, &other_responses));
@@ -491,7 +504,8 @@ fn an_offered_session_is_opened_once_however_many_end_after_it() {
     let mut log = Log::new(0);
     for nth in 1..=1100 {
         let session = offer(&mut log);
-        let (request, close) = (log.request(session, 1, 0), Command::Close { session: log.sessions[session] });
+        let request = log.request(session, 1, 0);
+        let close = Command::Close { session: log.sessions[session] };
         assert_eq!(
             log.apply(0, &[request.clone(), request.clone(), close, request]),
             [reply(nth, true), reply(nth, false), CommandResult::Done, CommandResult::Expired]

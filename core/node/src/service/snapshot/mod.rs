@@ -46,7 +46,9 @@ struct Head {
 
 impl Head {
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
-        let (index, log_time, timestamp_filter) = (machine.applied(), machine.log_time(), machine.timestamp_filter());
+        let index = machine.applied();
+        let log_time = machine.log_time();
+        let timestamp_filter = machine.timestamp_filter();
         let head = Self { index, log_time, timestamp_filter, configurations: history.parts() };
         postcard::to_allocvec(&head).expect("plain values encode")
     }
@@ -83,7 +85,8 @@ impl Snapshotter {
     /// state.
     pub fn begin<S: Service>(machine: &mut Machine<S>, history: &ConfigurationHistory) -> Self {
         machine.snapshot_begin();
-        let (index, head) = (machine.applied(), Head::encode(machine, history));
+        let index = machine.applied();
+        let head = Head::encode(machine, history);
         let mut stream = Vec::new();
         push_part(&mut stream, |part| {
             part.extend_from_slice(&head);

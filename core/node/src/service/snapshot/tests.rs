@@ -39,13 +39,15 @@ impl Fixture {
 fn a_snapshot_holds_the_current_and_the_next_configuration() {
     let mut fixture = Fixture::new();
     fixture.apply();
-    let (index, state_hash) = (fixture.machine.applied(), fixture.machine.state_hash());
+    let index = fixture.machine.applied();
+    let state_hash = fixture.machine.state_hash();
     let genesis = fixture.history.latest().clone();
     // `case` selects what a configuration change contains. Case 0 has only settings. Case 1 adds disks. Case 2 adds
     // disks, addresses and a higher feature level.
     for (at, epoch, case) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
         let draft = ConfigurationSpec { window: 60, ..genesis.spec().clone() };
-        let (disks, addresses) = (vec![DataDirectoryId(1); case.min(1)], vec![Default::default(); case / 2]);
+        let disks = vec![DataDirectoryId(1); case.min(1)];
+        let addresses = vec![Default::default(); case / 2];
         let change = Change { level: case.max(1) as u32, disks, addresses, ..Change::of_settings(Epoch(epoch), draft) };
         fixture.history.observe(Index(at), &Batch::change(&change));
         let blocks = fixture.snapshot();
@@ -72,7 +74,8 @@ fn snapshot_with_overflowing_counter_is_rejected() {
         Restorer::begin(&fixture.machine, fixture.history.latest()).feed(&stream)
     };
     let head = |index, time| {
-        let (index, log_time) = (Index(index), Time(time));
+        let index = Index(index);
+        let log_time = Time(time);
         Head { index, log_time, configurations: configurations.clone(), timestamp_filter: TimestampFilter::ZERO }
     };
     assert_eq!(restore(head(SNAPSHOT_COUNTER_MAX, SNAPSHOT_COUNTER_MAX), &[]), Ok(()));

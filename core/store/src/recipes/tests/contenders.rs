@@ -65,8 +65,10 @@ enum Pending {
 
 /// Runs three calls, their cancellations and the unlock of the holder. Returns how many calls have won.
 fn run_in_random_order(seed: u64) -> usize {
-    let (mut harness, mut rng) = (held_lock(), ChaCha8Rng::seed_from_u64(seed));
-    let (mut calls, mut wins) = ([contender(), contender(), contender()], [None; 3]);
+    let mut harness = held_lock();
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let mut calls = [contender(), contender(), contender()];
+    let mut wins = [None; 3];
     let mut pending = Vec::from_iter((0..3).map(|call| Pending::Input(call, RecipeInput::Wake)));
     pending.push(Pending::Unlock);
     while !pending.is_empty() {

@@ -107,7 +107,8 @@ impl Harness {
     /// reply, which is all that a session keeps if it has no room for the whole reply.
     fn respond_with_summary(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
-        let (reply, mut brief) = (self.execute(&payload), Vec::new());
+        let reply = self.execute(&payload);
+        let mut brief = Vec::new();
         self.store.write_reply_summary(&reply, &mut brief);
         let outcome = Outcome::Done { revision: self.store.revision(), reply: Bytes::from(brief) };
         self.input(client, "gets a brief answer", RecipeInput::Outcome { request, outcome })
@@ -146,7 +147,8 @@ impl Harness {
         let (watch, payload, from) = self.clients[client].watch.as_mut().expect("a watch is open");
         let mut events = Vec::new();
         *from = self.store.events(payload, (*from).into(), usize::MAX, &mut events).revision;
-        let (watch, count) = (*watch, List::<Event<'_>>::new(&events).items().count());
+        let watch = *watch;
+        let count = List::<Event<'_>>::new(&events).items().count();
         let payload = Bytes::from(events);
         self.input(client, &format!("gets {count} events"), RecipeInput::Events { watch, payload })
     }
@@ -797,7 +799,8 @@ fn a_leader_whose_key_was_recreated_has_lost() {
 
 #[test]
 fn a_permit_conflict_is_reported_even_if_the_queue_is_too_long_to_read() {
-    let (mut harness, lease) = (Harness::new(), LeaseId(7));
+    let mut harness = Harness::new();
+    let lease = LeaseId(7);
     harness.change(Operation::Grant { lease, ttl: TTL });
     for number in 0..=4 * PERMITS_MAX {
         harness.change(Operation::put_with_lease(format!("pool/{number:x}-of-2").as_bytes(), b"", lease));
@@ -817,13 +820,16 @@ fn a_reply_with_another_number_of_results_fails_the_recipe() {
 
 #[test]
 fn a_contender_wins_once_its_key_is_first_in_the_queue_and_has_the_new_value() {
-    let (mut harness, lease) = (Harness::new(), LeaseId(7));
+    let mut harness = Harness::new();
+    let lease = LeaseId(7);
     harness.change(Operation::Grant { lease, ttl: TTL }).change(Operation::put_with_lease(b"e/7", b"old", lease));
-    let (mut contender, mut out) = (Contender::new("e".into(), "new".into(), lease), Vec::new());
+    let mut contender = Contender::new("e".into(), "new".into(), lease);
+    let mut out = Vec::new();
     contender.step(harness.now, RecipeInput::Wake, &mut out);
     let mut states = Vec::new();
     while let Some(RecipeOutput::Submit { request, payload, .. }) = out.pop() {
-        let (reply, revision) = (harness.execute(&payload), harness.store.revision());
+        let reply = harness.execute(&payload);
+        let revision = harness.store.revision();
         let outcome = Outcome::Done { revision, reply };
         contender.step(harness.now, RecipeInput::Outcome { request, outcome }, &mut out);
         states.push(contender.state().clone());

@@ -54,14 +54,16 @@ impl<'w> Candidates<'w> {
         if let Some(position) = self.matches.pop() {
             return Some(position);
         }
-        let (start, end) = (self.position, history.end);
+        let start = self.position;
+        let end = history.end;
         self.position += 1;
         for level in
             self.levels.into_iter().filter(|level| start.trailing_zeros() >= *level && start + (1 << level) <= end)
         {
             history.pass_block(start, level, self.sort_work_max, meter);
             if let Some(matches) = history.search_block(start, level, self.watch, meter) {
-                (self.matches, self.position) = (matches, start + (1 << level));
+                self.matches = matches;
+                self.position = start + (1 << level);
                 break;
             }
         }
@@ -137,7 +139,8 @@ mod tests {
     #[test]
     fn a_block_with_many_matches_is_left_to_smaller_blocks() {
         let found = |matches: usize| {
-            let (mut history, meter) = (History::default(), Meter::default());
+            let mut history = History::default();
+            let meter = Meter::default();
             for offset in 0..128 {
                 let key = Key::new(if (1..=matches).contains(&offset) { b"a" } else { b"b" });
                 history.push(Revision(1), key, None, false, Default::default());

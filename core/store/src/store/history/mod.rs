@@ -266,7 +266,8 @@ impl History {
     }
 
     fn search(&self, from: u64, is_before: impl Fn(&Change) -> bool) -> Position {
-        let (mut low, mut high) = (from, self.end);
+        let mut low = from;
+        let mut high = self.end;
         while low < high {
             let middle = low + (high - low) / 2;
             if is_before(self.in_memory(Position(middle)).expect("the change is still in memory")) {
@@ -360,13 +361,16 @@ impl History {
         }
         let links = self.link(previous);
         let change = Change { revision, key, before, is_deletion, timestamp };
-        let (weight, hash) = (change.weight(), change.hash(self.end));
+        let weight = change.weight();
+        let hash = change.hash(self.end);
         self.bytes += weight;
         self.fingerprint = self.fingerprint.wrapping_add(hash);
         if self.chunks.len() as u64 + self.first_chunk <= self.end / CHUNK_SIZE {
             // A restored history may begin in the middle of a chunk.
-            let (skipped, length) = ((self.end % CHUNK_SIZE) as usize, CHUNK_SIZE as usize);
-            let (changes, links) = (Vec::with_capacity(length), Vec::with_capacity(length));
+            let skipped = (self.end % CHUNK_SIZE) as usize;
+            let length = CHUNK_SIZE as usize;
+            let changes = Vec::with_capacity(length);
+            let links = Vec::with_capacity(length);
             let mut chunk = Chunk { changes, links, bytes: 0, fingerprint: 0 };
             chunk.changes.resize(skipped, None);
             chunk.links.resize(skipped, Links::default());
@@ -375,7 +379,8 @@ impl History {
         let chunk = self.chunks.back_mut().expect("the chunk of this position exists");
         chunk.changes.push(Some(change));
         chunk.links.push(links);
-        (chunk.bytes, chunk.fingerprint) = (chunk.bytes + weight, chunk.fingerprint.wrapping_add(hash));
+        chunk.bytes = chunk.bytes + weight;
+        chunk.fingerprint = chunk.fingerprint.wrapping_add(hash);
         self.end += 1;
     }
 
@@ -409,8 +414,10 @@ impl History {
         let change = chunk.changes.pop().flatten().expect("there is a change");
         let links = chunk.links.pop().expect("each change has links");
         self.end -= 1;
-        let (weight, hash) = (change.weight(), change.hash(self.end));
-        (chunk.bytes, chunk.fingerprint) = (chunk.bytes - weight, chunk.fingerprint.wrapping_sub(hash));
+        let weight = change.weight();
+        let hash = change.hash(self.end);
+        chunk.bytes = chunk.bytes - weight;
+        chunk.fingerprint = chunk.fingerprint.wrapping_sub(hash);
         if chunk.changes.is_empty() {
             self.chunks.pop_back();
         }
@@ -443,7 +450,8 @@ impl History {
     fn first_excluded(&self, view: ReadView, latest: Position) -> Option<(Position, &Change)> {
         let excluded_at =
             |position| self.in_memory(position).filter(|change| !view.includes(change.revision, position));
-        let (mut position, mut change) = (latest, excluded_at(latest)?);
+        let mut position = latest;
+        let mut change = excluded_at(latest)?;
         loop {
             let Links { previous, skip, .. } = *self.links(position);
             let step_back =
@@ -466,7 +474,9 @@ impl History {
     }
 
     pub fn audit(&self, has_snapshot: bool) -> AuditResult {
-        let (mut bytes, mut compacted_bytes, mut fingerprint) = (0, 0, 0_u64);
+        let mut bytes = 0;
+        let mut compacted_bytes = 0;
+        let mut fingerprint = 0_u64;
         let mut latest_by_key = BTreeMap::new();
         for (position, change) in self.range(Position(self.freed_until)..self.end()) {
             let is_compacted = position < self.first();
@@ -550,7 +560,8 @@ impl History {
     pub fn free(&mut self, bytes_max: u64, amount: u64) {
         let bytes_max = bytes_max.max(self.compacted_bytes.saturating_sub(amount));
         while self.can_free(bytes_max) {
-            let (chunk, index) = (&mut self.chunks[0], (self.freed_until % CHUNK_SIZE) as usize);
+            let chunk = &mut self.chunks[0];
+            let index = (self.freed_until % CHUNK_SIZE) as usize;
             let change = chunk.changes[index].take().expect("the change is still in memory");
             if change.is_deletion && chunk.links[index].next == 0 {
                 self.deleted_keys.remove(&change.key);
@@ -572,7 +583,8 @@ impl History {
     // ---- Snapshots.
 
     pub fn snapshot_begin(&mut self) {
-        (self.unwritten, self.saved) = (self.first..self.end, VecDeque::new());
+        self.unwritten = self.first..self.end;
+        self.saved = VecDeque::new();
         self.unwritten_sum = self.fingerprint;
     }
 
@@ -587,7 +599,8 @@ impl History {
     }
 
     pub fn snapshot_end(&mut self) {
-        (self.unwritten, self.saved) = (0..0, VecDeque::new());
+        self.unwritten = 0..0;
+        self.saved = VecDeque::new();
     }
 }
 

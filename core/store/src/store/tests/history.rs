@@ -58,7 +58,8 @@ fn histories_are_equal_only_with_the_same_changes_and_compaction() {
 
 #[test]
 fn a_backup_with_the_highest_history_position_leaves_a_store_that_can_be_snapshotted() {
-    let (mut store, mut head) = (Store::default(), Vec::new());
+    let mut store = Store::default();
+    let mut head = Vec::new();
     let position = Position(iosdb_core::service::SNAPSHOT_COUNTER_MAX);
     store.replace(
         &Key::new(b"k"),

@@ -189,7 +189,8 @@ fn request_is_atomic() {
 fn a_transaction_executes_one_of_its_branches() {
     let mut harness = Harness::default();
     let swap = |expected: Compare<'_>, value: &[u8]| {
-        let (compares, then) = (encode_list(&[expected]), encode_list(&[put(b"k", value)]));
+        let compares = encode_list(&[expected]);
+        let then = encode_list(&[put(b"k", value)]);
         let otherwise = encode_list(&[GET]);
         let swap =
             Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) };
@@ -213,7 +214,8 @@ fn a_transaction_executes_one_of_its_branches() {
         assert_eq!(show(&harness.run_encoded(&swap(compare, b"1"))), result, "{compare:?}");
     }
     // Conditions see the state before the request, regardless of what the request has written so far.
-    let (compares, then) = (encode_list(&[Compare::absent(b"new")]), encode_list(&[put(b"l", b"1")]));
+    let compares = encode_list(&[Compare::absent(b"new")]);
+    let then = encode_list(&[put(b"l", b"1")]);
     let nested = Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(b"") };
     harness.check(&[put(b"new", b"1"), nested], 6, "ok; true(ok)");
     harness.check(&[DELETE, nested], 7, "deleted 1; false()");
@@ -307,7 +309,8 @@ fn long_range_is_paginated_at_one_revision() {
     }
     let mut read_pages = |range: Range<'_>| {
         let mut request = encode(&[Operation::Range(range)]).unwrap();
-        let (mut pages, mut found) = (0, Vec::new());
+        let mut pages = 0;
+        let mut found = Vec::new();
         loop {
             let mut reply = Vec::new();
             harness.store.query(&request, &mut reply);
@@ -495,8 +498,10 @@ fn allow_large_lifts_the_lease_key_limit_and_deletion_events_are_fragmented() {
     assert_eq!(show(&harness.run(&[delete_all])), TOO_LARGE);
     assert_eq!(harness.store.len(), 200);
     assert_eq!(show(&harness.run(&[Operation::Revoke { lease: LeaseId(1) }])), "done");
-    let (watch, revision) = (Watch::new(Keys::ALL).to_bytes(), harness.store.revision());
-    let (mut cursor, mut fragments) = (EventCursor::from(revision), Vec::new());
+    let watch = Watch::new(Keys::ALL).to_bytes();
+    let revision = harness.store.revision();
+    let mut cursor = EventCursor::from(revision);
+    let mut fragments = Vec::new();
     while cursor.revision == revision {
         let mut events = Vec::new();
         cursor = harness.store.events(&watch, cursor, 1, &mut events);
@@ -701,7 +706,8 @@ fn a_revision_with_large_previous_values_is_split_and_shares_no_message() {
     harness.run(&[Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false }]);
     let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
     // All messages are appended to one buffer. Earlier messages must not count toward the size of the next one.
-    let (mut cursor, mut bytes) = (EventCursor::from(Revision(3)), Vec::new());
+    let mut cursor = EventCursor::from(Revision(3));
+    let mut bytes = Vec::new();
     let messages = [(); 3].map(|()| {
         let start = bytes.len();
         cursor = harness.store.events(&watch, cursor, 1000, &mut bytes);
@@ -741,7 +747,8 @@ fn a_limited_deletion_succeeds_if_it_stops_short_of_a_key_that_its_request_has_w
 #[test]
 fn only_refreshes_skip_the_queue_of_an_overloaded_leader() {
     let leases = encode_list(&[LeaseId(1)]);
-    let (refresh, put) = (Operation::Refresh { leases: List::new(&leases) }, Operation::put(b"k", b"v"));
+    let refresh = Operation::Refresh { leases: List::new(&leases) };
+    let put = Operation::put(b"k", b"v");
     let is_urgent = |operations: &[Operation<'_>]| Store::default().is_urgent(&encode(operations).unwrap());
     assert!(is_urgent(&[refresh]) && !is_urgent(&[put]));
 }

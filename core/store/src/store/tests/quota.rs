@@ -30,7 +30,8 @@ fn admit(harness: &Harness, operations: &[Operation<'_>]) -> Result<(), RequestE
 
 /// Whether the store admits a transaction with these branches. Its condition is always true.
 fn admit_branches(harness: &Harness, then: Operation<'_>, otherwise: Operation<'_>) -> Result<(), RequestError> {
-    let (then, otherwise) = (encode_list(&[then]), encode_list(&[otherwise]));
+    let then = encode_list(&[then]);
+    let otherwise = encode_list(&[otherwise]);
     admit(
         harness,
         &[Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(&otherwise) }],
@@ -77,7 +78,8 @@ fn reserve_is_bounded_and_reclaimed() {
 /// Executes a request without admission. Returns whether it fails at the ceiling.
 fn hits_ceiling(store: &mut Store, operations: &[Operation<'_>]) -> bool {
     let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
-    let (mut reply, bytes) = (Vec::new(), store.bytes());
+    let mut reply = Vec::new();
+    let bytes = store.bytes();
     store.apply(&at, &encode_list(operations), &mut reply);
     let is_full = reply[1..] == encode_list(&[ExecutionError::Full(QUOTA)])[..];
     assert!(!is_full || store.bytes() == bytes);
@@ -88,7 +90,8 @@ fn hits_ceiling(store: &mut Store, operations: &[Operation<'_>]) -> bool {
 fn above_the_ceiling_only_the_reserve_grows() {
     let store = &mut full_store(4).store;
     store.set_capacity(Some(Capacity { quota_bytes: QUOTA, ..Capacity::UNLIMITED }));
-    let (lock, detach) = (Operation::put_with_lease(b"k", b"v", LEASE), put(b"k", b"v"));
+    let lock = Operation::put_with_lease(b"k", b"v", LEASE);
+    let detach = put(b"k", b"v");
     for allowed in [Operation::delete(b"j\0"), put(b"n", b"8"), GRANT, lock] {
         assert!(!hits_ceiling(store, &[allowed]), "{allowed:?}");
     }
@@ -111,7 +114,8 @@ fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
     assert_eq!(admit(&harness, &[DELETE]), Err(RequestError::Alarm(AlarmKind::Corrupt)));
     assert_ne!(harness.store.fingerprint(), Store::default().fingerprint());
 
-    let (mut copy, mut head) = (harness.store.blank(), Vec::new());
+    let mut copy = harness.store.blank();
+    let mut head = Vec::new();
     harness.store.snapshot_begin();
     assert_eq!(harness.store.snapshot_next(&mut head), Captured::Taken);
     assert!(is_head(&head) && copy.restore(&head));

@@ -108,7 +108,8 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
             RestoredLeases::Keep,
             NOON_MICROS + 20 * round as u64,
         );
-        let (revision, lease) = (machine.revision(), lease_of(&machine, b"b"));
+        let revision = machine.revision();
+        let lease = lease_of(&machine, b"b");
         let session = run(&mut machine, &[Operation::put(b"a", b"2")]);
         assert!(revision > last.0 && lease > last.1 && session > last.2, "round {round}");
         let session = run(&mut machine, &[Operation::Grant { lease: LeaseId::NONE, ttl: TTL }]);
@@ -147,7 +148,8 @@ fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
     // `NOON_MICROS` is also the first value of the restored cluster's lease id counter.
     for old in [LeaseId(7), LeaseId(NOON_MICROS)] {
         let mut machine = restart_from(&state(old), RestoredLeases::Keep, NOON_MICROS);
-        let (new, end) = (lease_of(&machine, b"b"), machine.log_time() + TTL);
+        let new = lease_of(&machine, b"b");
+        let end = machine.log_time() + TTL;
         assert!(new != old && machine.service().leases().eq([new]));
         assert_eq!(machine.service().next_expiry(), Some(end));
         run(&mut machine, &[Operation::Revoke { lease: old }]);

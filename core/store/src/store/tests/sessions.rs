@@ -11,7 +11,8 @@ use iosdb_core::{
 #[test]
 fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let mut machine = Machine::new(Store::default(), Nanos(100));
-    let (mut out, mut index) = (Vec::new(), Index(0));
+    let mut out = Vec::new();
+    let mut index = Index(0);
     let mut apply = |machine: &mut Machine<Store>, command: Command| {
         index = index.next();
         let mut batch = BatchBuilder::default();
@@ -34,7 +35,8 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let read = "get long; get long";
     let line =
         |condition| crate::text::parse_line(&format!("if {condition} then {read}; incr n else {read}")).unwrap().1;
-    let (succeeding, failing) = (line("version(long) = 1"), line("version(long) = 0"));
+    let succeeding = line("version(long) = 1");
+    let failing = line("version(long) = 0");
     for sequence in 2..40 {
         let payload = if sequence % 2 == 0 { &succeeding } else { &failing };
         let CommandResult::Reply { revision, payload: reply, first: true } =

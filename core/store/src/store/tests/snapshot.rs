@@ -81,7 +81,8 @@ impl<S: Service> Workload<S> {
     }
 
     fn apply_batch(&mut self, batch: &Batch) {
-        let (index, mut answers) = (self.machine.applied().next(), vec![]);
+        let index = self.machine.applied().next();
+        let mut answers = vec![];
         self.machine.apply(index, batch, &mut vec![], &mut answers);
         for answer in answers {
             if let CommandResult::Registered { session, .. } = answer {
@@ -113,7 +114,8 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
     for seed in 0..60 {
         let mut workload = Workload::new(Store::default(), seed);
         (0..seed * 2).for_each(|_| workload.apply_random_batch());
-        let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
+        let index = workload.machine.applied();
+        let state_hash = workload.machine.state_hash();
         let at_once = workload.snapshot(1 << 20, 0).concat();
         let original = workload.machine.clone();
         let size = 32 + workload.random_below(200) as usize;
@@ -134,7 +136,8 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
             replay.time_ms += replay.random_below(60);
             let batch = builder.finish(timestamp(replay.time_ms));
             let index = original.applied().next();
-            let (mut original_responses, mut restored_responses) = (vec![], vec![]);
+            let mut original_responses = vec![];
+            let mut restored_responses = vec![];
             original.apply(index, &batch, &mut vec![], &mut original_responses);
             restored.apply(index, &batch, &mut vec![], &mut restored_responses);
             assert_eq!(original_responses, restored_responses, "seed {seed} at {index}");
@@ -158,7 +161,8 @@ fn aborted_snapshot_leaves_the_machine_unchanged() {
 fn a_service_without_state_has_a_snapshot_too() {
     let mut workload = Workload::new((), 1);
     (0..10).for_each(|_| workload.apply_random_batch());
-    let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
+    let index = workload.machine.applied();
+    let state_hash = workload.machine.state_hash();
     let blocks = workload.snapshot(100, 1);
     let (restored, _) = workload.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
     assert_eq!(restored.state_hash(), state_hash);
@@ -180,7 +184,8 @@ fn a_repeated_key_is_rejected() {
 fn corrupt_snapshot_stream_is_rejected() {
     let mut workload = Workload::new(Store::default(), 3);
     (0..60).for_each(|_| workload.apply_random_batch());
-    let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
+    let index = workload.machine.applied();
+    let state_hash = workload.machine.state_hash();
     let whole = workload.snapshot(1 << 20, 0).concat();
     let is_accepted = |bytes: &[u8]| {
         let restorer = workload.restore(&[bytes.to_vec()]);

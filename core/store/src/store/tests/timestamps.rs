@@ -13,7 +13,8 @@ fn client(host: u8, program: &str) -> Caller {
 /// Applies a batch whose time of day and log time are both `millis`.
 fn run(store: &mut Store, millis: u64, caller: &Caller, operation: Operation<'_>) -> String {
     let log_time = Time::ZERO + Nanos::millis(millis);
-    let (at, mut reply) = (ApplyContext { index: Index(1), position: 0, log_time, caller: caller.borrowed() }, vec![]);
+    let at = ApplyContext { index: Index(1), position: 0, log_time, caller: caller.borrowed() };
+    let mut reply = vec![];
     store.set_time_of_day(UnixTime(millis), None);
     store.advance(&at);
     store.apply(&at, &encode_list(&[operation]), &mut reply);
@@ -43,7 +44,8 @@ pub(super) fn snapshot_parts(store: &mut Store) -> Vec<Vec<u8>> {
 
 #[test]
 fn changes_have_authors_and_monotonic_times() {
-    let (store, ada) = (&mut Store::default(), client(1, "ios").logged_in("ada", 3).unwrap());
+    let store = &mut Store::default();
+    let ada = client(1, "ios").logged_in("ada", 3).unwrap();
     run(store, 0, &ada, put(b"k", b"0"));
     run(store, 20, &client(2, "ada"), put(b"k", b"1"));
     run(store, 10, &ada, Operation::Grant { lease: LeaseId(7), ttl: TTL_MIN });
@@ -63,7 +65,8 @@ fn changes_have_authors_and_monotonic_times() {
 
 #[test]
 fn a_restore_keeps_timestamps_and_corrects_a_time_in_the_future() {
-    let (store, ada) = (&mut Store::default(), client(1, "").with_user("ada").unwrap());
+    let store = &mut Store::default();
+    let ada = client(1, "").with_user("ada").unwrap();
     run(store, 10, &client(2, "replaced"), put(b"k", b"0"));
     run(store, 20, &ada, put(b"k", b"1"));
     run(store, 20, &client(3, "holder"), Operation::Grant { lease: LeaseId(7), ttl: TTL_MAX });
@@ -118,7 +121,8 @@ fn corrupted_timestamps_of_a_snapshot_cause_no_panic() {
     (2..4).for_each(|host| _ = run(store, 5, &client(host, "b"), Operation::put_with_lease(b"k", b"", LeaseId(7))));
     let parts = snapshot_parts(store);
     for (number, offset) in (0..parts.len()).flat_map(|number| (0..parts[number].len()).map(move |at| (number, at))) {
-        let (mut corrupted, mut copy) = (parts.clone(), store.blank());
+        let mut corrupted = parts.clone();
+        let mut copy = store.blank();
         corrupted[number][offset] ^= 1;
         if corrupted.iter().all(|part| copy.restore(part)) {
             assert_ne!((copy.revision, copy.fingerprint()), (store.revision, store.fingerprint()), "{number} {offset}");

@@ -23,7 +23,8 @@ fn filled(keys_per_revision: usize) -> Harness {
 
 /// The revision and the key of each event, and whether it is a deletion.
 fn read_all(store: &mut Store, watch: Watch<'_>, from: Revision, room: usize) -> Vec<(Revision, Vec<u8>, bool)> {
-    let (mut cursor, mut bytes) = (EventCursor::from(from), Vec::new());
+    let mut cursor = EventCursor::from(from);
+    let mut bytes = Vec::new();
     while cursor.revision <= store.revision() {
         cursor = store.events(&watch.to_bytes(), cursor, room, &mut bytes);
     }

@@ -50,7 +50,8 @@ fn a_range_hashes_only_the_values_that_it_pays_for() {
 
 #[test]
 fn a_read_that_is_out_of_work_continues_at_its_revision() {
-    let (mut harness, mut counts) = (filled(4000, 100_000), Vec::new());
+    let mut harness = filled(4000, 100_000);
+    let mut counts = Vec::new();
     let range = Range { part: Part::Keys, ..Range::new(Keys::ALL) };
     let mut next = encode(&[Operation::Range(range)]).ok();
     while let Some(request) = next {
@@ -66,13 +67,15 @@ fn a_read_that_is_out_of_work_continues_at_its_revision() {
 
 #[test]
 fn a_lease_takes_no_more_keys_than_one_request_could_delete() {
-    let (mut harness, lease) = (filled(1, 10_000), LeaseId(1));
+    let mut harness = filled(1, 10_000);
+    let lease = LeaseId(1);
     harness.run(&[Operation::Grant { lease, ttl: TTL_MIN }]);
     for key in 1..=20 {
         let put = Put { key: &[key], value: None, lease: PutLease::To(lease), previous: false };
         assert_eq!(show(&harness.run(&[Operation::AllowLarge, Operation::Put(put)])) == TOO_LARGE, key > 15);
     }
-    (harness.log_time, harness.store.work_limits.request_work) = (Time::ZERO + TTL_MIN, 0);
+    harness.log_time = Time::ZERO + TTL_MIN;
+    harness.store.work_limits.request_work = 0;
     harness.run(&[Operation::Compact { revision: Revision(2) }]);
     assert_eq!((harness.store.len(), harness.store.oldest()), (85, Revision(2)), "neither is ever refused");
 }
@@ -99,7 +102,8 @@ fn a_batch_of_puts_that_keep_a_large_value_is_bounded() {
     harness.run(&[Operation::put(b"k", &vec![0; 1 << 20])]);
     let mut machine = Machine::new(harness.store, Nanos::secs(10));
     let mut apply = |index, commands: &[Command]| {
-        let (mut batch, mut answers) = (BatchBuilder::default(), Vec::new());
+        let mut batch = BatchBuilder::default();
+        let mut answers = Vec::new();
         commands.iter().for_each(|command| batch.push(command));
         let batch = batch.finish(iosdb_core::Timestamp::without_leader(Time::ZERO));
         machine.apply(Index(index), &batch, &mut Vec::new(), &mut answers);

@@ -146,7 +146,8 @@ impl Store {
         if quotas.used.is_empty() {
             return Ok(());
         }
-        let (mut seen, mut growth) = (BTreeSet::new(), BTreeMap::<_, i64>::new());
+        let mut seen = BTreeSet::new();
+        let mut growth = BTreeMap::<_, i64>::new();
         for (_, change) in self.history.range(start..self.history.end()) {
             let key = &change.key;
             if let Some(prefix) = quotas.prefix_of(key.as_slice()).filter(|it| quotas.used[*it] > quotas.limits[*it])

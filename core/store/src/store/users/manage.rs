@@ -94,7 +94,8 @@ impl Users {
                 check_name(name)?;
                 require(!self.users.contains_key(name), AuthError::UserExists)?;
                 require(self.users.len() < NAMES_MAX, AuthError::TooLarge)?;
-                let (password, roles) = (password.map(String::from), BTreeSet::new());
+                let password = password.map(String::from);
+                let roles = BTreeSet::new();
                 self.set_user(name, User { id: next_revision, password, version: next_revision.get(), roles })?;
             }
             AuthRequest::DeleteUser { name } => {

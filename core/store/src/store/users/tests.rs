@@ -145,7 +145,8 @@ fn tokens_expire_and_are_bounded() {
 
 #[test]
 fn root_sets_the_lifetime_of_later_tokens() {
-    let (mut it, set) = (Harness::new(), |seconds| AuthRequest::SetTokenTtl(Nanos::secs(seconds)));
+    let mut it = Harness::new();
+    let set = |seconds| AuthRequest::SetTokenTtl(Nanos::secs(seconds));
     assert!(it.issue(1).is_ok() && !it.may("ada", Operation::Auth(set(5))));
     assert_eq!(it.manage(set(1)), Err(AuthError::InvalidTokenTtl));
     it.manage(set(5)).unwrap();
@@ -228,7 +229,9 @@ fn snapshots_keep_users_and_a_restore_drops_tokens() {
     let mut it = Harness::new();
     it.permit("ada", b"a", b"b", Allow::ReadWrite);
     assert!(it.issue(1).is_ok() && it.may("ada", GRANT));
-    let (before, mut copy, mut part) = (it.clone(), it.store.blank(), Vec::new());
+    let before = it.clone();
+    let mut copy = it.store.blank();
+    let mut part = Vec::new();
     it.store.snapshot_begin();
     assert!(it.issue(2).is_ok() && it.may("ada", Operation::Revoke { lease: LEASE }));
     it.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
@@ -278,9 +281,12 @@ impl Random {
     }
 
     fn operations(&mut self, likely_keys: &[&'static [u8]], depth: usize) -> Vec<u8> {
-        let (keys, previous, limit) = (self.keys(likely_keys), self.flip(), self.pick(&[0, 1, u32::MAX, u32::MAX]));
-        let (key, value, lease) =
-            (keys.first(), self.pick(&[&b"1"[..], b"x"]), self.pick(&[LeaseId::NONE, LeaseId(1)]));
+        let keys = self.keys(likely_keys);
+        let previous = self.flip();
+        let limit = self.pick(&[0, 1, u32::MAX, u32::MAX]);
+        let key = keys.first();
+        let value = self.pick(&[&b"1"[..], b"x"]);
+        let lease = self.pick(&[LeaseId::NONE, LeaseId(1)]);
         let order = Order { by: self.pick(&[SortBy::Key, SortBy::Value, SortBy::Version]), descending: self.flip() };
         let part = self.pick(&[Part::Entries, Part::Keys, Part::Count]);
         let relation = self.pick(&[Relation::Equal, Relation::Greater]);
@@ -366,10 +372,13 @@ fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> 
 /// Runs 100 requests as `ada` on two stores that differ only in keys which `ada` cannot access. Returns the number of
 /// allowed requests. The expected rights come from a linear search of the permissions.
 fn check_noninterference(random: &mut Random) -> usize {
-    let (mut one, mut granted) = (Harness::new(), Vec::new());
+    let mut one = Harness::new();
+    let mut granted = Vec::new();
     one.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
     for _ in 0..random.pick(&[1, 2, 3, 5]) {
-        let (role, key, end) = (random.pick(&["ada", "bob"]), random.pick(&KEYS), random.pick(&KEYS));
+        let role = random.pick(&["ada", "bob"]);
+        let key = random.pick(&KEYS);
+        let end = random.pick(&KEYS);
         let allow = random.pick(&[Allow::Read, Allow::Write, Allow::ReadWrite, Allow::ReadWrite]);
         let is_new = granted.iter().all(|(first, last, _)| (*first, *last) != (key, end));
         if is_new && one.manage(AuthRequest::GrantPermission { role, key, end, allow }).is_ok() {
@@ -404,10 +413,13 @@ fn check_noninterference(random: &mut Random) -> usize {
         let pairs = it.store.iter().filter(|pair| !may_write(pair.key));
         pairs.map(|pair| (pair.key.to_vec(), pair.value.to_vec(), pair.metadata)).collect::<Vec<_>>()
     };
-    let (ada, before, mut allowed) = (user("ada"), unwritable_entries(&one), 0);
+    let ada = user("ada");
+    let before = unwritable_entries(&one);
+    let mut allowed = 0;
     for _ in 0..100 {
         let request = random.request(&likely_keys);
-        let (reply, operations) = (one.send(&ada, &request), List::<Operation<'_>>::new(&request));
+        let reply = one.send(&ada, &request);
+        let operations = List::<Operation<'_>>::new(&request);
         assert_eq!(reply, other.send(&ada, &request), "{operations:?} with {granted:?}");
         assert_eq!(unwritable_entries(&one), before, "{operations:?} with {granted:?}");
         if let Some(Ok(Reply::Outcomes(outcomes))) = reply.as_deref().ok().map(Reply::decode) {
@@ -445,7 +457,8 @@ impl Harness {
 
     /// Replaces the store with one that is restored from its snapshot.
     fn reload(&mut self) {
-        let (mut copy, mut part) = (self.store.blank(), Vec::new());
+        let mut copy = self.store.blank();
+        let mut part = Vec::new();
         self.store.snapshot_begin();
         while self.store.snapshot_next(&mut part) != Captured::End {
             assert!(part.is_empty() || copy.restore(&core::mem::take(&mut part)));
@@ -561,7 +574,8 @@ fn sorting_long_values_counts_against_the_work_limit() {
     assert_eq!(it.failure(&[Operation::put(b"a", &[0; 50 << 10]), Operation::put(b"b", &[0; 50 << 10])]), None);
     it.store.work_limits.request_work = 20_000;
     let failure = [SortBy::Version, SortBy::Value].map(|by| {
-        let (keys, order) = (Keys::Between(b"a", b"z"), Order { by, descending: false });
+        let keys = Keys::Between(b"a", b"z");
+        let order = Order { by, descending: false };
         it.failure(&[Operation::Range(Range { order, part: Part::Keys, ..Range::new(keys) })])
     });
     assert_eq!(failure, [None, Some(ExecutionError::TooLarge)]);
@@ -618,9 +632,11 @@ fn users_roles_and_permissions_are_bounded() {
 #[test]
 #[ignore = "nightly"]
 fn the_bytes_of_all_roles_are_bounded() {
-    let (mut it, end) = (Harness::new(), [u8::MAX; 1024]);
+    let mut it = Harness::new();
+    let end = [u8::MAX; 1024];
     let granted = (0..9000_u32).take_while(|number| {
-        let (role, key) = ((number / 4).to_string(), number.to_be_bytes().repeat(256));
+        let role = (number / 4).to_string();
+        let key = number.to_be_bytes().repeat(256);
         _ = it.manage(AuthRequest::AddRole { name: &role });
         it.manage(AuthRequest::GrantPermission { role: &role, key: &key, end: &end, allow: Allow::Read }).is_ok()
     });

@@ -154,7 +154,9 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
 #[test]
 fn only_idle_connections_are_closed() {
     let mut fixture = Fixture::with(ClientLimits { connections: 9, idle: Nanos::secs(10), ..ClientLimits::default() });
-    let [mut silent, mut asking, mut answered] = [fixture.connect(), fixture.connect(), fixture.connect()];
+    let mut silent = fixture.connect();
+    let mut asking = fixture.connect();
+    let mut answered = fixture.connect();
     let silent_id = fixture.identify(&mut silent);
     fixture.identify(&mut asking);
     let answered_id = fixture.identify(&mut answered);
@@ -257,7 +259,8 @@ fn busy_clients_do_not_starve_others() {
             received[ids.iter().position(|id| *id == connection).unwrap()] += 1;
         }
     }
-    let (least, most) = (received.iter().min().unwrap(), received.iter().max().unwrap());
+    let least = received.iter().min().unwrap();
+    let most = received.iter().max().unwrap();
     assert!(10 * least > *most, "no client is starved: {received:?}");
 }
 

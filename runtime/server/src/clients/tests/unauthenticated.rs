@@ -15,7 +15,9 @@ fn fixture() -> Fixture {
 
 #[test]
 fn one_iteration_reads_little_from_all_unauthenticated_clients_together() {
-    let (mut fixture, request, mut total) = (fixture(), frame(&ClientRequest::new(1, Body::Members)), 0);
+    let mut fixture = fixture();
+    let request = frame(&ClientRequest::new(1, Body::Members));
+    let mut total = 0;
     let mut sockets = [(); 8].map(|()| fixture.connect());
     sockets.iter_mut().for_each(|socket| socket.write_all(&request.repeat(1000)).unwrap());
     fixture.run_until(|fixture| {

@@ -220,8 +220,10 @@ impl Files {
         allocate_zeros: fn(&File, &Range<u64>) -> io::Result<bool>,
         mut clock: impl FnMut() -> Time,
     ) -> io::Result<()> {
-        let (mut head, mut zero_range) = (head, head.len() as u64..size);
-        let (start, mut chunk_max) = (clock(), *ZERO_CHUNK_SIZES.start());
+        let mut zero_range = head.len() as u64..size;
+        let mut head = head;
+        let start = clock();
+        let mut chunk_max = *ZERO_CHUNK_SIZES.start();
         let has_large_commits = self.health.state().average_commit_bytes > ZEROING_COMMIT_BYTES_MAX;
         loop {
             let chunk_start = clock();
@@ -276,7 +278,8 @@ impl Files {
         }
         self.directory_handle.rename(old, id)?;
         let write_head = || {
-            let (mut file, mut clock) = (self.directory_handle.file(id, OFlags::WRONLY)?, Clock::default());
+            let mut file = self.directory_handle.file(id, OFlags::WRONLY)?;
+            let mut clock = Clock::default();
             self.write_in_chunks(&mut file, head, head.len() as u64, allocate_zeros, || clock.now())?;
             self.sync_directory(id)
         };

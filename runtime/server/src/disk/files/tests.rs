@@ -91,18 +91,21 @@ fn writes_keep_the_data_around_them_in_every_mode() {
         let create = DiskAction::Create { file: SEGMENT, size, head: Bytes::from_static(b"head") };
         files[0].perform(&create);
         let mut expected = content(&root);
-        let (mut slots_end, mut records_end) = (8192, 65536);
+        let mut slots_end = 8192;
+        let mut records_end = 65536;
         // Some writes end at a block boundary, and some span several blocks.
         for (round, length) in [100, 3996, 4096, 1, 9000, 3287, 5 << 18, 17, 4000, 200].into_iter().enumerate() {
             let bytes = Bytes::from(vec![round as u8 + 1; length]);
             let half = length / 2;
-            let (front, back) = (bytes.slice(..half), bytes.slice(half..));
+            let front = bytes.slice(..half);
+            let back = bytes.slice(half..);
             let writes = vec![(slots_end, bytes.slice(..1)), (records_end, front), (records_end + half as u64, back)];
             for (at, bytes) in &writes {
                 expected[*at as usize..][..bytes.len()].copy_from_slice(bytes);
             }
             assert_eq!(files[round % 2].perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
-            (slots_end, records_end) = (slots_end + 128, records_end + length as u64);
+            slots_end = slots_end + 128;
+            records_end = records_end + length as u64;
             assert!(content(&root) == expected, "{name}, round {round}");
         }
         // A new file must not inherit cached state from an earlier file of the same name.

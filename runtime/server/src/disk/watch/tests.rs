@@ -103,7 +103,8 @@ fn a_renamed_directory_is_not_reported_as_lost() {
 #[test]
 fn probes_write_only_once_in_ten_minutes() {
     let Fixture { root: _root, path, directory_handle, files } = fixture();
-    let (health, long_ago) = (files.health().clone(), std::time::UNIX_EPOCH);
+    let health = files.health().clone();
+    let long_ago = std::time::UNIX_EPOCH;
     directory_handle.handle().set_modified(long_ago).unwrap();
     let mut watcher =
         Watcher { path, directory_handle, health, clock: Clock::default(), check_count: 0, missing: channel().0 };
@@ -117,7 +118,8 @@ fn probes_write_only_once_in_ten_minutes() {
 #[test]
 fn only_the_segment_that_is_written_cannot_be_replaced() {
     let Fixture { root: _root, path, directory_handle, files } = fixture();
-    let (health, (missing, reported)) = (files.health().clone(), channel());
+    let health = files.health().clone();
+    let (missing, reported) = channel();
     let mut watcher = Watcher { path, directory_handle, health, clock: Clock::default(), check_count: 0, missing };
     for (file, expected) in [(FIRST, (Some(FIRST), false)), (SECOND, (None, true))] {
         watcher.directory_handle.remove(file).unwrap();

@@ -118,7 +118,9 @@ impl Peers {
         greeter: &mut G,
         is_done: impl Fn(&Handshakes, Time) -> bool,
     ) -> io::Result<()> {
-        let (mut events, mut buffer, mut clock) = (Events::with_capacity(64), ReadBuffer::default(), Clock::default());
+        let mut events = Events::with_capacity(64);
+        let mut buffer = ReadBuffer::default();
+        let mut clock = Clock::default();
         while !is_done(&self.handshakes, clock.now()) {
             let wait = if self.is_ready() { Nanos::ZERO } else { Nanos::millis(20) };
             poll(poller, &mut events, Some(wait.into()))?;
@@ -128,7 +130,8 @@ impl Peers {
                     _ => self.listener_ready(),
                 }
             }
-            let (now, unused) = (clock.now(), &mut VecDeque::new());
+            let now = clock.now();
+            let unused = &mut VecDeque::new();
             self.connect_and_receive(now, poller.registry(), &mut buffer, unused);
             self.exchange_handshake(now, greeter, unused);
             self.flush(now, unused);

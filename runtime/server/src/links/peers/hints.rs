@@ -41,7 +41,8 @@ impl Peers {
     pub(super) fn exchange_hints(&mut self, now: Time, registry: &Registry) {
         while let Some((peer, ip)) = self.hints.received.pop_first() {
             let Some((name, port)) = self.name_of(peer) else { continue };
-            let (name, address) = (name.to_owned(), SocketAddr::new(ip, port));
+            let name = name.to_owned();
+            let address = SocketAddr::new(ip, port);
             let attempts = self.sockets.iter_mut().filter_map(|(_, socket)| {
                 matches!(socket.state, LinkState::Dialing { peer: to, .. } if to == peer).then_some(socket.remote)
             });

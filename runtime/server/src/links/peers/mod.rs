@@ -290,7 +290,8 @@ impl Peers {
             }
         }
         for (peer, address) in self.handshakes.probes.iter().filter(|(peer, _)| **peer != self.me) {
-            let (addresses, next_at) = (vec![Address::from(address.as_str())], Some(now));
+            let addresses = vec![Address::from(address.as_str())];
+            let next_at = Some(now);
             let probe = Dial {
                 addresses,
                 _markers: Marker::set(address).into_iter().collect(),
@@ -330,7 +331,8 @@ impl Peers {
         let Some(tls) = socket.stream.pipe.tls().filter(|tls| tls.identifies()) else {
             return Ok(());
         };
-        let (unix_seconds, remote) = (unix_seconds(), socket.remote);
+        let unix_seconds = unix_seconds();
+        let remote = socket.remote;
         let is_valid = if tls.needs_check(unix_seconds) { tls.check_again(unix_seconds) } else { Ok(()) };
         let is_admitted = || self.admission.check(peer, remote.ip(), |host| tls.is_valid_for(host));
         is_valid.and_then(|()| is_admitted()).inspect_err(|why| self.log_rejection(now, remote, why))
@@ -541,7 +543,8 @@ impl Peers {
         let due: Vec<NodeId> = self.dials.iter().filter(|(_, dial)| is_due(dial)).map(|(peer, _)| *peer).collect();
         for peer in due {
             let dial = self.dials.get_mut(&peer).expect("a due peer has a dial entry");
-            (dial.next_at, dial.last_address) = (None, None);
+            dial.next_at = None;
+            dial.last_address = None;
             dial.attempts = dial.attempts.wrapping_add(1);
             match &dial.addresses[dial.attempts.wrapping_sub(1) % dial.addresses.len()] {
                 Address::Fixed(address) => {
@@ -740,7 +743,8 @@ impl Peers {
         if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event {
             self.hints.are_due |= socket.hello.replace(hello.clone()).is_none();
         }
-        let (state, has_hello) = (socket.state, socket.hello.is_some());
+        let state = socket.state;
+        let has_hello = socket.hello.is_some();
         if let Some(ClusterQueryMessage::Handshake(other)) = event.as_cluster_query()
             && socket.is_admitted.is_none()
             && !has_hello

@@ -321,7 +321,8 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
     let noise = [0x5a; 300];
     let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO, commit_index: Default::default() });
-    let (own_id, id_out_of_range) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
+    let own_id = frame(&hello(NodeId(0)));
+    let id_out_of_range = frame(&hello(NodeId(200)));
     let request = frame(&ClientRequest::new(1, Body::Hello));
     for bad in [&noise[..], &no_hello, &own_id, &id_out_of_range, &request] {
         let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
@@ -339,7 +340,8 @@ fn invalid_connections_to_the_peer_port_are_closed() {
 #[test]
 fn links_to_non_members_are_limited() {
     let (mut low, _) = pair();
-    let (mut now, mut sockets) = (Time(1), Vec::new());
+    let mut now = Time(1);
+    let mut sockets = Vec::new();
     for id in 10..19 {
         let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
         socket.write_all(&frame(&hello(NodeId(id)))).unwrap();

@@ -38,9 +38,11 @@ fn utilization(Utilization { used, limit }: Utilization) -> Value {
 }
 
 fn member(overview: &Overview, node: NodeId) -> Value {
-    let (name, address) = (node.to_string(), overview.own.client_addresses.get(&node));
+    let name = node.to_string();
+    let address = overview.own.client_addresses.get(&node);
     let place = overview.own.placement(node).unwrap_or_default();
-    let (role, zone) = (place.role.name(), place.zone());
+    let role = place.role.name();
+    let zone = place.zone();
     let silent = |why| json!({"name": name, "address": address, "member_role": role, "zone": zone, "silence": why});
     let OverviewReply { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
         Ok(answer) => answer,

@@ -70,7 +70,8 @@ impl Router {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
                 Route::Render(Some(right)) if gateway.is_auth_enabled() && !is_public => {
                     self.unchecked_pages.insert(id, request.uri().clone());
-                    let (mode, check) = (ExecutionMode::Read(ReadMode::Stale), AuthRequest::Check(right).to_bytes());
+                    let mode = ExecutionMode::Read(ReadMode::Stale);
+                    let check = AuthRequest::Check(right).to_bytes();
                     gateway.execute(now, id, caller, mode, check);
                 }
                 Route::Render(_) => self.pending_pages.push((id, request.uri().clone())),
@@ -109,7 +110,8 @@ impl Router {
     pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics) {
         let calls = self.metrics.sum();
         // The long pages do not depend on the query, so any number of requests costs one rendering.
-        let (mut metrics, mut overview) = (None, None);
+        let mut metrics = None;
+        let mut overview = None;
         for (id, uri) in self.pending_pages.drain(..) {
             let render = || pages::render(&uri, diagnostics, &calls, self.metrics.registry()).into_http();
             let page = match uri.path() {

@@ -23,7 +23,8 @@ const CONNECTIONS: usize = 96;
 #[test]
 fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
     let mut fixture = fixture_with_connections(CONNECTIONS);
-    let (mut silent, mut slow) = (fixture.connect(), fixture.connect());
+    let mut silent = fixture.connect();
+    let mut slow = fixture.connect();
     let mut idle = fixture.connect();
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
     for byte in b"GET /livez HTTP/1.1" {
@@ -251,7 +252,9 @@ fn probes_accept_the_check_names_and_parameters_of_etcd() {
     assert_eq!(fixture.get("/livez?verbose=1").1, "[+]serializable_read ok\nok\n");
     assert_eq!(fixture.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
     assert_eq!(fixture.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
-    (fixture.status.role, fixture.status.unknown, fixture.lag) = (ReportedRole::Learner, 1, None);
+    fixture.status.role = ReportedRole::Learner;
+    fixture.status.unknown = 1;
+    fixture.lag = None;
     assert_eq!((fixture.get("/readyz/non_learner").0, fixture.get("/readyz/data_corruption").0), (503, 503));
 }
 

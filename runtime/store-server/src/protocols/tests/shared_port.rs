@@ -42,7 +42,8 @@ fn protocol_is_detected_when_bytes_arrive_one_at_a_time() {
     assert_eq!(&exchange(&mut fixture, KEEP_ALIVE, 1).1, b"HTTP/1.1 ");
     assert_eq!(exchange(&mut fixture, HTTP2, 1).1[3], 4, "a SETTINGS frame");
     assert!(fixture.inputs.is_empty(), "{:?}", fixture.inputs);
-    let (mut native, payload) = (fixture.connect(), Bytes::from_static(KEEP_ALIVE));
+    let mut native = fixture.connect();
+    let payload = Bytes::from_static(KEEP_ALIVE);
     let body = Body::Read { mode: iosdb_core::message::ReadMode::Leader, payload };
     for byte in frame(&ClientRequest::new(1, body.clone())) {
         native.write_all(&[byte]).unwrap();
@@ -56,7 +57,8 @@ fn protocol_is_detected_when_bytes_arrive_one_at_a_time() {
 #[test]
 fn frame_in_an_http_body_is_not_a_native_request() {
     let mut fixture = fixture_with_connections(10);
-    let (mut socket, hello) = (fixture.connect(), frame(&ClientRequest::new(1, Body::Hello)));
+    let mut socket = fixture.connect();
+    let hello = frame(&ClientRequest::new(1, Body::Hello));
     write!(socket, "POST /nothing HTTP/1.0\r\nContent-Length: {}\r\n\r\n", hello.len()).unwrap();
     fixture.run_iterations(2);
     socket.write_all(&hello).unwrap();
@@ -108,7 +110,8 @@ fn one_memory_budget_covers_all_protocols() {
     // closed.
     for (native_bytes, http_bytes) in [(1000 * KIB, 500 * KIB), (250 * KIB, 1200 * KIB)] {
         let mut fixture = fixture_with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
-        let (mut native, mut http) = (fixture.connect(), fixture.connect());
+        let mut native = fixture.connect();
+        let mut http = fixture.connect();
         fixture.identify(&mut native);
         let payload = vec![0; native_bytes].into();
         let read = frame(&ClientRequest::new(1, Body::Read { mode: iosdb_core::message::ReadMode::Leader, payload }));
@@ -150,7 +153,8 @@ fn member_that_is_opening_answers_probes_and_rejects_requests() {
     let paths = ["/livez", "/readyz", "/health", "/metrics", "/request/get/A", "/v3/kv/range"];
     let (pages, native, http2) = fixture.serve_while_opening(|address| {
         let ask = |request: &[u8]| {
-            let (mut socket, mut response) = (TcpStream::connect(address).unwrap(), Vec::new());
+            let mut socket = TcpStream::connect(address).unwrap();
+            let mut response = Vec::new();
             socket.write_all(request).unwrap();
             socket.read_to_end(&mut response).unwrap();
             response

@@ -74,7 +74,9 @@ impl Tolerance {
         let timeout = scenario.cluster.options.election_timeout;
         // The promise ends a little above these delays.
         let clamp = |delay: Nanos, timeouts| delay.clamp(Nanos(timeout.0 / TIMELY_DIVISOR), timeout.times(timeouts));
-        let (message, sync, pause) = (clamp(message, 3), clamp(sync, 11), pause.min(timeout.times(2)));
+        let message = clamp(message, 3);
+        let sync = clamp(sync, 11);
+        let pause = pause.min(timeout.times(2));
         Self { message, sync, pause, step: timeout.max((message + pause + sync + pause).times(4)) }
     }
 
@@ -318,7 +320,8 @@ impl Availability {
         // These requests are not tracked. A watch is answered only when its keys change. An inquiry (`Inquire`) only
         // asks about the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
-            let (key, kind) = (request.key(), RequestKind::of(request));
+            let key = request.key();
+            let kind = RequestKind::of(request);
             let may_use_log =
                 matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::RequestOffer));
             let should_go_elsewhere = self.is_far_behind(event, id) && !is_renewal(event, id, request);
@@ -830,7 +833,8 @@ impl Availability {
             }
             ClientResponse::Rejected { .. } => {}
             _ => {
-                (*rejections, activity.has_served) = (None, true);
+                *rejections = None;
+                activity.has_served = true;
                 if kind == RequestKind::Command {
                     self.command_served_at = now;
                 }
@@ -848,7 +852,8 @@ impl Availability {
         rejection: &Rejection,
         first: Time,
     ) -> Verdict {
-        let (now, bound) = (event.now, self.election_bound(event.scenario));
+        let now = event.now;
+        let bound = self.election_bound(event.scenario);
         if now.since(first) <= bound {
             return Ok(());
         }

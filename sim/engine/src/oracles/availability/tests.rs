@@ -42,7 +42,8 @@ fn never_respond(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Ve
 
 fn keep_rejecting(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
     follow(oracle, event, 3)?;
-    let (id, connection) = (LEADER, OPERATOR);
+    let id = LEADER;
+    let connection = OPERATOR;
     let response = &ClientResponse::Rejected { request: RequestKey::Tag(9), rejection: Rejection::NotReady };
     (0..100).map(|tenths| Time::ZERO + Nanos::millis(100 * tenths)).try_for_each(|now| {
         oracle.observe(&Event { now, kind: Kind::Requested { id, connection, request: &REQUEST }, ..*event })?;

@@ -71,7 +71,9 @@ impl Log {
 
     /// Records that the cluster starts from a backup, as if everything up to `base` were chosen and executed.
     pub fn begin(&mut self, base: Index, outcome: Outcome) {
-        (self.base, self.base_outcome, self.prefix) = (base, Some(outcome), base);
+        self.base = base;
+        self.base_outcome = Some(outcome);
+        self.prefix = base;
     }
 
     /// The epochs that the log determines so far.

@@ -54,7 +54,8 @@ impl Ghost {
     /// Checks that a member with an incomplete log does not declare it complete too early.
     pub(super) fn check_log_repaired(&mut self, node: NodeId) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Recovery);
-        let (last, prefix) = (self.losses.incomplete.remove(&node).unwrap_or(Index::ZERO), self.log.prefix());
+        let last = self.losses.incomplete.remove(&node).unwrap_or(Index::ZERO);
+        let prefix = self.log.prefix();
         if last <= prefix {
             return Ok(());
         }

@@ -187,14 +187,16 @@ impl MemberModel {
 
     /// Records that the member starts with a durable snapshot at index `base`.
     pub fn begin(&mut self, base: Index) {
-        (self.base, self.snapshot) = (base, base);
+        self.base = base;
+        self.snapshot = base;
     }
 
     /// The model after the member's disk is replaced by an empty one. Messages that the member sent while it had the
     /// old disk still count.
     pub fn with_new_disk(&self) -> Self {
         let Self { node, promised_ever, base, ref high_water_sent, ref heartbeat_acks, .. } = *self;
-        let (high_water_sent, heartbeat_acks) = (high_water_sent.clone(), heartbeat_acks.clone());
+        let high_water_sent = high_water_sent.clone();
+        let heartbeat_acks = heartbeat_acks.clone();
         let inherited_request_number = self.inherited_request_number.max(Some(self.request_number));
         Self {
             promised_ever,
@@ -250,8 +252,12 @@ impl MemberModel {
     /// the messages sent since then.
     pub fn forget(&mut self, before: MemberModel) {
         let MemberModel { promised, snapshot, recorded_commit_index, accepted, promise_sent, committed, .. } = before;
-        (self.promised, self.snapshot, self.recorded_commit_index) = (promised, snapshot, recorded_commit_index);
-        (self.accepted, self.promise_sent, self.committed) = (accepted, promise_sent, committed);
+        self.promised = promised;
+        self.snapshot = snapshot;
+        self.recorded_commit_index = recorded_commit_index;
+        self.accepted = accepted;
+        self.promise_sent = promise_sent;
+        self.committed = committed;
     }
 
     /// Records that a commit record became durable. The ghost's log has already checked the index and the batch.
@@ -318,7 +324,8 @@ impl MemberModel {
     /// of that message.
     pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), PropertyViolation> {
         if view > self.promised {
-            let (node, durable) = (self.node, self.promised);
+            let node = self.node;
+            let durable = self.promised;
             return Err((
                 Oracle::Promise,
                 format!("{node} sends {what} of {view} while only the promise of {durable} is durable"),
@@ -331,7 +338,8 @@ impl MemberModel {
     /// Records the execution of a batch, and checks that it is the next in order.
     pub fn apply(&mut self, index: Index) -> Result<(), PropertyViolation> {
         if index != self.volatile.applied.next() {
-            let (node, applied) = (self.node, self.volatile.applied);
+            let node = self.node;
+            let applied = self.volatile.applied;
             return Err((Oracle::Application, format!("{node} executes {index} right after {applied}")));
         }
         self.volatile.applied = index;
@@ -341,7 +349,8 @@ impl MemberModel {
     /// Records that the state was restored from a snapshot, and checks that the applied index grows.
     pub fn restore(&mut self, index: Index) -> Result<(), PropertyViolation> {
         if index <= self.volatile.applied {
-            let (node, applied) = (self.node, self.volatile.applied);
+            let node = self.node;
+            let applied = self.volatile.applied;
             return Err((Oracle::Application, format!("{node} goes from {applied} back to a snapshot of {index}")));
         }
         self.volatile.applied = index;
@@ -350,7 +359,8 @@ impl MemberModel {
 
     /// Records the execution of a request, and checks that it comes after the previous one in the log.
     pub fn execute(&mut self, index: Index, position: u32) -> Result<(), PropertyViolation> {
-        let (node, (last, last_position)) = (self.node, self.volatile.executed);
+        let node = self.node;
+        let (last, last_position) = self.volatile.executed;
         if (last, last_position) >= (index, position) && last != Index::ZERO {
             return Err((
                 Oracle::Once,
@@ -433,7 +443,8 @@ mod tests {
     #[test]
     fn loss_excuses_a_missing_commit_but_not_a_missing_acceptance() {
         let view = |round| View { round, node: NodeId(0) };
-        let (this, other) = (Digest(1), Digest(2));
+        let this = Digest(1);
+        let other = Digest(2);
         let durable = DurableEntry { accepted: Some((view(2), this)), committed: Some(this) };
         let reported = |round, digest, committed, certain| {
             Some(ReportedEntry {

@@ -441,7 +441,8 @@ impl Ghost {
     /// A node that answers a linearizable read must have executed everything that any member had executed when the read
     /// arrived.
     fn check_read_is_current(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
-        let (applied, executed) = (self.members[usize::from(node.0)].volatile.applied, read.executed);
+        let applied = self.members[usize::from(node.0)].volatile.applied;
+        let executed = read.executed;
         if applied >= executed {
             return Ok(());
         }
@@ -589,7 +590,8 @@ impl Ghost {
     /// executed it.
     fn check_reply_executed(&mut self, node: NodeId, index: Index) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Commit);
-        let (applied, prefix) = (self.member(node).volatile.applied, self.log.prefix());
+        let applied = self.member(node).volatile.applied;
+        let prefix = self.log.prefix();
         if index <= applied.min(prefix) {
             return Ok(());
         }

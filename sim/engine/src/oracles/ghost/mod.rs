@@ -163,7 +163,8 @@ impl Ghost {
     /// Turns the oracle `refinement` on, before the first event. If `is_only_oracle` is set, no other oracle reports a
     /// violation.
     pub fn check_refinement(&mut self, configuration: &Configuration, is_only_oracle: bool) {
-        (self.mapping, self.checks_only_refinement) = (Some(Box::new(Mapping::new(configuration))), is_only_oracle);
+        self.mapping = Some(Box::new(Mapping::new(configuration)));
+        self.checks_only_refinement = is_only_oracle;
     }
 
     pub fn model_steps(&self) -> StepCounts {

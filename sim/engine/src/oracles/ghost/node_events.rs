@@ -54,7 +54,8 @@ impl Ghost {
                 self.checks.count(Oracle::Proposal);
                 self.checks.count(Oracle::Agreement);
                 let voters = self.machines.iter().filter(|node| self.is_voter(*node, view.epoch()) == Ok(true));
-                let (members, voters) = (&self.members, voters.collect::<NodeSet>());
+                let members = &self.members;
+                let voters = voters.collect::<NodeSet>();
                 let may_accept = |node: &NodeId, lower_view| members[usize::from(node.0)].promised <= lower_view;
                 self.log.propose(now, view, index, digest, |lower_view| {
                     voters.iter().filter(|node| may_accept(node, lower_view)).collect()

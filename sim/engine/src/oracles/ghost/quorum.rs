@@ -48,8 +48,10 @@ impl Quorums {
                 (Rule::Weight(weights.clone(), (*phase2).into()), Rule::Weight(weights, (*phase1).into()))
             }
             QuorumSpec::Grid { rows, columns, transposed } => {
-                let (rows, columns) = (*rows, *columns);
-                let (column, row) = (Rule::Column { rows, columns }, Rule::Row { rows, columns });
+                let rows = *rows;
+                let columns = *columns;
+                let column = Rule::Column { rows, columns };
+                let row = Rule::Row { rows, columns };
                 if *transposed { (row, column) } else { (column, row) }
             }
             QuorumSpec::Explicit { phase2, phase1 } => (Rule::OneOf(phase2.clone()), Rule::OneOf(phase1.clone())),
@@ -96,8 +98,10 @@ mod tests {
     use iosdb_core::ConfigurationSpec;
 
     fn assert_matches_core(configuration: &Configuration) {
-        let (independent, from_core) = (Quorums::new(configuration), configuration.quorums());
-        let (members, quorum) = (configuration.members(), &configuration.spec().quorum);
+        let independent = Quorums::new(configuration);
+        let from_core = configuration.quorums();
+        let members = configuration.members();
+        let quorum = &configuration.spec().quorum;
         for bits in 0_u32..1 << members.len() {
             let set: NodeSet = members.iter().copied().filter(|id| bits >> id.0 & 1 == 1).collect();
             assert_eq!(independent.phase2(set), from_core.has_phase2_quorum(set), "{quorum} of {members:?}: {set}");

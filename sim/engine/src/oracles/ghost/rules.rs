@@ -24,7 +24,8 @@ impl Ghost {
         let is_new = self.log.accept(node, view, index, digest)?;
         let member = self.member(node);
         member.accepted = member.accepted.max(index);
-        let (promise_sent, entered_epoch) = (member.promise_sent, member.promised.epoch());
+        let promise_sent = member.promise_sent;
+        let entered_epoch = member.promised.epoch();
         if view.epoch() > entered_epoch {
             return Err((
                 Oracle::Epoch,
@@ -275,7 +276,8 @@ impl Ghost {
         if entered != Some((&first, &draft, &disks)) {
             return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with the wrong configuration")));
         }
-        let (snapshot, recorded) = (self.member(node).snapshot, self.member(node).recorded_commit_index);
+        let snapshot = self.member(node).snapshot;
+        let recorded = self.member(node).recorded_commit_index;
         if snapshot.max(recorded).next() < first {
             return Err((
                 Oracle::Epoch,
@@ -329,7 +331,8 @@ impl Ghost {
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
         let view = self.members[usize::from(node.0)].volatile.last_led_view.ok_or_else(no_lease)?;
         let epoch_range = self.log.epochs().range_of(view.epoch())?;
-        let (lease, quorums) = (epoch_range.lease().ok_or_else(no_lease)?, &epoch_range.quorums);
+        let lease = epoch_range.lease().ok_or_else(no_lease)?;
+        let quorums = &epoch_range.quorums;
         // Once all indexes of this epoch are committed, the next epoch may be active. The lease does not bind the
         // voters of the next epoch.
         if epoch_range.last.is_some_and(|last| self.members[usize::from(node.0)].volatile.applied >= last) {

@@ -109,7 +109,8 @@ impl Ghost {
             self.log.outcome(commit_index).map(|it| it.log_time)
         };
         if let Some(start_time) = start_time {
-            let (last, baseline) = ((commit_index, start_time), (start_time, Nanos::ZERO));
+            let last = (commit_index, start_time);
+            let baseline = (start_time, Nanos::ZERO);
             self.timestamps
                 .views
                 .insert(view, ViewTimestamps { last, baseline, worked_at: self.now, ..ViewTimestamps::default() });
@@ -145,10 +146,10 @@ impl Ghost {
         let Some(timestamps) = self.timestamps.views.get(&view) else { return };
         let step = self.step_max().max(timestamps.slow_step);
         let total = timestamps.working_time + self.max_clock_advance(self.now.since(timestamps.worked_at)).min(step);
-        self.timestamps
-            .views
-            .entry(view)
-            .and_modify(|timestamps| (timestamps.worked_at, timestamps.working_time) = (self.now, total));
+        self.timestamps.views.entry(view).and_modify(|timestamps| {
+            timestamps.worked_at = self.now;
+            timestamps.working_time = total;
+        });
     }
 
     /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below an earlier
@@ -158,7 +159,8 @@ impl Ghost {
         let (Some(timestamp), Some(timestamps)) = (batch.timestamp(), self.timestamps.views.get_mut(&view)) else {
             return Ok(());
         };
-        let (timestamp, (last_index, last_time)) = (timestamp.time, timestamps.last);
+        let timestamp = timestamp.time;
+        let (last_index, last_time) = timestamps.last;
         if index <= last_index {
             return Ok(());
         }
@@ -205,7 +207,8 @@ impl Ghost {
         }
         let sample = TimeSample { real: self.log.proposed_at(index, digest).unwrap_or(now), log: log_time };
         let baseline = *self.timestamps.baseline.get_or_insert(sample);
-        let (real, log) = (sample.real.since(baseline.real), log_time.since(baseline.log));
+        let real = sample.real.since(baseline.real);
+        let log = log_time.since(baseline.log);
         // If the batch's stamp was ignored, log time equals that of the previous batch and needs no check.
         if log_time > before && log > self.max_clock_advance(real) {
             let clocks = self.describe_clocks();
@@ -249,7 +252,8 @@ impl Ghost {
                 .unwrap_or(self.timestamps.registration_index(session));
             let Some(outcome) = self.log.outcome(last_active_index) else { continue };
             let proposed_at = self.log.proposed_at(last_active_index, outcome.digest).unwrap_or(Time::ZERO);
-            let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed_at));
+            let idle = sample.log.since(outcome.log_time);
+            let real = sample.real.since(proposed_at);
             if idle < ttl || self.max_clock_advance(real) < ttl {
                 let clocks = self.describe_clocks();
                 return Err((

@@ -249,7 +249,10 @@ impl Overload {
             Kind::Stops(_) => self.observe_disturbance(event),
             Kind::SnapshotOnDisk { id, bytes } => self.observe_snapshot_bytes(id, bytes),
             Kind::Buffered { link, drained_at } => self.observe_send_buffer(event, link, drained_at),
-            Kind::ProbeBegan => (self.probe_started_at, self.needs_probe) = (Some(event.now), false),
+            Kind::ProbeBegan => {
+                self.probe_started_at = Some(event.now);
+                self.needs_probe = false;
+            }
             Kind::WaitEnded { position, is_done } => self.observe_completion(event, position, is_done),
             _ if !self.applies => {}
             Kind::NodeEvent { id, node_event } => self.check_overload_note(event, id, node_event)?,
@@ -294,12 +297,14 @@ impl Overload {
         let end = self.load.end.max(event.now + over);
         self.load = LatestLoad { end, rate: rate.unwrap_or(0) as u64, value_bytes: value.into() };
         self.offered_bytes += u64::from(writes) * u64::from(value);
-        (self.has_load_begun, self.backlog) = (true, Backlog::Growing);
+        self.has_load_begun = true;
+        self.backlog = Backlog::Growing;
     }
 
     /// Records that the capacity of a resource has changed.
     fn observe_capacity_change(&mut self, event: &Event<'_>) {
-        (self.measurement, self.backlog) = (None, Backlog::Growing);
+        self.measurement = None;
+        self.backlog = Backlog::Growing;
         self.capacity_changed_at = Some(event.now);
     }
 
@@ -414,7 +419,8 @@ impl Overload {
             }
             // A new leader has to estimate the rate again, so the measurement restarts.
             NodeEvent::WindowOpened { view, .. } => {
-                (self.leader_view, self.measurement) = (Some((*view, event.now)), None);
+                self.leader_view = Some((*view, event.now));
+                self.measurement = None;
             }
             NodeEvent::SnapshotBegun { .. } => {
                 self.snapshots.insert(id, event.now);
@@ -510,7 +516,8 @@ impl Overload {
         *link_bytes += bytes;
         // If a leader is a quorum by itself, an executed request might cross the link only inside a snapshot.
         // `distinct_bytes` does not count such requests, so the goodput is used if it is larger.
-        let (link_bytes, distinct_bytes) = (*link_bytes, self.distinct_bytes.max(self.goodput_bytes));
+        let link_bytes = *link_bytes;
+        let distinct_bytes = self.distinct_bytes.max(self.goodput_bytes);
         if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
             let text =
                 format!("{from} has sent {to} {link_bytes} bytes for {distinct_bytes} bytes of distinct requests");
@@ -627,8 +634,9 @@ impl Overload {
     }
 
     fn check_goodput(&mut self, event: &Event<'_>, interval: Nanos) -> Verdict {
-        let (now, LatestLoad { end, rate: load_rate, value_bytes }, goodput_bytes) =
-            (event.now, self.load, self.goodput_bytes);
+        let now = event.now;
+        let LatestLoad { end, rate: load_rate, value_bytes } = self.load;
+        let goodput_bytes = self.goodput_bytes;
         let leader = event.leader().filter(|_| self.is_load_the_only_disturbance(event) && now < end);
         // With authentication, an unknown part of the load is denied.
         let leader =
@@ -643,8 +651,9 @@ impl Overload {
         let has_learner = node.is_some_and(|node| !node.membership().learners.is_empty());
         let [older, previous] = self.queued_bytes;
         self.queued_bytes = [previous, queued_bytes];
-        let (ramp_time, measured_time, disk_rate) =
-            (event.timeouts(SETTLE_TIMEOUTS), event.timeouts(MEASURED_TIMEOUTS), throughput(event, leader));
+        let ramp_time = event.timeouts(SETTLE_TIMEOUTS);
+        let measured_time = event.timeouts(MEASURED_TIMEOUTS);
+        let disk_rate = throughput(event, leader);
         let starting_at =
             |from| Measurement { from, goodput_bytes, capacity: 0, snapshots: BTreeMap::new(), growing_queue_bytes: 0 };
         let measurement = self.measurement.get_or_insert_with(|| starting_at(now + ramp_time));
@@ -664,11 +673,9 @@ impl Overload {
         let snapshot_bytes = measurement.snapshots.values().max().copied().unwrap_or(0);
         let disk_capacity =
             if disk_rate == 0 { u64::MAX } else { bytes_in(measured_time, disk_rate).saturating_sub(snapshot_bytes) };
-        let (capacity, executed_bytes, growing_queue_bytes) = (
-            measurement.capacity.min(disk_capacity),
-            goodput_bytes - measurement.goodput_bytes,
-            measurement.growing_queue_bytes,
-        );
+        let capacity = measurement.capacity.min(disk_capacity);
+        let executed_bytes = goodput_bytes - measurement.goodput_bytes;
+        let growing_queue_bytes = measurement.growing_queue_bytes;
         *measurement = starting_at(now);
         event.count(Oracle::Goodput);
         if 2 * (executed_bytes + value_bytes) < capacity {
@@ -714,14 +721,15 @@ impl Overload {
     /// not count. Until a fault has settled, the executed writes count too: the quorum may need a lagging member, which
     /// must first receive all these writes as entries or as a snapshot.
     fn backlog(&self, event: &Event<'_>) -> (u64, Nanos) {
-        let (rate, deadline) = (rate_without_faults(event.scenario), event.scenario.cluster.client_deadline);
+        let rate = rate_without_faults(event.scenario);
+        let deadline = event.scenario.cluster.client_deadline;
         // A gateway has a timeout of its own, and goes on with a write whose client has hung up.
         let has_gateways = event.scenario.workload.etcd.clients > 1;
         let deadline = if has_gateways { deadline.max(GATEWAY_REQUEST_TIMEOUT) } else { deadline };
         let Overload { offered_bytes, ended_bytes, goodput_bytes, settling, .. } = *self;
         let ended_bytes = if has_gateways { goodput_bytes } else { ended_bytes };
-        let (waiting_bytes, catch_up_bytes) =
-            (offered_bytes.saturating_sub(ended_bytes), if settling.is_some() { goodput_bytes } else { 0 });
+        let waiting_bytes = offered_bytes.saturating_sub(ended_bytes);
+        let catch_up_bytes = if settling.is_some() { goodput_bytes } else { 0 };
         (waiting_bytes + catch_up_bytes, time_for(waiting_bytes, rate).min(deadline) + time_for(catch_up_bytes, rate))
     }
 

@@ -43,7 +43,8 @@ fn loaded() -> Run {
 
 /// A proposal of one fixed request. Different values of `timestamp_time` give different batches.
 fn accept(timestamp_time: u64) -> PeerMessage {
-    let (session, payload) = (SessionId { index: Index(1), position: 0 }, Bytes::from(vec![0; 20_000]));
+    let session = SessionId { index: Index(1), position: 0 };
+    let payload = Bytes::from(vec![0; 20_000]);
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Request { session, sequence: Sequence(9), acked: Sequence(0), payload });
     let batch = batch.finish(Timestamp::without_leader(Time(timestamp_time)));

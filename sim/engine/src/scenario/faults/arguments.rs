@@ -77,7 +77,8 @@ impl Sides {
 
 impl Argument for Sides {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        let (mut groups, mut oneway) = (vec![Vec::new()], false);
+        let mut groups = vec![Vec::new()];
+        let mut oneway = false;
         while let Some(word) = rest.peek().filter(|word| !word.contains('=')) {
             rest.take(word);
             for (position, name) in word.split('|').enumerate() {
@@ -287,7 +288,8 @@ impl Argument for Writes {
     }
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        let (Self { writes, value, over }, max) = (*self, check::KEYS_MAX);
+        let Self { writes, value, over } = *self;
+        let max = check::KEYS_MAX;
         check::require(scenario.cluster.clients > 0, || "a load needs at least one client".into())?;
         check::require((1..=max).contains(&writes), || format!("writes={writes} is not within 1 to {max}"))?;
         check::require(value <= max, || format!("value={value} is above {max}"))?;

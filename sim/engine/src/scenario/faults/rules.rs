@@ -55,7 +55,8 @@ impl Rot {
 fn leaves_quorums(scenario: &Scenario) -> Result<(), String> {
     let implied = scenario.implied_liveness();
     let Liveness::Core { nodes, .. } = &implied else { return Ok(()) };
-    let (configuration, left) = (scenario.cluster.configuration()?, nodes.iter().copied().collect());
+    let configuration = scenario.cluster.configuration()?;
+    let left = nodes.iter().copied().collect();
     let survives = configuration.quorums().has_phase1_quorum(left) && configuration.quorums().has_phase2_quorum(left);
     check::require(survives || scenario.liveness != implied, || {
         format!("the disks that are left form no quorum; {}", check::ADD_UNSAFE)

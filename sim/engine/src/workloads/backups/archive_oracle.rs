@@ -108,7 +108,8 @@ impl ArchiveCheck {
     }
 
     fn inspect(&self, event: &Event<'_>, archive: &Archive) -> AuditResult {
-        let (check, catalog) = (event.model(), archive.catalog());
+        let check = event.model();
+        let catalog = archive.catalog();
         let random = &mut Random::new(event.choose(), u8::MAX - 2, event.now.0 as u32);
         let states: Vec<&State> = check.states_during((Index::ZERO, check.last_index())).collect();
         let oldest_kept = archive.keep_for.map(|span| check.model.state().time() - span);
@@ -142,7 +143,8 @@ impl ArchiveCheck {
 fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &State) -> AuditResult {
     let wrong = |what: String| Inconsistency(format!("the archive is restored to {}, but {what}", cited(&plan.until)));
     let restored = archive.replay(plan).ok_or_else(|| wrong("an object is refused".into()))?;
-    let (model, store) = (&event.model().model, restored.service().store().expect("an archive holds a store"));
+    let model = &event.model().model;
+    let store = restored.service().store().expect("an archive holds a store");
     let difference = match plan.until {
         Until::Time(_) => model.archived_difference(state, store),
         // Leases and users can change without a new revision.
@@ -166,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_follower_must_not_vouch_for_an_empty_archive() {
-        let (fixture, archive) = (Fixture::new(""), &Archive::default());
+        let fixture = Fixture::new("");
+        let archive = &Archive::default();
         let check = |what| violated(ArchiveCheck::default().observe(&fixture.event(Kind::Workload), archive, what));
         assert_eq!(check(ArchiveEvent::Reports(UnixTime::UNKNOWN)), None);
         assert_eq!([ArchiveEvent::Reports(UnixTime(1)), ArchiveEvent::Stopped].map(check), [Some(Oracle::Restore); 2]);

@@ -244,7 +244,8 @@ impl Driver<'_> {
         archiver.follower = new_follower(archiver.options, &archiver.archive, now);
         archiver.orphaned_tasks.append(&mut archiver.storage_tasks);
         archiver.requests.clear();
-        (archiver.awaits_base, archiver.stage) = (false, Stage::Following);
+        archiver.awaits_base = false;
+        archiver.stage = Stage::Following;
         self.trace_archiver(|| "starts a new follower for its archive".into());
     }
 
@@ -280,7 +281,8 @@ impl Driver<'_> {
     }
 
     fn use_storage(&mut self, task: &Task) -> Done {
-        let (objects, mut done) = (&mut self.archiver().archive.objects, Done::default());
+        let objects = &mut self.archiver().archive.objects;
+        let mut done = Done::default();
         match task {
             Task::Store(object, content) => self.store_object(*object, (content.clone(), Index::ZERO)),
             Task::Verify(object) => {
@@ -327,7 +329,8 @@ impl Driver<'_> {
         let operation = OperationId(FIRST_ID + archiver.requests_begun);
         archiver.requests_begun += 1;
         archiver.requests.insert(operation, task);
-        let (caller, payload) = (Default::default(), encode_list(&[Operation::Backup(request)]).into());
+        let caller = Default::default();
+        let payload = encode_list(&[Operation::Backup(request)]).into();
         let input = ClientInput::Submit { operation, execution_mode, caller, payload, deadline, is_urgent: false };
         self.world.step_client(CLIENT, input);
     }

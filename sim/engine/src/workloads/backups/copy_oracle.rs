@@ -59,7 +59,8 @@ impl CopyCheck {
         let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
         // `ios restore` refuses a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
-        let (expected, mut restorer) = (Contents::of(&original), Restorer::begin_foreign(blank.clone()));
+        let expected = Contents::of(&original);
+        let mut restorer = Restorer::begin_foreign(blank.clone());
         let fed = restorer.feed(&corrupt(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
         if let Ok((other, _)) = fed.and_then(|()| restorer.finish(meta.index, executed.state_hash)) {
             audit::require(Contents::of(&other) == expected, "a damaged copy of a backup is read as other contents")?;
@@ -108,7 +109,8 @@ fn filter_backup<'b>(
     blank: Machine<AnyService>,
 ) -> Result<Machine<AnyService>, Inconsistency> {
     let invalid = |_| Inconsistency("a backup cannot be read".into());
-    let (mut filter, mut restorer) = (BackupFilter::default(), Restorer::begin_foreign(blank));
+    let mut filter = BackupFilter::default();
+    let mut restorer = Restorer::begin_foreign(blank);
     for block in blocks {
         filter.feed(block).and_then(|kept| restorer.feed(&kept)).map_err(invalid)?;
     }

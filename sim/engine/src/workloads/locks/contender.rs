@@ -84,7 +84,8 @@ impl LeasedContender {
                     self.holding = Some(holding);
                 }
                 RecipeOutput::Report(Report::Ended(_)) => {
-                    (self.holding, self.acquire_deadline) = (None, Time::NEVER);
+                    self.holding = None;
+                    self.acquire_deadline = Time::NEVER;
                     out.push(output);
                     self.step_contender(now, RecipeInput::Release, out);
                 }
@@ -131,7 +132,8 @@ impl Recipe for LeasedContender {
         let state = self.contender.as_ref().map(Contender::state);
         if let (Some(ContenderState::Won(fence)), Some(holding)) = (state, &self.holding) {
             let holding = Holding { fence: Some(fence.clone()), ..holding.clone() };
-            (self.acquire_deadline, self.retry_at) = (Time::NEVER, Time::NEVER);
+            self.acquire_deadline = Time::NEVER;
+            self.retry_at = Time::NEVER;
             out.extend(self.late_cleanup.take());
             if self.last_report.replace(holding.clone()).as_ref() != Some(&holding) {
                 out.push(RecipeOutput::Report(Report::Held(holding)));

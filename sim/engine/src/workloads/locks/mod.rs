@@ -127,7 +127,8 @@ impl RunningRecipe {
 
     /// Passes an input to the recipe. Returns the outputs and, if a new timer is needed, its simulated time.
     fn step(&mut self, now: Time, input: RecipeInput) -> (Vec<RecipeOutput>, Option<Time>) {
-        let (local_now, mut outputs) = (self.clock.at(now), Vec::new());
+        let local_now = self.clock.at(now);
+        let mut outputs = Vec::new();
         if let RecipeInput::Outcome { request, .. } = &input {
             self.requests.on_outcome(*request);
         }
@@ -472,7 +473,8 @@ impl Driver<'_> {
         payload: Bytes,
         recipe_deadline: Time,
     ) -> Option<ClientInput> {
-        let (operation, rng_key) = (OperationId(operation_id), [u64::from(client_id), operation_id, 0, 0, 0]);
+        let operation = OperationId(operation_id);
+        let rng_key = [u64::from(client_id), operation_id, 0, 0, 0];
         let has_faults = self.world.scenario.workload.claim_faults && self.world.phase == Phase::Safety;
         let deadline = match has_faults.then(|| self.world.choose.between(0, 7, Stream::LockRequest, &rng_key)) {
             Some(0) => {
@@ -568,7 +570,8 @@ impl Driver<'_> {
     /// Called when the application learns that it holds its claim. `holding.until` is in simulated time.
     fn on_held(&mut self, client_id: u8, id: u64, holding: Holding) {
         let workload = &self.world.scenario.workload;
-        let (kind, should_compact) = (workload.claim, workload.claim_faults);
+        let kind = workload.claim;
+        let should_compact = workload.claim_faults;
         let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.start_holding(client_id, &holding) {

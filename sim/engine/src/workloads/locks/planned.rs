@@ -35,7 +35,8 @@ impl Driver<'_> {
         let current = of_name.map(|(id, lock)| (*id, lock.state)).min_by_key(|(_, state)| *state == State::Ended);
         match (request.ttl, current) {
             (Some(ttl), None | Some((_, State::Ended))) => {
-                let (id, name) = (FIRST_ID + line as u64 * ID_RANGE_SIZE, request.name.clone());
+                let id = FIRST_ID + line as u64 * ID_RANGE_SIZE;
+                let name = request.name.clone();
                 let acquire_deadline = self.world.now() + self.world.time_limit(Some(line));
                 let options = LockRequestOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
                 let running =
@@ -69,7 +70,8 @@ impl Driver<'_> {
 
     pub(super) fn on_planned_lock_output(&mut self, client: u8, id: u64, output: RecipeOutput, is_store_reply: bool) {
         let lock = self.planned_lock(client, id);
-        let (before, name) = (lock.state, token_of(&lock.name));
+        let before = lock.state;
+        let name = token_of(&lock.name);
         match (output, before) {
             (RecipeOutput::Finished, State::Releasing { operation }) => {
                 lock.state = State::Ended;

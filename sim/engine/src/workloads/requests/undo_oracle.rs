@@ -58,7 +58,8 @@ impl Undos {
         };
         event.count(Oracle::Undo);
         if !is_report_correct {
-            let (action, key) = (step.action.name(), step.key.escape_ascii());
+            let action = step.action.name();
+            let key = step.key.escape_ascii();
             return event.violation(Oracle::Undo, format!("an undo reports {action} for \"{key}\", which is not true"));
         }
         Ok(())

@@ -73,7 +73,9 @@ fn lacks_effect_of(users: &Users, request: &AuthRequest<'_>) -> bool {
 
 /// A random request about the users and roles of tenants.
 fn random_request(users: &Users, random: &mut Random) -> Bytes {
-    let (name, role, role_to_grant) = (*random.pick(&TENANTS), *random.pick(&ROLES), *random.pick(&GRANTED_ROLES));
+    let name = *random.pick(&TENANTS);
+    let role = *random.pick(&ROLES);
+    let role_to_grant = *random.pick(&GRANTED_ROLES);
     let (key, end) = *random.pick(&INTERVALS);
     let password = format!("p{}", users.status.revision);
     let held_role = users.users.get(name).and_then(|user| user.roles.last()).map_or(role_to_grant, String::as_str);
@@ -106,7 +108,8 @@ fn limits_request(random: &mut Random) -> Bytes {
     let (subject, name) = *random.pick(&[(Subject::User, LIMITED_USER), (Subject::Role, role)]);
     let [requests_per_second, watches, leases] = [6, 3, 3].map(|end| NonZeroU32::new(random.below(end) as u32));
     let limits = UserLimits { requests_per_second, watches, leases };
-    let (prefix, limit) = (*random.pick(&QUOTA_PREFIXES), random.below(1200).checked_sub(400));
+    let prefix = *random.pick(&QUOTA_PREFIXES);
+    let limit = random.below(1200).checked_sub(400);
     let request = match random.below(16) {
         0..3 => AuthRequest::SetLimits { subject, name, limits },
         3..5 => AuthRequest::ShowLimits { subject, name },
@@ -133,7 +136,8 @@ pub fn any_request(users: &Users, random: &mut Random) -> Bytes {
         4 => AuthRequest::AddRole { name: "ios:monitor" }.to_bytes(),
         5 => AuthRequest::GrantPermission { role: "a", key: b"k", end: b"k", allow: Allow::Read }.to_bytes(),
         6..9 => {
-            let (user, role) = (AuthRequest::ShowUser { name: "ada" }, AuthRequest::ShowRole { name: "a" });
+            let user = AuthRequest::ShowUser { name: "ada" };
+            let role = AuthRequest::ShowRole { name: "a" };
             random.pick(&[user, role, AuthRequest::Users, AuthRequest::Roles, AuthRequest::Enable]).to_bytes()
         }
         _ => random_request(users, random),
@@ -190,7 +194,8 @@ impl Driver<'_> {
         // If authentication is turned off, the copy may be executed. That would contradict a history that records the
         // write as "not done". So a write is copied only if it was already executed, or if it is not in the history.
         let is_harmless = write.result.is_some() || self.world.records.iter().all(|it| it.request != write.request);
-        let (victim, payload) = (write.callers[0].borrowed().user(), write.request.clone());
+        let victim = write.callers[0].borrowed().user();
+        let payload = write.request.clone();
         victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {
             1.. if is_harmless => {
                 Body::Write { session, sequence, acked: Sequence(0), timeout: Nanos::FOREVER, payload }

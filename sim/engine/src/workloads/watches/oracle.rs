@@ -190,7 +190,8 @@ mod tests {
         for request in [&[a][..], &[b, c], &[d], &[Operation::Compact { revision: Revision(3) }]] {
             fixture.model.model.write(Index(1), 0, &encode_list(request));
         }
-        let (watch, request) = (WatchId(100), Watch::new(Keys::ALL).to_bytes());
+        let watch = WatchId(100);
+        let request = Watch::new(Keys::ALL).to_bytes();
         let mut watches = WatchCheck::new(&fixture.scenario);
         let began = WatchEvent::Began { client: 0, watch, request: &request, from: Revision(2) };
         watches.observe(&fixture.event(Kind::Workload), began).unwrap();
@@ -203,7 +204,8 @@ mod tests {
     fn violated_oracle(answers: Responses<'_>) -> Option<Oracle> {
         let (fixture, mut watches, watch) = with_watch();
         violated(answers.iter().try_for_each(|(events, next)| {
-            let (next, payload) = (Revision(*next), &encode_list(events).into());
+            let next = Revision(*next);
+            let payload = &encode_list(events).into();
             watches.observe(&fixture.event(Kind::Workload), WatchEvent::Replied { client: 0, watch, next, payload })
         }))
     }

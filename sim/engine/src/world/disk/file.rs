@@ -125,7 +125,8 @@ impl File {
             if bits >> (nth_sector % 63 + 1) & 1 == 1 {
                 self.store(at, bytes.slice((at - offset) as usize..(next - offset) as usize));
             }
-            (at, nth_sector) = (next, nth_sector + 1);
+            at = next;
+            nth_sector = nth_sector + 1;
         }
     }
 
@@ -142,7 +143,8 @@ impl File {
         if !self.unreadable.is_empty() {
             // Writing any part of a sector makes the whole sector readable again, because the page cache supplies the
             // rest.
-            let (first, last) = (offset / SECTOR * SECTOR, end.next_multiple_of(SECTOR));
+            let first = offset / SECTOR * SECTOR;
+            let last = end.next_multiple_of(SECTOR);
             let outside_write = |(from, to): (u64, u64)| [(from, to.min(first)), (from.max(last), to)];
             let unreadable = self.unreadable.drain(..).flat_map(outside_write).filter(|(from, to)| from < to).collect();
             self.unreadable = unreadable;
@@ -163,7 +165,8 @@ impl File {
         let end = (offset + length as u64).min(self.length());
         let mut bytes = self.durable_bytes.read(offset, end.saturating_sub(offset) as usize);
         for write in &self.unsynced {
-            let (from, to) = (write.offset.max(offset), (write.offset + write.bytes.len() as u64).min(end));
+            let from = write.offset.max(offset);
+            let to = (write.offset + write.bytes.len() as u64).min(end);
             if from < to {
                 let source = &write.bytes[(from - write.offset) as usize..(to - write.offset) as usize];
                 bytes[(from - offset) as usize..(to - offset) as usize].copy_from_slice(source);

@@ -310,7 +310,8 @@ impl SimDisk {
         progress: impl FnOnce(UnsyncedWrite, usize) -> usize,
     ) -> (DiskAction, Option<(OpId, Nanos)>) {
         let operation = self.take_pending(op);
-        let (file, steps) = (operation.action.file(), operation.steps());
+        let file = operation.action.file();
+        let steps = operation.steps();
         let unsynced = UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
         // The last step is the one that found no space.
         let steps_done = progress(unsynced, steps.saturating_sub(1));
@@ -373,7 +374,8 @@ impl SimDisk {
 
     /// Performs the first `steps_done` steps of an operation in the page cache only.
     fn write_to_cache(&mut self, operation: &PendingOp, steps_done: usize) {
-        let (nth, incarnation) = (operation.nth, operation.incarnation);
+        let nth = operation.nth;
+        let incarnation = operation.incarnation;
         match &operation.action {
             DiskAction::Create { file, size, head } => {
                 let file = self.create_empty_file(*file, *size, DirEntry::Created { nth, incarnation });

@@ -142,7 +142,8 @@ fn file_creation_syncs_the_directory() {
 
 #[test]
 fn torn_write_keeps_a_prefix_or_whole_sectors() {
-    let (mut prefixes, mut sectors) = (0, 0);
+    let mut prefixes = 0;
+    let mut sectors = 0;
     for bits in 0..512 {
         let mut disk = disk_with_segment();
         write(&mut disk, 1, 500, bytes(b'a', 2000));

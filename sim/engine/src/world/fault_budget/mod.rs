@@ -185,7 +185,8 @@ impl FaultBudget {
         let tracks_records = scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
         let has_eager_seals = scenario.cluster.options.journal.seal == Seal::Eager;
         let configurations = scenario.configurations().expect("the scenario has been checked");
-        let (machines, declared) = (scenario.cluster.members(), scenario.stable_members());
+        let machines = scenario.cluster.members();
+        let declared = scenario.stable_members();
         let stable_machines: NodeSet =
             if declared.is_empty() { &machines } else { &declared }.iter().copied().collect();
         let initial_members = configurations[0].quorums().members();

@@ -43,7 +43,8 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
 
 /// Runs a journal until it has written everything, including the id slots that it writes only when idle.
 fn run_journal(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
-    let (mut out, mut now) = (Vec::new(), Time::ZERO);
+    let mut out = Vec::new();
+    let mut now = Time::ZERO;
     for _ in 0..20 {
         now.0 += 1_000_000_000;
         journal.flush(now, &mut out);

@@ -16,7 +16,9 @@ use iosdb_core::{NodeId, NodeSet};
 
 impl Fault for Skew {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let (now, node, ppm) = (world.now(), occurrence.node(), i64::from(self.ppm.0));
+        let now = world.now();
+        let node = occurrence.node();
+        let ppm = i64::from(self.ppm.0);
         let process = &mut world.processes[usize::from(node.0)];
         process.skew = ppm;
         process.clock.set_skew(now, ppm);

@@ -30,7 +30,8 @@ pub struct LiveClone {
 impl LiveClone {
     /// Runs the clone until it has to wait. Its disk takes no time. Returns whether it has given up.
     fn step(&mut self, now: Time, input: Input) -> bool {
-        let (mut inputs, mut outputs) = (VecDeque::from([input, Input::Wake]), Vec::new());
+        let mut inputs = VecDeque::from([input, Input::Wake]);
+        let mut outputs = Vec::new();
         while let Some(input) = inputs.pop_front() {
             self.node.step(now, input, &mut outputs);
             for output in outputs.drain(..) {
@@ -70,7 +71,8 @@ impl Fault for CloneMember {
 
 impl World {
     fn start_clone(&mut self, id: NodeId) -> bool {
-        let (now, process) = (self.now(), &self.processes[usize::from(id.0)]);
+        let now = self.now();
+        let process = &self.processes[usize::from(id.0)];
         let peer = self.processes.iter().map(|other| other.id).find(|other| self.would_challenge(*other, id));
         let Some(peer) = peer.filter(|_| self.is_bootstrapped_at(NodeSet::only(id))) else { return false };
         let mut disk = process.disk.clone();
@@ -90,7 +92,8 @@ impl World {
 
     /// Whether `peer` has a link to the current process of `id`, and can be reached from that machine.
     fn would_challenge(&self, peer: NodeId, id: NodeId) -> bool {
-        let (other, original) = (&self.processes[usize::from(peer.0)], &self.processes[usize::from(id.0)]);
+        let other = &self.processes[usize::from(peer.0)];
+        let original = &self.processes[usize::from(id.0)];
         other.links[usize::from(id.0)] == Some(original.incarnation)
             && !other.paused
             && !self.network.is_blocked(id.0, peer.0)
@@ -132,7 +135,8 @@ impl World {
         (id, start): (NodeId, Start),
         rejection: Option<Box<PeerMessage>>,
     ) {
-        let (now, slot) = (self.now(), &mut self.processes[usize::from(id.0)].live_clone);
+        let now = self.now();
+        let slot = &mut self.processes[usize::from(id.0)].live_clone;
         let Some(mut clone) = slot.take_if(|clone| clone.hello.as_ref().is_some_and(|it| it.start() == start)) else {
             return;
         };

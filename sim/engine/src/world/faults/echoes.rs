@@ -61,10 +61,12 @@ impl World {
         message_id: MessageId,
         message: &PeerMessage,
     ) {
-        let (now, period) = (self.now(), (self.processes[usize::from(to.0)].incarnation, self.ghost().promised(to)));
+        let now = self.now();
+        let period = (self.processes[usize::from(to.0)].incarnation, self.ghost().promised(to));
         let kept = self.transit.echoes.entry((kind, to)).or_default();
         let nth = if kept.period == period { kept.count + 1 } else { 1 };
-        (kept.period, kept.count) = (period, nth);
+        kept.period = period;
+        kept.count = nth;
         if !nth.is_power_of_two() || self.phase != Phase::Safety {
             return;
         }

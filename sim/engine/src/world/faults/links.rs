@@ -110,8 +110,8 @@ impl Fault for Partition {
 
 impl Fault for Isolate {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let (node, endpoint_count) =
-            (occurrence.node().0, world.processes.len() as u8 + world.scenario.cluster.clients);
+        let node = occurrence.node().0;
+        let endpoint_count = world.processes.len() as u8 + world.scenario.cluster.clients;
         let others = (0..endpoint_count).filter(|other| *other != node);
         world.block(occurrence, Counter::Partitions, others.flat_map(|other| [(node, other), (other, node)]).collect())
     }

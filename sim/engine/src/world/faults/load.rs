@@ -22,7 +22,8 @@ impl Fault for Load {
         if world.system_under_test.is_some() {
             return false;
         }
-        let (Writes { writes, value: value_bytes, over }, Occurrence { line, nth, .. }) = (self.writes, occurrence);
+        let Writes { writes, value: value_bytes, over } = self.writes;
+        let Occurrence { line, nth, .. } = occurrence;
         if nth == 0 {
             world.outcome.counters.count(Counter::Loads);
             world.emit(Kind::LoadBegan(self.writes));

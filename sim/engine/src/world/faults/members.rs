@@ -55,7 +55,8 @@ impl World {
     /// disks, and requests the membership change.
     fn step_towards_members(&mut self, membership: &Membership, wanted: NodeSet, force: bool) {
         let members: NodeSet = membership.voters.keys().copied().collect();
-        let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
+        let add = wanted.difference(members);
+        let mut remove = members.difference(wanted);
         for id in add.iter() {
             let process = &self.processes[usize::from(id.0)];
             if process.is_spare && !process.is_running() {
@@ -87,7 +88,9 @@ impl World {
         }
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
-        (process.copied_in, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
+        process.copied_in = None;
+        process.disk_version = DiskVersion::Current;
+        process.is_spare = false;
         let word =
             |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half, u64::from(process.incarnation)]);
         let nonce_bits = u128::from(word(0)) << 64 | u128::from(word(1));

@@ -74,7 +74,8 @@ impl Fault for Outbid {
 
 impl Fault for Reject {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let (node, members) = (occurrence.node(), world.ghost().last_members().to_vec());
+        let node = occurrence.node();
+        let members = world.ghost().last_members().to_vec();
         let process = &world.processes[usize::from(node.0)];
         let is_linked = |peer: &&NodeId| process.links[usize::from(peer.0)].is_some();
         let peer = members.iter().find(is_linked);

@@ -145,7 +145,8 @@ impl World {
             let target = action.target().and_then(|target| self.member_meant(&action, target, it));
             self.trace(TraceEvent::PlanAction { line, action: action.clone(), target });
         }
-        let (leader, rejections) = (self.resolve(Target::Leader, None), self.budget_rejections());
+        let leader = self.resolve(Target::Leader, None);
+        let rejections = self.budget_rejections();
         if self.script.is_active {
             self.await_effect(line);
         }

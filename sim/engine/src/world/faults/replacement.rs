@@ -59,7 +59,8 @@ impl World {
     }
 
     pub(in crate::world) fn check_vote_request(&mut self, id: NodeId, request: VoteRequest) {
-        let (now, process) = (self.now(), &mut self.processes[usize::from(id.0)]);
+        let now = self.now();
+        let process = &mut self.processes[usize::from(id.0)];
         let local_time = process.clock.at(now);
         match process.new_disk.as_mut().filter(|it| local_time >= it.started_at + it.replace_after) {
             _ if request != VoteRequest::Replace => {}

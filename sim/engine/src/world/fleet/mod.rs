@@ -224,7 +224,8 @@ impl World {
         self.kill(at, true, Some(STEP_TIME));
         self.fleet.truth.copied_disks.extend(identity_in(&mut disk).map(|identity| identity.nonce));
         let original = image.address;
-        (self.fleet.machines[usize::from(at.0)].image, self.processes[usize::from(at.0)].disk) = (image, disk);
+        self.fleet.machines[usize::from(at.0)].image = image;
+        self.processes[usize::from(at.0)].disk = disk;
         self.tell(at, "copy", || format!("gets a copy of the directory and the command line of {original}"));
     }
 
@@ -248,8 +249,11 @@ impl World {
     }
 
     fn end_process(&mut self, at: NodeId, lost_power: bool) {
-        let (choose, process) = (self.choose, &mut self.processes[usize::from(at.0)]);
-        (process.node, process.deadline, process.leading) = (None, None, None);
+        let choose = self.choose;
+        let process = &mut self.processes[usize::from(at.0)];
+        process.node = None;
+        process.deadline = None;
+        process.leading = None;
         process.device_reads.clear();
         if lost_power {
             self.lose_power(at);

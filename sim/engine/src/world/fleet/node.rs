@@ -45,9 +45,12 @@ impl World {
     }
 
     fn step_machine(&mut self, at: NodeId, input: Input) {
-        let (now, process) = (self.now(), &mut self.processes[usize::from(at.0)]);
+        let now = self.now();
+        let process = &mut self.processes[usize::from(at.0)];
         let Some(node) = &mut process.node else { return };
-        let (local_time, was_quarantined, mut outputs) = (process.clock.read(now), node.quarantine().is_some(), vec![]);
+        let local_time = process.clock.read(now);
+        let was_quarantined = node.quarantine().is_some();
+        let mut outputs = vec![];
         node.step(local_time, Input::TimeOfDay { unix_ns: FIRST_UNIX_NS + now.0 }, &mut outputs);
         node.step(local_time, input, &mut outputs);
         let is_quarantined = node.quarantine().is_some();
@@ -134,7 +137,8 @@ impl World {
     /// Reads, and at a leader writes a new key. Each operation has its own connection, whose number is in the key.
     pub(super) fn read_and_write(&mut self, at: NodeId) {
         let Some(node) = self.node_at(at) else { return };
-        let (is_quarantined, leads) = (node.quarantine().is_some(), node.leader() == Some(node.id()));
+        let is_quarantined = node.quarantine().is_some();
+        let leads = node.leader() == Some(node.id());
         let mode = match self.outcome.operations % 2 {
             _ if is_quarantined => ReadMode::Stale,
             0 if self.scenario.cluster.options.participant_read => ReadMode::Participant,
@@ -152,7 +156,9 @@ impl World {
         match *response {
             ClientResponse::Registered { session, .. } => {
                 let payload = encode_list(&[Operation::put(key.as_bytes(), b"v")]).into();
-                let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Nanos::FOREVER);
+                let sequence = Sequence(1);
+                let acked = Sequence(0);
+                let timeout = Nanos::FOREVER;
                 return self.request(at, connection, Body::Write { session, sequence, acked, timeout, payload });
             }
             ClientResponse::Written { revision, .. } => {
@@ -168,7 +174,8 @@ impl World {
 
     fn trace_write(&mut self, number: u32, request: String) {
         if self.scenario.cluster.clients > 0 {
-            let (client, outcome) = (0, Outcome::Done { revision: None, answers: Vec::new() });
+            let client = 0;
+            let outcome = Outcome::Done { revision: None, answers: Vec::new() };
             self.trace(TraceEvent::OperationBegan {
                 client,
                 number,

@@ -41,7 +41,8 @@ struct Operator {
 
 impl World {
     pub(super) fn restore_service(&mut self, within: Nanos) {
-        let (began, nodes) = (self.now(), self.machine_names().collect());
+        let began = self.now();
+        let nodes = self.machine_names().collect();
         self.outcome.checks.count(Oracle::Liveness);
         self.phase = Phase::Liveness(began + within);
         self.plan.clear();
@@ -50,7 +51,8 @@ impl World {
         for at in nodes.iter() {
             _ = self.incarnation_of(at) > 0 && self.launch(at);
         }
-        let (mut operator, mut waits_since) = (Operator::default(), began);
+        let mut operator = Operator::default();
+        let mut waits_since = began;
         self.run_fleet_for(Nanos::secs(3));
         for at in nodes.iter() {
             if self.machine(at).image.address != at {
@@ -73,7 +75,8 @@ impl World {
                 self.advise(format!("restarts {at}, because a member has met a later start of its disk"));
                 self.kill(at, false, Some(ROUND));
             } else if let Some((leader, report)) = leader {
-                (operator.kept, waits_since) = (report.status.cluster, self.now());
+                operator.kept = report.status.cluster;
+                waits_since = self.now();
                 if self.gather(&mut operator, &reports, *leader, began) {
                     return;
                 }
@@ -213,7 +216,8 @@ impl World {
         let Some((&freshest, report)) = served.max_by_key(|(_, it)| (it.status.revision, it.status.last)) else {
             return self.begin_again(operator, reports);
         };
-        let (cluster, mut has_lifted) = (report.status.cluster, false);
+        let cluster = report.status.cluster;
+        let mut has_lifted = false;
         for (&at, report) in reports {
             if report.status.cluster != cluster {
                 self.advise(format!("switches off {at}, which is not in the cluster of {freshest}"));

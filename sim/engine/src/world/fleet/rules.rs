@@ -122,9 +122,11 @@ impl World {
     }
 
     pub(super) fn check_read(&mut self, at: NodeId, began: Time) {
-        let (node, cluster) = (self.node_at(at).expect("it has answered"), self.cluster_at(at));
+        let node = self.node_at(at).expect("it has answered");
+        let cluster = self.cluster_at(at);
         let leader = node.leader().and_then(|id| self.linked_socket(at, id)).map_or(at, |link| self.ends(link).1);
-        let (store, has_copy) = (node.service().store().expect("a fleet runs the store"), self.has_copy(cluster));
+        let store = node.service().store().expect("a fleet runs the store");
+        let has_copy = self.has_copy(cluster);
         let is_due = |it: &&Write| {
             it.cluster == cluster && it.at < began && (!has_copy || it.process == (leader, self.incarnation_of(leader)))
         };
@@ -153,7 +155,8 @@ impl World {
         state: &Machine<AnyService>,
         warns: bool,
     ) -> Past {
-        let (keys, ancestor) = (keys_of(state.service()), (cluster, self.disk_at(at)));
+        let keys = keys_of(state.service());
+        let ancestor = (cluster, self.disk_at(at));
         let mut writes = self.fleet.truth.writes.iter().filter(|it| it.cluster == Some(cluster));
         let is_told = warns || self.has_copy(Some(cluster)) || writes.all(|it| keys.contains(it.key.as_bytes()));
         self.demand(Oracle::Lifecycle, is_told, || format!("the takeover of {at} loses a write without a warning"));
@@ -210,7 +213,8 @@ impl World {
     }
 
     pub(super) fn check_replaced_link(&mut self, old: usize, new: usize) {
-        let ((at, incumbent), caller) = (self.ends(old), self.ends(new).1);
+        let (at, incumbent) = self.ends(old);
+        let caller = self.ends(new).1;
         let (Some(node), Some(other)) = (self.node_at(at), self.node_at(incumbent)) else { return };
         let works = caller != incumbent
             && self.linked_socket(incumbent, node.id()) == Some(old ^ 1)
@@ -247,7 +251,8 @@ impl World {
 
     /// The voter that the node of `from` knows at the address `to`, if nothing keeps it from dialing there.
     fn dialed_voter(&self, from: NodeId, to: NodeId) -> Option<DataDirectoryId> {
-        let (node, driver) = (self.active_node(from)?, self.machine(from).driver.as_ref()?);
+        let node = self.active_node(from)?;
+        let driver = self.machine(from).driver.as_ref()?;
         let (id, _) = driver.peers.iter().find(|(id, (at, _))| *at == to && !driver.links.contains_key(id))?;
         let voter = node.membership().voters.remove(id).filter(|it| machine_at(&it.addresses) == Some(to))?;
         (!self.has_broken_socket(from, to)).then_some(voter.nonce)
@@ -268,7 +273,8 @@ impl World {
             let objects = is_asked && cluster == survivor.handshake.cluster && !self.has_broken_socket(at, other);
             return objects.then_some("leads or takes over");
         }
-        let (own, theirs) = (self.cluster_at(at), self.node_at(other)?.status());
+        let own = self.cluster_at(at);
+        let theirs = self.node_at(other)?.status();
         let metadata = self.machine(at).image.directory.metadata.as_ref()?;
         if [None, own, metadata.dismissed].contains(&theirs.cluster) || metadata.quarantine.is_some() {
             return None;

@@ -68,7 +68,8 @@ impl World {
         call: impl FnOnce(&mut Gate, &Node<AnyService>) -> R,
     ) -> Option<R> {
         let machine = &mut self.fleet.machines[usize::from(at.0)];
-        let (gate, node) = (machine.driver.as_mut()?.gate.as_mut()?, self.processes[usize::from(at.0)].node.as_ref()?);
+        let gate = machine.driver.as_mut()?.gate.as_mut()?;
+        let node = self.processes[usize::from(at.0)].node.as_ref()?;
         let before = gate.metadata.quarantine.clone();
         let result = call(gate, node);
         let quarantine = gate.metadata.quarantine.clone();
@@ -112,10 +113,12 @@ impl World {
     }
 
     fn observe_members(&mut self, at: NodeId) {
-        let (now, unix_time) = (self.now(), self.unix_time());
+        let now = self.now();
+        let unix_time = self.unix_time();
         let observed = self.with_gate(at, |gate, node| (gate.observe(node, unix_time), gate.metadata.clone()));
         let (Some((refuser, metadata)), Some(node)) = (observed, self.active_node(at)) else { return };
-        let (me, known) = (node.id(), mem::take(&mut self.driver(at).peers));
+        let me = node.id();
+        let known = mem::take(&mut self.driver(at).peers);
         for (peer, addresses) in metadata.addresses.iter().filter(|(peer, _)| **peer != me) {
             let Some(to) = machine_at(addresses) else { continue };
             self.driver(at).peers.insert(*peer, (to, known.get(peer).map_or(now, |(_, linked_at)| *linked_at)));
@@ -153,13 +156,16 @@ impl World {
     }
 
     pub(super) fn send_frame(&mut self, number: usize, frame: Frame) {
-        let (now, (from, to)) = (self.now(), self.ends(number));
-        let (is_connected, socket) = (self.are_connected(from, to), &mut self.fleet.sockets[number]);
+        let now = self.now();
+        let (from, to) = self.ends(number);
+        let is_connected = self.are_connected(from, to);
+        let socket = &mut self.fleet.sockets[number];
         if !is_connected || !socket.backlog.is_empty() {
             return socket.backlog.push(frame);
         }
         socket.last_arrival = socket.last_arrival.max(now + self.network.notification_delay(from.0, to.0, now.0));
-        let (delay, message_id) = (socket.last_arrival.since(now), self.next_message_id());
+        let delay = socket.last_arrival.since(now);
+        let message_id = self.next_message_id();
         if self.is_traced() {
             let handshake = MessageFields { kind: MessageKind::Hello, view: None, index: None };
             let (subject, text) = match &frame {
@@ -167,7 +173,8 @@ impl World {
                 Frame::Handshake(it) => (handshake, format!("Handshake of {it}, {:?}", it.state)),
                 Frame::Close => (handshake, "Close".into()),
             };
-            let (from, to) = (Endpoint::Node(from), Endpoint::Node(to));
+            let from = Endpoint::Node(from);
+            let to = Endpoint::Node(to);
             self.trace(TraceEvent::Sent { message_id, from, to, subject, text });
         }
         self.after(delay, to, FleetStep::Arrive { socket: number ^ 1, message_id, frame: Box::new(frame) });
@@ -198,7 +205,9 @@ impl World {
     }
 
     fn exchange_handshake(&mut self, socket: usize, other: &Handshake) {
-        let (now, (at, from), is_dialer) = (self.unix_time(), self.ends(socket), socket.is_multiple_of(2));
+        let now = self.unix_time();
+        let (at, from) = self.ends(socket);
+        let is_dialer = socket.is_multiple_of(2);
         let dialed = is_dialer.then(|| from.to_string());
         let verdict = self.with_gate(at, |gate, node| {
             let admits = gate.admits(node, now, other, dialed.as_deref(), &|_| true);
@@ -265,7 +274,8 @@ impl World {
 
     fn close_socket(&mut self, number: usize, is_silent: bool) {
         let socket = &mut self.fleet.sockets[number];
-        let (at, peer) = (socket.machine, socket.peer);
+        let at = socket.machine;
+        let peer = socket.peer;
         socket.hello = None;
         if !mem::take(&mut socket.is_open) {
             return;

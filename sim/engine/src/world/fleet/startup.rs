@@ -120,7 +120,8 @@ impl World {
             Directory { backup: Some(_), .. } => Contents::Backup,
             _ => Contents::Empty,
         };
-        let (now, mut delay) = (self.unix_time(), STEP_TIME);
+        let now = self.unix_time();
+        let mut delay = STEP_TIME;
         match self.driver(at).start.startup.next_step(&contents, now) {
             Err(rejection) => return self.reject_start(at, format!("its directory {rejection}")),
             Ok(Step::Start) => return self.open_node(at),
@@ -135,7 +136,10 @@ impl World {
                 self.outcome.coverage.insert(CoveragePoint::ForceIgnored);
                 self.tell(at, "flag ignored", || "ignores --force-new-cluster, which its previous start had".into());
             }
-            Ok(Step::Listen) => (self.driver(at).start.stage, delay) = (Stage::Listening, LISTEN_TIME),
+            Ok(Step::Listen) => {
+                self.driver(at).start.stage = Stage::Listening;
+                delay = LISTEN_TIME;
+            }
             Ok(Step::Store(metadata)) => {
                 let is_forced = self.machine(at).image.command.is_forced;
                 let directory = self.directory(at);
@@ -184,7 +188,8 @@ impl World {
         let draft = ConfigurationSpec { members: addresses.keys().copied().collect(), ..settings };
         let genesis = Configuration::new(draft).expect("a majority suits any members");
         let backup = self.directory(at).backup.take();
-        let (past, contents) = (self.past_of_state(backup.as_ref()), backup.as_ref().map_or("no data", |_| "a backup"));
+        let past = self.past_of_state(backup.as_ref());
+        let contents = backup.as_ref().map_or("no data", |_| "a backup");
         let actions = match backup {
             Some(state) => self.restoration(at, id, &genesis, state),
             None => journal::format(id, DataDirectoryId(self.generate_nonce(at)), &genesis),
@@ -220,7 +225,8 @@ impl World {
 
     pub(super) fn survivor(&mut self, at: NodeId) -> Option<Survivor<AnyService>> {
         let metadata = self.directory(at).metadata.clone()?;
-        let (genesis, disk) = (genesis_of(&metadata), &mut self.processes[usize::from(at.0)].disk);
+        let genesis = genesis_of(&metadata);
+        let disk = &mut self.processes[usize::from(at.0)].disk;
         let disk = SurvivingDisk::read(&genesis, &self.scenario.cluster.options, AnyService::default(), disk);
         Survivor::new(disk.expect("an undamaged disk can be read"), &genesis, metadata).ok()
     }
@@ -250,7 +256,8 @@ impl World {
     }
 
     fn commit_takeover(&mut self, at: NodeId, survivor: Survivor<AnyService>) {
-        let (Handshake { node, cluster, .. }, warns) = (survivor.handshake.clone(), survivor.missing.is_some());
+        let Handshake { node, cluster, .. } = survivor.handshake.clone();
+        let warns = survivor.missing.is_some();
         let (genesis, state, metadata) = survivor.into_successor();
         let past = self.check_takeover(at, cluster.expect("a survivor has a cluster"), &state, warns);
         let was_forced = self.machine(at).image.command.is_forced;
@@ -265,9 +272,12 @@ impl World {
 
     fn open_node(&mut self, at: NodeId) {
         let metadata = self.directory(at).metadata.clone().expect("only a disk starts");
-        let (command, own) = (self.machine(at).image.command, addresses_of(self.machine(at).image.address));
+        let command = self.machine(at).image.command;
+        let own = addresses_of(self.machine(at).image.address);
         self.directory(at).past.was_forced = command.is_forced;
-        let (now, seed, is_sealed) = (self.now(), self.generate_nonce(at) as u64, self.is_sealed(at));
+        let now = self.now();
+        let seed = self.generate_nonce(at) as u64;
+        let is_sealed = self.is_sealed(at);
         let process = &mut self.processes[usize::from(at.0)];
         let id = identity_in(&mut process.disk).expect("the disk is undamaged").node;
         let mut addresses = BTreeMap::from([(id, own)]);

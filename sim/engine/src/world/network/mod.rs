@@ -161,7 +161,8 @@ impl Network {
         }
         self.slowdowns.clear();
         self.slowdowns.resize(usize::from(self.nodes), Nanos::ZERO);
-        (self.order, self.rankings) = (scenario.order, 0);
+        self.order = scenario.order;
+        self.rankings = 0;
         self.assign_priorities();
         self.blocks.clear();
         self.attempts.fill(0);
@@ -333,7 +334,10 @@ impl Network {
     /// Ends all blocks.
     pub fn heal(&mut self) {
         self.blocks.clear();
-        self.links.iter_mut().for_each(|link| (link.lossy_blocks, link.clogs) = (0, 0));
+        self.links.iter_mut().for_each(|link| {
+            link.lossy_blocks = 0;
+            link.clogs = 0;
+        });
     }
 
     /// Delays every message from and to a node by this much.
@@ -360,7 +364,8 @@ impl Network {
             self.slowdowns[usize::from(node.0)] = Nanos::ZERO;
         }
         self.rules.clear();
-        (self.member_settings.queue, self.client_settings.queue) = (QUEUE_MAX, QUEUE_MAX);
+        self.member_settings.queue = QUEUE_MAX;
+        self.client_settings.queue = QUEUE_MAX;
     }
 
     fn position(&self, from: u8, to: u8) -> usize {
@@ -409,7 +414,8 @@ impl Network {
         effect: Option<Delivery>,
         counters: &mut Counters,
     ) -> Arrivals {
-        let (position, choose) = (self.position(from, to), self.choose);
+        let position = self.position(from, to);
+        let choose = self.choose;
         let link = self.links[position];
         let slowdown = if link.is_healed { Nanos::ZERO } else { self.slowdown_of(from) + self.slowdown_of(to) };
         let slowdown = slowdown + link.distance;

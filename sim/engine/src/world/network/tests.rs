@@ -30,7 +30,8 @@ fn delivery_is_independent_of_other_messages() {
     scenario.network.drop = 300_000;
     scenario.network.duplicate = 300_000;
     scenario.network.reorder = 1_000_000;
-    let (mut one, mut two) = (network(&scenario), network(&scenario));
+    let mut one = network(&scenario);
+    let mut two = network(&scenario);
     let all: Vec<_> = (0..50).map(|index| send(&mut one, 0, (0, 1), index)).collect();
     for index in (0..50).step_by(2) {
         send(&mut two, 0, (2, 1), index);
@@ -52,7 +53,9 @@ fn link_is_fifo_by_default() {
 fn client_stream_neither_duplicates_nor_reorders() {
     let mut scenario = scenario();
     let links = &mut scenario.client_network;
-    (links.duplicate, links.reorder, links.late) = (500_000, 500_000, 100_000);
+    links.duplicate = 500_000;
+    links.reorder = 500_000;
+    links.late = 100_000;
     let mut network = network(&scenario);
     let times: Vec<_> = (0..100).flat_map(|index| send(&mut network, index, (3, 1), index)).collect();
     assert!(times.is_sorted() && times.len() == 100);
@@ -61,7 +64,8 @@ fn client_stream_neither_duplicates_nor_reorders() {
 #[test]
 fn overlapping_blocks_end_independently() {
     let mut network = network(&scenario());
-    let (first, second) = (BlockId(0), BlockId(1));
+    let first = BlockId(0);
+    let second = BlockId(1);
     network.block(first, &[(0, 1), (0, 2)], false);
     assert_eq!((network.is_blocked(0, 2), network.is_blocked(2, 0), network.is_blocked(1, 2)), (true, false, false));
     network.block(second, &[(2, 0), (0, 2), (2, 1), (1, 2), (2, 3), (3, 2)], false);
@@ -78,7 +82,8 @@ fn overlapping_blocks_end_independently() {
 #[test]
 fn block_can_be_toggled_until_removed() {
     let mut network = network(&scenario());
-    let (cut, clog) = (BlockId(0), BlockId(1));
+    let cut = BlockId(0);
+    let clog = BlockId(1);
     network.block(cut, &[(0, 1)], false);
     network.block(clog, &[(0, 1)], true);
     assert_eq!((network.clogs(cut), network.clogs(clog)), (false, true));

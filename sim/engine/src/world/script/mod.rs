@@ -168,7 +168,8 @@ impl World {
     }
 
     pub(super) fn await_effect(&mut self, line: usize) {
-        let (action, leader) = (&self.scenario.plan[line].action, self.resolve(Target::Leader, None));
+        let action = &self.scenario.plan[line].action;
+        let leader = self.resolve(Target::Leader, None);
         if !matches!(action, Action::Transfer(transfer) if transfer.to == leader) {
             self.script.late_effects.extend(self.effects(action).map(|count| (line, count)));
         }
@@ -334,7 +335,8 @@ impl World {
                 self.conclude(&action, self.has_happened(&awaited), &format!("{leader} leads"));
             }
             (Awaited::Operation { client, number, outcome }, Some(expectation)) if action.watch().is_none() => {
-                let (holds, mut fact) = (expectation.result.holds(outcome.as_ref()), describe(outcome.as_ref()));
+                let holds = expectation.result.holds(outcome.as_ref());
+                let mut fact = describe(outcome.as_ref());
                 if !holds && let Some(write) = self.missed_write(*client, *number, &expectation.result) {
                     fact += &format!(", although \"{write}\" was acknowledged before");
                 }

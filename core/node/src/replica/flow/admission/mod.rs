@@ -128,7 +128,8 @@ impl BatchCapacity {
     /// Reserves room for a request, and returns whether it fits. The first request of a batch always fits.
     #[inline]
     fn reserve(&mut self, options: &Options, request: &Request) -> bool {
-        let (origin, size) = (origin_of(options, request.waiter), request.size());
+        let origin = origin_of(options, request.waiter);
+        let size = request.size();
         let fits = self.origin.is_none_or(|first| first == origin && self.commands > 0 && size <= self.bytes);
         if fits {
             *self = Self { commands: self.commands - 1, bytes: self.bytes.saturating_sub(size), origin: Some(origin) };
@@ -308,8 +309,9 @@ impl Backlog {
         other_commands: usize,
         mut request: Request,
     ) {
-        let (size, connection, tenant) =
-            (request.size(), request.waiter.connection(), request.caller.borrowed().tenant());
+        let size = request.size();
+        let connection = request.waiter.connection();
+        let tenant = request.caller.borrowed().tenant();
         if !request.is_urgent
             && self.last_user != Some(tenant)
             && request.caller.borrowed().user().is_some()
@@ -390,7 +392,8 @@ impl Backlog {
     /// so that neither kind can crowd out the other.
     #[inline]
     fn has_capacity(&self, options: &Options, other_commands: usize, tenant: Tenant, is_urgent: bool) -> bool {
-        let (queue_max, bytes_max) = (options.queue_max, options.limits.queue_bytes);
+        let queue_max = options.queue_max;
+        let bytes_max = options.limits.queue_bytes;
         if self.len() + other_commands < queue_max && self.bytes() < bytes_max {
             return true;
         }
@@ -481,7 +484,8 @@ impl Backlog {
             return 0;
         }
         let free = self.send_window.limit(context.now).saturating_sub(self.send_window.in_flight());
-        let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
+        let bytes_max = self.batch_bytes(options).min(free as usize);
+        let mut bytes = 0;
         let mut batch_time = Nanos::ZERO;
         while self.costly_send.is_none() {
             self.expire_front(context);
@@ -548,7 +552,8 @@ impl Backlog {
 
     /// Refuses all expired commands, including those that are queued behind a command that has not expired.
     pub(crate) fn expire(&mut self, context: &mut StepContext) {
-        let (now, retry_after) = (context.now, self.send_window.target());
+        let now = context.now;
+        let retry_after = self.send_window.target();
         self.remove(|queued| queued.is_expired(now), |queued| shed(context, queued.request.waiter, retry_after));
     }
 
@@ -639,7 +644,8 @@ impl Backlog {
         audit::compare("urgent bytes by connection", &self.urgent_bytes_by_connection, &quotas)?;
         let urgent_bytes = self.urgent_sends.iter().map(|(_, bytes)| bytes).sum();
         audit::compare("urgent bytes in flight", self.urgent_bytes_in_flight, urgent_bytes)?;
-        let (mut writes, mut session_requests) = (BTreeSet::new(), BTreeSet::new());
+        let mut writes = BTreeSet::new();
+        let mut session_requests = BTreeSet::new();
         for waiter in queued().map(|queued| &queued.request.waiter).chain(in_flight) {
             if let Some(write) = waiter.write() {
                 writes.insert(write);

@@ -53,7 +53,8 @@ struct Fixture {
 impl Fixture {
     /// A backlog in which these requests have arrived at time zero.
     fn new(requests: impl IntoIterator<Item = Request>) -> Self {
-        let (options, mut disk) = (Options::default(), RamDisk::default());
+        let options = Options::default();
+        let mut disk = RamDisk::default();
         let configuration = Configuration::new(ConfigurationSpec::default()).unwrap();
         journal::format(NodeId(0), DataDirectoryId(1), &configuration)
             .iter()
@@ -66,7 +67,8 @@ impl Fixture {
 
     /// Runs `act` at the time `millis`. Returns the `retry_after` of each command that is refused for overload.
     fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut StepContext, &Options)) -> Vec<Nanos> {
-        let (mut rng, mut out) = (ChaCha8Rng::seed_from_u64(0), Vec::new());
+        let mut rng = ChaCha8Rng::seed_from_u64(0);
+        let mut out = Vec::new();
         let mut context = StepContext { now: at(millis), rng: &mut rng, journal: &mut self.journal, out: &mut out };
         act(&mut self.backlog, &mut context, &self.options);
         let retry_after = |output| match output {
@@ -86,7 +88,8 @@ impl Fixture {
 
     /// Takes one batch of ordinary commands. `number` identifies the batch. Returns how many commands it has.
     fn send(&mut self, millis: u64, number: u64) -> usize {
-        let (mut room, mut count) = (BatchCapacity::new(usize::MAX, usize::MAX), 0);
+        let mut room = BatchCapacity::new(usize::MAX, usize::MAX);
+        let mut count = 0;
         self.run(millis, |backlog, context, options| {
             backlog.take_ordinary(context, options, number, &mut room, &|_, _| Nanos::ZERO, |_| count += 1);
         });
@@ -140,7 +143,8 @@ fn few_small_commands_bypass_a_congested_queue() {
 fn small_payload_is_copied_only_if_it_has_to_wait() {
     let address = |request: &Request| request.command.clone().payload().unwrap().as_ptr();
     for (millis, size, is_copied) in [(126, 4 * KIB - 1, true), (126, 4 * KIB, false), (125, KIB, false)] {
-        let (mut test, request) = (Fixture::new([write(1, KIB)]), write(2, size));
+        let mut test = Fixture::new([write(1, KIB)]);
+        let request = write(2, size);
         test.admit(millis, request.clone());
         assert_eq!(address(&test.backlog.ordinary.back().unwrap().request) != address(&request), is_copied, "{size}");
     }

@@ -186,7 +186,8 @@ impl Replica {
                 self.peer_evidence.rejected_copies.insert(from);
             }
             context.emit_event(NodeEvent::LinkRejected { peer: from, why });
-            let (nonce, incarnation) = (hello.nonce, hello.incarnation);
+            let nonce = hello.nonce;
+            let incarnation = hello.incarnation;
             return context.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
         }
         if self.member.links.bootstrap.is_none() && !self.member.members().contains(from) {

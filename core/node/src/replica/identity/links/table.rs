@@ -214,7 +214,8 @@ impl Links {
             let disk = disks.get(members.rank(id)).copied().filter(|_| members.contains(id));
             let peer = self.peer_mut(id);
             if peer.voter != disk {
-                (peer.voter, peer.went_down_at) = (disk, None);
+                peer.voter = disk;
+                peer.went_down_at = None;
                 self.classify(id);
             }
         }
@@ -225,7 +226,8 @@ impl Links {
     /// Classifies the disk at the other end of the link as a voter, a learner, or neither.
     fn classify(&mut self, id: NodeId) {
         let Peer { voter, linked_disk, .. } = self.peer(id);
-        let (is_known, votes) = (linked_disk.is_some(), linked_disk == voter);
+        let is_known = linked_disk.is_some();
+        let votes = linked_disk == voter;
         for (set, belongs) in [(&mut self.verified, is_known && votes), (&mut self.learners, is_known && !votes)] {
             *set = if belongs { set.with(id) } else { set.without(id) };
         }
@@ -234,7 +236,8 @@ impl Links {
     /// Records a valid `Hello`. Returns whether the `Hello` binds the link to a new disk: the link was unbound, or
     /// bound to another disk.
     pub(super) fn record_hello(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
-        let (is_up, is_bootstrapping) = (self.connected.contains(from), self.bootstrap.is_none());
+        let is_up = self.connected.contains(from);
+        let is_bootstrapping = self.bootstrap.is_none();
         let peer = self.peer_mut(from);
         peer.level = Some(hello.levels.1);
         peer.program.clone_from(&hello.program);
@@ -252,7 +255,8 @@ impl Links {
         }
         let is_newly_bound = is_up && peer.linked_disk != Some(hello.nonce);
         if is_newly_bound {
-            (peer.linked_disk, peer.lagged_at) = (Some(hello.nonce), now);
+            peer.linked_disk = Some(hello.nonce);
+            peer.lagged_at = now;
             self.classify(from);
         }
         is_newly_bound

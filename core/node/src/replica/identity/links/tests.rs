@@ -36,7 +36,8 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
 }
 
 fn links() -> Links {
-    let (node, draft) = (NodeId(0), ConfigurationSpec { members: vec![NodeId(0), N1], ..Default::default() });
+    let node = NodeId(0);
+    let draft = ConfigurationSpec { members: vec![NodeId(0), N1], ..Default::default() };
     let configuration = Configuration::new(draft).unwrap();
     let Hello { nonce, incarnation, genesis, bootstrapped, .. } = hello(1, 1);
     let identity = Identity {

@@ -42,7 +42,8 @@ impl Grants {
                 return Ok(());
             }
             Output::Event(NodeEvent::Promised { view }) if view.epoch() > process.promised.epoch() => {
-                (self.started_at, self.granted) = (None, None);
+                self.started_at = None;
+                self.granted = None;
                 return Ok(());
             }
             Output::Event(NodeEvent::Promised { view }) if view > process.led_view => ("promises", view),

@@ -93,7 +93,8 @@ impl Leading {
         let commit_index = process.commit_index;
         match *node_event {
             NodeEvent::Leading { view, recovered } => {
-                (self.view, self.stage) = (view, Stage::RecoveringUntil(recovered));
+                self.view = view;
+                self.stage = Stage::RecoveringUntil(recovered);
                 (self.rounds, self.acknowledged, self.queued_forwards) = Default::default();
             }
             NodeEvent::WindowOpened { view, .. } => {

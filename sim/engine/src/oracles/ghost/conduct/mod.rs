@@ -64,7 +64,8 @@ impl Process {
 
 impl Conduct {
     pub(super) fn new(now: Time, recovered: &Recovered) -> Self {
-        let (node, promised) = (recovered.identity.node, recovered.identity.promised);
+        let node = recovered.identity.node;
+        let promised = recovered.identity.promised;
         let mut conduct = Self {
             process: Process { node, now, promised, commit_index: Index::ZERO, led_view: View::ZERO },
             committed: recovered.entries.iter().filter(|entry| entry.committed).map(|entry| entry.index).collect(),
@@ -104,7 +105,8 @@ impl Conduct {
     }
 
     pub(super) fn on_output(&mut self, output: &Output, epochs: &Epochs) -> Result<(), PropertyViolation> {
-        let (process, epoch) = (&self.process, self.process.epoch(epochs)?);
+        let process = &self.process;
+        let epoch = self.process.epoch(epochs)?;
         self.grants.on_output(process, output, epoch)?;
         self.candidacy.on_output(process, output, epoch)?;
         self.leading.on_output(process, output, epoch)?;

@@ -53,7 +53,8 @@ impl Serving {
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => ((false, nonce), (from, None, index)),
             PeerMessage::HighWater { nonce, high, view, .. } => ((true, nonce), (from, Some(view.epoch()), high)),
             PeerMessage::Forwarded { nonce, ref outcome } => {
-                let (commands, (first, count)) = (self.forwarded.get(&nonce).into_iter().flatten(), outcome.range());
+                let commands = self.forwarded.get(&nonce).into_iter().flatten();
+                let (first, count) = outcome.range();
                 return commands.skip(first).take(count).flatten().for_each(|write| match outcome {
                     ForwardOutcome::Overloaded { .. } | ForwardOutcome::Invalid { .. } => {
                         *self.unqueued.entry(*write).or_default() += 1

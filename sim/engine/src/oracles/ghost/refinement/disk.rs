@@ -153,7 +153,8 @@ impl Mapping {
         if !self.model.holds("incomplete", &[m]) {
             return Ok(());
         }
-        let (v, c) = (view_value(view), commit_index.0);
+        let v = view_value(view);
+        let c = commit_index.0;
         self.raise_commit_index(view.node, view, commit_index)?;
         self.model.step(Action::AnswerRepair, &[m, v, c])?;
         // The member sets its repair target one window above the commit index, using the window of its current epoch.

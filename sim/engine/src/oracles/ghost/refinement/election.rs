@@ -23,7 +23,8 @@ impl Mapping {
     /// longer promise.
     pub(super) fn report(&mut self, node: NodeId, promise: &Promise) -> Checked {
         self.announce(node, promise.view)?;
-        let (m, v) = (self.member(node).id, view_value(promise.view));
+        let m = self.member(node).id;
+        let v = view_value(promise.view);
         let compacted = promise.compacted_through.max(self.model.cluster.zero());
         if compacted > self.model.cluster.zero() && !self.model.holds("compacted", &[m, compacted.0]) {
             self.model.step(Action::Compact, &[m, compacted.0])?;
@@ -78,7 +79,9 @@ impl Mapping {
     /// The new leader picks the batch for an index of its recovered range. A no-op may either repeat the proposal of an
     /// earlier view or fill a gap, so both actions are tried.
     pub(super) fn pick(&mut self, view: View, index: Index, digest: Digest) -> Checked {
-        let (v, i, b) = (view_value(view), index.0, digest.0);
+        let v = view_value(view);
+        let i = index.0;
+        let b = digest.0;
         if digest != Batch::noop().digest() {
             self.model.step(Action::Pick, &[v, i, b])
         } else if self.model.attempt(Action::Pick, &[v, i, b]) {

@@ -33,7 +33,8 @@ impl Mapping {
     }
 
     pub(super) fn on_lease_read(&mut self, node: NodeId, index: Index) -> Checked {
-        let (r, view) = (self.note_read_index(node, index)?, self.member(node).promised);
+        let r = self.note_read_index(node, index)?;
+        let view = self.member(node).promised;
         self.model.step(Action::ConfirmLeaseRead, &[r, view_value(view)])
     }
 }

@@ -211,7 +211,9 @@ impl Mapping {
 
     fn commit(&mut self, node: NodeId, index: Index, digest: Digest, how: Learned) -> Checked {
         let Member { id: m, promised, .. } = *self.member(node);
-        let (v, i, b) = (view_value(promised), index.0, digest.0);
+        let v = view_value(promised);
+        let i = index.0;
+        let b = digest.0;
         let is_reported =
             || self.reported_commits.contains(&(promised, index)) || self.model.holds("committed", &[m, i]);
         match how {
@@ -230,7 +232,8 @@ impl Mapping {
     fn extend_prefix(&mut self, node: NodeId) -> Checked {
         loop {
             let member = self.member(node);
-            let (m, index) = (member.id, member.commit_index.next());
+            let m = member.id;
+            let index = member.commit_index.next();
             let Some(digest) = member.committed.remove(&index) else { return Ok(()) };
             member.commit_index = index;
             self.model.step(Action::ExtendPrefix, &[m, index.0 - 1, index.0, digest.0])?;

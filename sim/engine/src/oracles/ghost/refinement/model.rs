@@ -216,7 +216,8 @@ impl Cluster {
     }
 
     fn add_last_epoch(&mut self) {
-        let (epoch, range) = (self.voters.len() as Value, self.epochs.last_range().clone());
+        let epoch = self.voters.len() as Value;
+        let range = self.epochs.last_range().clone();
         let mut members = [NOBODY; _];
         for (position, node) in range.draft.members.iter().enumerate() {
             let disk = range.disks.get(position);

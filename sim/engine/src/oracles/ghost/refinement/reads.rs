@@ -47,7 +47,9 @@ struct QuorumRead {
 
 impl Reader {
     pub fn begin_view(&mut self, recovered: Index) {
-        (self.recovered, self.unconfirmed, self.last_round_at) = (recovered, Vec::new(), 0);
+        self.recovered = recovered;
+        self.unconfirmed = Vec::new();
+        self.last_round_at = 0;
     }
 }
 
@@ -63,13 +65,15 @@ impl Mapping {
     }
 
     pub(super) fn note_read_index(&mut self, node: NodeId, index: Index) -> Result<Value, String> {
-        let (r, view) = (self.begin_round(node)?, self.member(node).promised);
+        let r = self.begin_round(node)?;
+        let view = self.member(node).promised;
         self.model.step(Action::NoteReadIndex, &[r, view_value(view), index.0, index.0 + 1]).map(|()| r)
     }
 
     /// The leader begins a round for its own reads.
     pub(super) fn on_read_queued(&mut self, node: NodeId, index: Index) -> Checked {
-        let (r, view) = (self.note_read_index(node, index)?, self.member(node).promised);
+        let r = self.note_read_index(node, index)?;
+        let view = self.member(node).promised;
         self.await_acknowledgements(view, r)
     }
 
@@ -80,7 +84,9 @@ impl Mapping {
         if self.last_read_at <= last_round_at {
             return Ok(());
         }
-        let (r, v, lowest) = (self.begin_round(node)?, view_value(view), commit_index.max(recovered).0);
+        let r = self.begin_round(node)?;
+        let v = view_value(view);
+        let lowest = commit_index.max(recovered).0;
         let highest = self.model.highest("proposed", &[v]).unwrap_or(0).max(lowest);
         if (lowest..=highest).any(|h| self.model.attempt(Action::NoteReadIndex, &[r, v, h, h + 1])) {
             self.await_acknowledgements(view, r)?;
@@ -95,7 +101,8 @@ impl Mapping {
     }
 
     pub(super) fn acknowledge(&mut self, node: NodeId, view: View) -> Checked {
-        let (m, v) = (self.member(node).id, view_value(view));
+        let m = self.member(node).id;
+        let v = view_value(view);
         for r in mem::take(&mut self.member(view.node).reader.unconfirmed) {
             if !self.model.holds("acknowledged", &[r, m, v]) {
                 self.model.step(Action::Acknowledge, &[r, m, v])?;
@@ -133,7 +140,8 @@ impl Mapping {
         if later.any(|(position, round)| round.node == leader && is_confirmed(position)) {
             return Ok(());
         }
-        let (m, v) = (self.member(leader).id, view_value(self.member(leader).promised));
+        let m = self.member(leader).id;
+        let v = view_value(self.member(leader).promised);
         self.model.step(Action::NoteReadIndex, &[r, v, index.0, index.0 + 1])?;
         self.model.step(Action::Acknowledge, &[r, m, v])?;
         self.model.step(Action::ConfirmLeaderRead, &[r, v])

@@ -16,7 +16,8 @@ fn detects_two_batches_in_one_view_and_index() {
 
 #[test]
 fn detects_proposal_that_conflicts_with_chosen_batch() {
-    let (old, new) = (view(1, N0), view(2, N2));
+    let old = view(1, N0);
+    let new = view(2, N2);
     for (number, valid) in [(1, true), (2, false)] {
         for proposed_first in [true, false] {
             let mut test = Fixture::with_leader(N0, N1, 1);
@@ -37,7 +38,8 @@ fn detects_proposal_that_conflicts_with_chosen_batch() {
 
 #[test]
 fn acceptances_of_different_views_do_not_form_a_quorum() {
-    let (old, new) = (view(1, N0), view(2, N1));
+    let old = view(1, N0);
+    let new = view(2, N1);
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(old, 1, 1);
@@ -156,7 +158,8 @@ fn detects_leading_a_view_of_another_member_or_incarnation() {
 /// A batch can still become chosen if each member of some quorum has accepted it or can still accept it.
 #[test]
 fn detects_conflict_with_batch_that_may_still_be_chosen() {
-    let (old, new) = (view(1, N0), view(2, N2));
+    let old = view(1, N0);
+    let new = view(2, N2);
     // Only n0 has accepted. Either n1 has promised the new view, or it may still accept in the old one.
     for (promised, number, valid) in [(true, 2, true), (false, 1, true), (false, 2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
@@ -245,7 +248,8 @@ fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
 
 #[test]
 fn detects_unconfirmed_read_index() {
-    let (view, connection) = (view(1, N0), ConnectionId(3));
+    let view = view(1, N0);
+    let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck {
@@ -284,7 +288,8 @@ fn detects_unconfirmed_read_index() {
 
 #[test]
 fn detects_read_index_that_omits_entries_recovered_by_the_leader() {
-    let (mut test, view) = (Fixture::with_leader(N0, N1, 1), view(1, N0));
+    let mut test = Fixture::with_leader(N0, N1, 1);
+    let view = view(1, N0);
     test.chooses(1, 1);
     test.emit_event(N0, NodeEvent::WindowOpened { view, commit_index: Index(1) });
     test.sends(
@@ -305,7 +310,10 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Participant, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let high_water = |high| {
-        let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
+        let nonce = (Incarnation(1), 1);
+        let high = Index(high);
+        let commit_index = Index::ZERO;
+        let view = view(1, N0);
         PeerMessage::HighWater { nonce, high, commit_index, view, prefix: Default::default() }
     };
     // A report is a `HighWater` message, written here as a pair of its sender and the sender's last index. Each case
@@ -342,7 +350,8 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
 /// A client retries a read; the retry is refused and the original read is answered.
 #[test]
 fn rejected_retry_keeps_the_original_read_pending() {
-    let (view, connection) = (view(1, N0), ConnectionId(3));
+    let view = view(1, N0);
+    let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let refused = ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED };
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
@@ -578,7 +587,9 @@ fn detects_oversized_batch_and_message_to_self() {
         let mut builder = BatchBuilder::default();
         (0..command_count).for_each(|_| builder.push(&keep_alive));
         let mut test = Fixture::with_leader(N0, N1, 1);
-        let (view, index, batch) = (view(1, N0), Index(1), builder.finish(Timestamp::without_leader(Time::ZERO)));
+        let view = view(1, N0);
+        let index = Index(1);
+        let batch = builder.finish(Timestamp::without_leader(Time::ZERO));
         test.sends(N0, PeerMessage::Accept { view, index, batch, commit_index: Index::ZERO, coordinator: N0 });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Bounds, "batch holds 3") }
     }

@@ -261,7 +261,9 @@ fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_response() {
 
 #[test]
 fn a_batch_is_chosen_by_the_acceptances_of_one_view() {
-    let (index, digest, incarnation) = (Index(1), digest(1), Incarnation(1));
+    let index = Index(1);
+    let digest = digest(1);
+    let incarnation = Incarnation(1);
     let counts = |view| {
         let run = Run::leader().notes(NodeEvent::Accepted { view: OWN, index, digest });
         run.gets(PeerMessage::Accepted { view, index, digest, incarnation }).notes(NodeEvent::Chosen {
@@ -295,7 +297,8 @@ fn a_commit_index_covers_only_the_proposals_of_its_view() {
 
 #[test]
 fn a_follower_reads_once_it_has_executed_the_response_to_a_later_request() {
-    let (nonce, prefix) = ((Incarnation(1), 1), Default::default());
+    let nonce = (Incarnation(1), 1);
+    let prefix = Default::default();
     let mark = |high| PeerMessage::HighWater { nonce, high: Index(high), commit_index: Index(0), view: OLD, prefix };
     let read = || Body::Read { mode: ReadMode::Leader, payload: "".into() };
     let reply = || ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
@@ -314,7 +317,10 @@ fn a_follower_reads_once_it_has_executed_the_response_to_a_later_request() {
 
 #[test]
 fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so() {
-    let (session, sequence, acked, nonce) = (SESSION, Sequence(1), Sequence(0), (Incarnation(1), 1));
+    let session = SESSION;
+    let sequence = Sequence(1);
+    let acked = Sequence(0);
+    let nonce = (Incarnation(1), 1);
     let forward = |view| {
         let mut batch = BatchBuilder::default();
         batch.push(&Command::Request { session, sequence, acked, payload: "w".into() });

@@ -44,7 +44,8 @@ fn detects_message_sent_before_promise_is_durable() {
 
 #[test]
 fn detects_promise_regression_in_memory_and_after_restart() {
-    let (low, high) = (view(1, N1), view(2, N0));
+    let low = view(1, N1);
+    let high = view(2, N0);
     for (next, valid) in [(view(3, N0), true), (low, false)] {
         let mut test = Fixture::new(QuorumSpec::Majority);
         test.emit_event(N1, NodeEvent::Promised { view: high });
@@ -65,7 +66,8 @@ fn detects_message_sent_before_incarnation_is_durable() {
         let mut test = Fixture::new(QuorumSpec::Majority);
         test.opens(N1, View::ZERO, 2);
         test.stores_identity(N1, View::ZERO, durable);
-        let (nonce, incarnation) = (DataDirectoryId(1), Incarnation(2));
+        let nonce = DataDirectoryId(1);
+        let incarnation = Incarnation(2);
         let hello = Hello {
             levels: (1, 1),
             node: N1,
@@ -105,7 +107,8 @@ fn detects_link_to_an_earlier_incarnation() {
 fn detects_new_acceptance_in_a_view_lower_than_a_sent_promise() {
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
-        let (old, new) = (view(1, N0), view(2, N2));
+        let old = view(1, N0);
+        let new = view(2, N2);
         test.proposes(old, 1, 1);
         let acceptances = vec![entry(1, Some((old, 1)))];
         if valid {
@@ -145,7 +148,8 @@ fn detects_acceptance_used_before_it_is_durable() {
 fn acceptance_from_another_view_counts_only_if_the_batch_is_chosen() {
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
-        let (old, new) = (view(1, N0), view(2, N2));
+        let old = view(1, N0);
+        let new = view(2, N2);
         test.proposes(old, 1, 1);
         test.stores(N1, old, 1, 1);
         if valid {
@@ -159,7 +163,8 @@ fn acceptance_from_another_view_counts_only_if_the_batch_is_chosen() {
 
 #[test]
 fn a_promise_may_report_a_proposal_without_a_completed_write_only_as_uncertain() {
-    let (old, new) = (view(1, N0), view(2, N2));
+    let old = view(1, N0);
+    let new = view(2, N2);
     let cases = [(old, 1, false, true), (old, 1, true, false), (old, 0, false, false), (view(1, N2), 1, false, false)];
     for (accepted_in, lost_through, certain, valid) in cases {
         let mut test = Fixture::with_leader(N0, N1, 1);
@@ -174,7 +179,9 @@ fn a_promise_may_report_a_proposal_without_a_completed_write_only_as_uncertain()
 
 #[test]
 fn detects_promise_that_omits_an_acceptance() {
-    let (old, older, new) = (view(1, N0), view(0, N1), view(2, N2));
+    let old = view(1, N0);
+    let older = view(0, N1);
+    let new = view(2, N2);
     let unknown = |view| Unknown { view, digest: digest(1), committed: false };
     let cases = [
         (vec![entry(1, Some((old, 1)))], false, true),
@@ -220,7 +227,8 @@ fn a_promise_need_not_report_commits_recorded_after_it_was_made() {
     for (recorded_before, valid) in [(true, false), (false, true)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        let (new, record) = (view(2, N1), Fact::Committed { index: Index(1), digest: digest(1) });
+        let new = view(2, N1);
+        let record = Fact::Committed { index: Index(1), digest: digest(1) };
         if recorded_before {
             test.durable(N2, record.clone());
         }
@@ -242,8 +250,9 @@ fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
     for (recorded_between, valid) in [(true, true), (false, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
-        let (first_view, second_view, record) =
-            (view(2, N1), view(3, N1), Fact::Committed { index: Index(1), digest: digest(1) });
+        let first_view = view(2, N1);
+        let second_view = view(3, N1);
+        let record = Fact::Committed { index: Index(1), digest: digest(1) };
         if !recorded_between {
             test.durable(N2, record.clone());
         }
@@ -317,7 +326,8 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
 
 #[test]
 fn restart_must_recover_durable_records() {
-    let (old, new) = (view(1, N0), view(2, N0));
+    let old = view(1, N0);
+    let new = view(2, N0);
     let stored = |accepted: Option<(View, u64)>, committed| RecoveredEntry {
         index: Index(1),
         accepted: accepted.map(|(view, number)| (view, batch(number))),
@@ -351,7 +361,8 @@ fn with_incomplete_log() -> Fixture {
     test.chooses(1, 1);
     test.proposes(view(1, N0), 2, 2);
     test.stores(N1, view(1, N0), 2, 2);
-    let (incarnation, promised) = (Incarnation(2), view(1, N0));
+    let incarnation = Incarnation(2);
+    let promised = view(1, N0);
     test.emit_event(N1, NodeEvent::Opened { incarnation, promised, unknown: 0, loss: true });
     test.stores_identity(N1, promised, 2);
     test

@@ -21,7 +21,9 @@ fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, Configuratio
     edit(&mut change);
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
     test.ghost.on_request(N0, ConnectionId(0), &request);
-    let (view, index, digest) = (view(1, N0), Index(1), Batch::change(&change).digest());
+    let view = view(1, N0);
+    let index = Index(1);
+    let digest = Batch::change(&change).digest();
     test.emit_event(N0, NodeEvent::Proposed { view, index, digest, recovered: false });
     for node in [N0, N1] {
         test.durable(node, Fact::Accepted { view, index, digest });
@@ -92,8 +94,11 @@ fn with_replaced_disk() -> Fixture {
     let (mut test, _) = after_change();
     test.ghost.on_disk_replaced(N2);
     test.opens(N2, View::ZERO, 1);
-    let (nonce, incarnation) = (DataDirectoryId(7), Incarnation(0));
-    let (levels, bootstrapped, complete) = ((1, 1), None, true);
+    let nonce = DataDirectoryId(7);
+    let incarnation = Incarnation(0);
+    let levels = (1, 1);
+    let bootstrapped = None;
+    let complete = true;
     let hello = Hello {
         levels,
         node: N2,
@@ -138,7 +143,8 @@ fn a_disk_votes_only_in_an_epoch_that_lists_it() {
         );
 
         let mut test = with_replaced_disk();
-        let (nonce, high) = ((Incarnation(1), 1), Index::ZERO);
+        let nonce = (Incarnation(1), 1);
+        let high = Index::ZERO;
         test.sends(N2, PeerMessage::HighWater { nonce, high, commit_index: high, view, prefix: Default::default() });
         test.assert_violation(Oracle::Epoch, "n2 answers a quorum read, and has no vote");
     }
@@ -237,7 +243,8 @@ fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
             ConnectionId(0),
             &ClientRequest::new(1, Body::Read { mode: ReadMode::Participant, payload: "".into() }),
         );
-        let (nonce, commit_index) = ((Incarnation(1), 1), Index::ZERO);
+        let nonce = (Incarnation(1), 1);
+        let commit_index = Index::ZERO;
         test.sends(
             N0,
             PeerMessage::HighWater {

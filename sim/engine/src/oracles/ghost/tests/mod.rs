@@ -120,18 +120,22 @@ impl Fixture {
     }
 
     fn proposes(&mut self, view: View, index: u64, number: u64) {
-        let (index, digest) = (Index(index), digest(number));
+        let index = Index(index);
+        let digest = digest(number);
         self.emit_event(view.node, NodeEvent::Proposed { view, index, digest, recovered: false });
         self.sends_accept(view, index.0, number, 0);
     }
 
     fn sends_accept(&mut self, view: View, index: u64, number: u64, commit_index: u64) {
-        let (index, commit_index, batch) = (Index(index), Index(commit_index), batch(number));
+        let index = Index(index);
+        let commit_index = Index(commit_index);
+        let batch = batch(number);
         self.sends(view.node, PeerMessage::Accept { view, index, batch, commit_index, coordinator: view.node });
     }
 
     fn acknowledges(&mut self, node: NodeId, view: View, index: u64, number: u64) {
-        let (index, digest) = (Index(index), digest(number));
+        let index = Index(index);
+        let digest = digest(number);
         self.sends(node, PeerMessage::Accepted { view, index, digest, incarnation: Incarnation(1) });
     }
 
@@ -148,13 +152,16 @@ impl Fixture {
     }
 
     fn commits(&mut self, node: NodeId, index: u64, number: u64) {
-        let (index, digest) = (Index(index), digest(number));
+        let index = Index(index);
+        let digest = digest(number);
         self.emit_event(node, NodeEvent::Committed { index, digest, how: Learned::Counted });
     }
 
     /// Reports that `node` has executed the whole batch `number` at `index`.
     fn applies(&mut self, node: NodeId, index: u64, number: u64, log_time: Nanos, state_hash: u64) {
-        let (index, digest, log_time) = (Index(index), digest(number), Time::ZERO + log_time);
+        let index = Index(index);
+        let digest = digest(number);
+        let log_time = Time::ZERO + log_time;
         self.emit_event(node, NodeEvent::Applied { index, digest, log_time, state_hash });
     }
 
@@ -165,7 +172,8 @@ impl Fixture {
     }
 
     fn answers(&mut self, node: NodeId, sequence: u64, revision: u64) {
-        let (sequence, revision) = (Sequence(sequence), Revision(revision));
+        let sequence = Sequence(sequence);
+        let revision = Revision(revision);
         let response = ClientResponse::Written { session: SESSION, sequence, revision, payload: "ok".into() };
         self.ghost.on_reply(self.now, node, ConnectionId(0), &response);
     }
@@ -184,7 +192,8 @@ impl Fixture {
 }
 
 fn identity(node: NodeId, promised: View, incarnation: u64) -> Identity {
-    let (nonce, incarnation) = (DataDirectoryId(u128::from(node.0)), Incarnation(incarnation));
+    let nonce = DataDirectoryId(u128::from(node.0));
+    let incarnation = Incarnation(incarnation);
     Identity {
         node,
         nonce,
@@ -240,7 +249,8 @@ fn read_index_ask(promised: View) -> PeerMessage {
 }
 
 fn read_index(index: u64) -> PeerMessage {
-    let (nonce, index) = ((Incarnation(1), 1), Some(Index(index)));
+    let nonce = (Incarnation(1), 1);
+    let index = Some(Index(index));
     PeerMessage::ReadIndex { nonce, index, time: Time::ZERO, prefix: Default::default() }
 }
 
@@ -252,7 +262,8 @@ fn entry(index: u64, accepted: Option<(View, u64)>) -> PromiseEntry {
 #[test]
 fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let (number, view) = (1, view(1, N0));
+    let number = 1;
+    let view = view(1, N0);
     test.chooses(1, number);
     test.emit_event(N0, NodeEvent::Accepted { view, index: Index(1), digest: digest(number) });
     test.acknowledges(N1, view, 1, number);

@@ -79,7 +79,8 @@ struct ObserverProgress {
 
 impl Default for LockLog {
     fn default() -> Self {
-        let (holders, observers) = (BTreeMap::new(), BTreeMap::new());
+        let holders = BTreeMap::new();
+        let observers = BTreeMap::new();
         Self {
             holders,
             last_token: Revision(0),
@@ -164,12 +165,14 @@ impl LockLog {
     /// Checks a client's report that it holds its claim.
     fn check_holder(&mut self, event: &Event<'_>, client_id: u8, holding: &Holding) -> Verdict {
         event.count(Oracle::Lock);
-        let (now, kind) = (event.now, event.scenario.workload.claim);
+        let now = event.now;
+        let kind = event.scenario.workload.claim;
         let token = holding.fence.as_ref().map(|fence| fence.token);
         let is_new = self.holders.insert(client_id, holding.clone()).is_none_or(|before| before.fence != holding.fence);
         let Some(token) = token else { return Ok(()) };
         let others = self.holders.iter().filter(|(other, holding)| **other != client_id && holding.until > now);
-        let (other_holders, last_token) = (others.clone().count(), self.last_token);
+        let other_holders = others.clone().count();
+        let last_token = self.last_token;
         let has_steady_clocks = event.scenario.has_steady_clocks(SKEW_PPM_MAX);
         if has_steady_clocks && other_holders >= usize::from(kind.permits()) {
             let others: String =
@@ -221,8 +224,9 @@ impl LockLog {
 
     /// Checks a change of the store. Called once for each change, when a member executes it for the first time.
     fn check_lock_request_change(&mut self, event: &Event<'_>, change: &Change<'_>) -> Verdict {
-        let (now, key, written_number) =
-            (event.now, change.pair.key, parse_number(change.pair.value).filter(|_| !change.deleted));
+        let now = event.now;
+        let key = change.pair.key;
+        let written_number = parse_number(change.pair.value).filter(|_| !change.deleted);
         if let Some(token) = written_number.filter(|_| key == GUARDED_KEY) {
             let last = std::mem::replace(&mut self.last_written_token, token);
             if token < last {
